@@ -49,6 +49,7 @@ pub struct Duties {
     published_by: Vec<u64>,
     publish_at: Duration,
     version_at: Duration,
+    agreement: Agreement,
     scan_at: Duration,
 }
 
@@ -64,6 +65,7 @@ impl Duties {
         Duties {
             publish_at: config.started,
             version_at: config.started,
+            agreement: Agreement::default(),
             scan_at: config.started,
             config,
             cluster,
@@ -132,12 +134,10 @@ impl Duties {
     }
 
     /// Alone, the members' lowest version is the own one. With others, the shell asks them and proposes what
-    /// [`agreement`] says.
-    fn agree_on_version(&self, proposals: &mut Vec<Proposal>) {
-        let (alone, version, downgrade) = self
-            .cluster
-            .read(|state| (state.members.len() <= 1, state.version, state.downgrade.clone()));
-        if let Some(version) = agreement(Some(Version::server_minor()), version, &downgrade).filter(|_| alone) {
+    /// [`Agreement`] says.
+    fn agree_on_version(&mut self, proposals: &mut Vec<Proposal>) {
+        let agreed = self.agreement.look(Some(Version::server_minor()), &self.cluster);
+        if let Some(version) = agreed.filter(|_| self.cluster.read(|state| state.members.len() <= 1)) {
             self.propose(Body::ClusterVersionSet, &set_version(version), proposals);
         }
     }
@@ -193,9 +193,28 @@ pub fn set_downgrade(target: Option<Version>) -> Vec<u8> {
     request.encode_to_vec()
 }
 
+/// Looks now and then at what the cluster's version should be.
+#[derive(Debug, Default)]
+pub struct Agreement {
+    /// What the look before this one has found.
+    downgrade: Downgrade,
+}
+
+impl Agreement {
+    /// The version that the cluster should have, if that is another than it has. A downgrade is followed from the second
+    /// look on, so that who cancels it soon after has changed nothing, whenever the looks come.
+    pub fn look(&mut self, lowest: Option<Version>, cluster: &Cluster) -> Option<Version> {
+        let (version, downgrade) = cluster.read(|state| (state.version, state.downgrade.clone()));
+        let is_new = downgrade.enabled && downgrade != self.downgrade;
+        let agreed = agreement(lowest, version, &downgrade);
+        self.downgrade = downgrade;
+        agreed.filter(|_| !is_new)
+    }
+}
+
 /// What the cluster's version should be now, if that is another: it rises with the members' lowest version (patch 0;
 /// `None` while one of them can't be asked) and goes down for a downgrade, as long as all members can follow.
-pub fn agreement(lowest: Option<Version>, cluster: Option<Version>, downgrade: &Downgrade) -> Option<Version> {
+fn agreement(lowest: Option<Version>, cluster: Option<Version>, downgrade: &Downgrade) -> Option<Version> {
     let Some(cluster) = cluster else {
         return Some(lowest.unwrap_or(OLDEST));
     };
@@ -308,5 +327,29 @@ mod tests {
         assert!(is_downgraded(&[v(6), Version::new(3, 6, 4)], &to(6)));
         assert!(!is_downgraded(&[v(6), v(7)], &to(6)), "one is still to come");
         assert!(!is_downgraded(&[v(6)], &none));
+    }
+
+    #[test]
+    fn a_downgrade_that_is_cancelled_at_once_changes_nothing() {
+        let v = |minor| Version::new(3, minor, 0);
+        let state = crate::cluster::State {
+            version: Some(v(7)),
+            ..Default::default()
+        };
+        let cluster = Cluster::new(ClusterId(1), MemberId(1), state);
+        let set = |enabled| {
+            let target_version = if enabled { "3.6.0" } else { "" }.to_owned();
+            cluster.change(|state| state.downgrade = Downgrade { enabled, target_version });
+        };
+        let mut agreement = Agreement::default();
+        for _ in 0..3 {
+            set(true);
+            assert_eq!(agreement.look(Some(v(7)), &cluster), None, "it may be cancelled still");
+            set(false);
+            assert_eq!(agreement.look(Some(v(7)), &cluster), None);
+        }
+        set(true);
+        assert_eq!(agreement.look(Some(v(7)), &cluster), None);
+        assert_eq!(agreement.look(Some(v(7)), &cluster), Some(v(6)));
     }
 }

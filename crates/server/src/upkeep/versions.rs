@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use api::MemberId;
 use member::cluster::{Member, Version};
-use member::duties;
+use member::duties::{self, Agreement};
 use member::propose::Body;
 use tokio::task::JoinSet;
 
@@ -20,24 +20,25 @@ const INTERVAL: Duration = Duration::from_secs(4);
 
 /// Runs as long as the process.
 pub async fn monitor(node: Arc<Node>) {
+    let mut agreement = Agreement::default();
     loop {
         tokio::select! {
             () = tokio::time::sleep(INTERVAL) => {}
             () = node.leadership.wait_begun() => {}
         }
         if node.leads() && node.cluster.members().len() > 1 {
-            agree(&node).await;
+            agree(&node, &mut agreement).await;
         }
     }
 }
 
-async fn agree(node: &Arc<Node>) {
+async fn agree(node: &Arc<Node>, agreement: &mut Agreement) {
     let lowest = versions(node).await.and_then(|all| all.into_iter().map(Version::whole_minor).min());
     // Leadership may have gone meanwhile.
     if !node.leads() {
         return;
     }
-    let Some(version) = duties::agreement(lowest, node.cluster.version(), &node.cluster.downgrade()) else {
+    let Some(version) = agreement.look(lowest, &node.cluster) else {
         return;
     };
     log::info("updating cluster version using v3 API", &[field("to", version.to_string())]);

@@ -20,6 +20,7 @@ use api::pb::raftpb;
 use member::apply::ApplyOutcome;
 use member::bootstrap::{self, Config, Opened};
 use member::cluster::{MemberChange, Version};
+use member::duties::Agreement;
 use member::propose::Body;
 use member::replicate::{
     Effect, Effects, EntryKind, Input, Proposal, ProposalId, ReadContext, ReplicationStatus, Replicator,
@@ -110,6 +111,7 @@ pub struct Life {
     pub now: Duration,
     /// The lowest version of all members, as the leader's shell finds out by asking them.
     pub lowest: Option<Version>,
+    agreement: Agreement,
     effects: Effects,
     outcome: ApplyOutcome,
     log: LogActor,
@@ -153,6 +155,7 @@ impl Life {
             planted,
             now: Duration::ZERO,
             lowest: None,
+            agreement: Agreement::default(),
             effects: Effects::new(),
             outcome: ApplyOutcome::default(),
             log: LogActor::default(),
@@ -335,8 +338,7 @@ impl Life {
     }
 
     fn agree_on_version(&mut self, out: &mut Out) -> Result<(), Stop> {
-        let cluster = &self.parts.cluster;
-        let agreed = member::duties::agreement(self.lowest, cluster.version(), &cluster.downgrade());
+        let agreed = self.agreement.look(self.lowest, &self.parts.cluster);
         match agreed.filter(|_| self.leads()) {
             Some(version) => {
                 let id = self.parts.ids.next();
