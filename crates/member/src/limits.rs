@@ -25,6 +25,10 @@ pub const SNAPSHOT_COUNT: u64 = 10_000;
 /// Bytes of entries applied between two disk snapshots, and kept in memory behind one: large requests come to this long
 /// before they come to the two counts.
 pub const SNAPSHOT_BYTES: u64 = 512 * 1024 * 1024;
+/// Between two looks at what of the log may leave the memory before the counts say so.
+pub const SETTLED_INTERVAL: Duration = Duration::from_secs(15);
+/// Of [`SNAPSHOT_BYTES`], one part in so many (16 MiB) stays at least.
+pub const SETTLED_SHARE: u64 = 32;
 /// Disk snapshots and log segments kept (`--max-snapshots`, `--max-wals`); 0 keeps all.
 pub const MAX_SNAPSHOTS: usize = 5;
 /// See [`MAX_SNAPSHOTS`].

@@ -17,7 +17,7 @@ use super::parting::Parting;
 use super::reads::Reads;
 use super::start::{Intervals, check, stored};
 use super::{Effect, Effects, Input, LogAck, Proposal, Refusal, ReplicationStatus, Start, StartError};
-use crate::limits::{MAX_APPLYING_BYTES, MAX_INFLIGHT_MESSAGES, MAX_MESSAGE_BYTES};
+use crate::limits::{MAX_APPLYING_BYTES, MAX_INFLIGHT_MESSAGES, MAX_MESSAGE_BYTES, SETTLED_SHARE};
 use crate::propose::RequestIds;
 use crate::stats::Progress;
 
@@ -65,6 +65,8 @@ pub struct Replicator {
     pub(super) every: Intervals,
     catch_up_entries: u64,
     catch_up_bytes: u64,
+    /// The disk snapshot that was the newest when this was looked at last.
+    settled: u64,
     ids: Arc<RequestIds>,
     pub(super) progress: Arc<Progress>,
 }
@@ -131,6 +133,7 @@ impl Replicator {
             every,
             catch_up_entries: start.catch_up_entries,
             catch_up_bytes: start.catch_up_bytes,
+            settled: snapshot_index.0,
             ids: start.ids,
             progress,
         })
@@ -193,6 +196,27 @@ impl Replicator {
         if self.ticks.is_multiple_of(self.every.purge) {
             effects.push(Effect::Purge);
         }
+        if self.ticks.is_multiple_of(self.every.settled) {
+            self.let_settled_go();
+        }
+    }
+
+    /// What was behind a disk snapshot a while ago has reached all members that are well, and need not stay in memory
+    /// until enough entries come after it. A leader knows whom it has not reached.
+    fn let_settled_go(&mut self) {
+        let settled = std::mem::replace(&mut self.settled, self.progress.snapshot_index());
+        if self.keeps_log() {
+            return;
+        }
+        let lacking = self.status().peers.iter().map(|peer| peer.matched).min();
+        let storage = self.node.storage_mut();
+        let kept = storage.back_from(settled, self.catch_up_bytes / SETTLED_SHARE);
+        // It may be gone already.
+        let _ = storage.compact(kept.min(lacking.unwrap_or(kept)));
+    }
+
+    fn keeps_log(&self) -> bool {
+        self.snapshots_sent > 0 || self.ticks < self.keep_log_until
     }
 
     /// Whether this member is none any more, or will soon be gone: others have to answer.
@@ -308,7 +332,7 @@ impl Replicator {
             index <= self.applied.max(self.commit),
             "a snapshot of entries that are not committed"
         );
-        let keep = self.snapshots_sent > 0 || self.ticks < self.keep_log_until;
+        let keep = self.keeps_log();
         let storage = self.node.storage_mut();
         if storage
             .create_snapshot(index, record.conf_state.clone(), bytes::Bytes::new())

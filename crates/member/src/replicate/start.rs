@@ -5,7 +5,7 @@ use raft::MemoryStorage;
 
 use super::entries::entry_kind;
 use super::{Start, StartError};
-use crate::limits::{PURGE_INTERVAL, READ_RETRY, REQUEST_TIMEOUT, SNAPSHOT_GRACE};
+use crate::limits::{PURGE_INTERVAL, READ_RETRY, REQUEST_TIMEOUT, SETTLED_INTERVAL, SNAPSHOT_GRACE};
 
 impl Start {
     pub(super) fn committed(&self) -> u64 {
@@ -18,6 +18,7 @@ impl Start {
 pub(super) struct Intervals {
     pub(super) election: u32,
     pub(super) purge: u64,
+    pub(super) settled: u64,
     pub(super) read_retry: u32,
     pub(super) snapshot_grace: u64,
     pub(super) request: u64,
@@ -29,6 +30,7 @@ impl Intervals {
         Intervals {
             election: start.election_ticks,
             purge: ticks(PURGE_INTERVAL),
+            settled: ticks(SETTLED_INTERVAL),
             read_retry: ticks(READ_RETRY) as u32,
             snapshot_grace: ticks(SNAPSHOT_GRACE),
             request: ticks(REQUEST_TIMEOUT) + 2 * u64::from(start.election_ticks),
