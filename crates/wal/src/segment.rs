@@ -16,7 +16,9 @@ pub(crate) const SEGMENT_MODE: u32 = 0o600;
 /// Permission bits of the log's folder.
 pub(crate) const DIR_MODE: u32 = 0o700;
 
-static ZEROS: [u8; 1 << 20] = [0; 1 << 20];
+/// Linux caches a file in pieces as large as the writes that made them, and each later write and sync walks through all
+/// blocks of its piece.
+static ZEROS: [u8; 32 << 10] = [0; 32 << 10];
 
 /// Writes zeros over a range.
 pub(crate) fn write_zeros(file: &dyn DiskFile, path: &Path, from: u64, to: u64) -> Result<(), WalError> {
