@@ -85,7 +85,12 @@ impl EventLog {
     /// bytes.
     pub fn read(&self, from: i64, most: usize, bytes: usize) -> Vec<Arc<LoggedTxn>> {
         assert!(from > self.begin, "reading what the log has forgotten");
-        let start = self.txns.partition_point(|txn| txn.revision < from);
+        // Mostly the newest are wanted, and a search from the middle would touch a dozen that no cache holds any more.
+        let newer = usize::try_from(self.head - from + 1).unwrap_or(0);
+        let mut start = self.txns.len().saturating_sub(newer);
+        if self.txns.get(start).is_some_and(|txn| txn.revision < from) {
+            start = self.txns.partition_point(|txn| txn.revision < from);
+        }
         let mut left = bytes;
         let fits = |txn: &&Arc<LoggedTxn>| {
             let fits = left > 0;
