@@ -289,16 +289,9 @@ async fn compact(server: &Server, size: usize) -> anyhow::Result<Figures> {
     Ok(job(begun, size, before, server.cost()?))
 }
 
-/// Memory a minute after the work, or once it has not fallen for ten seconds.
+/// Memory a minute after the work.
 async fn settled(server: &Server) -> anyhow::Result<Cost> {
-    let (begun, mut least, mut since) = (Instant::now(), server.cost()?, Instant::now());
-    while begun.elapsed() < PATIENCE && since.elapsed() < PATIENCE / 6 {
-        tokio::time::sleep(Duration::from_millis(500)).await;
-        let cost = server.cost()?;
-        if cost.rss_anon + (1 << 20) < least.rss_anon {
-            (least, since) = (cost, Instant::now());
-        }
-    }
+    tokio::time::sleep(PATIENCE).await;
     server.cost()
 }
 
@@ -343,12 +336,18 @@ async fn bulk(server: &mut Server, size: usize) -> anyhow::Result<Figures> {
 async fn defrag_half(server: &Server, data: &Path, size: usize) -> anyhow::Result<Figures> {
     let client = load::connect(server.endpoint()).await?;
     fill(&server.endpoints, size, value()).await?;
-    for number in (0..size).step_by(2) {
-        let request = pb::DeleteRangeRequest {
+    let delete = |number| pb::RequestOp {
+        request: Some(pb::request_op::Request::RequestDeleteRange(pb::DeleteRangeRequest {
             key: key(number),
             ..Default::default()
+        })),
+    };
+    for from in (0..size).step_by(200) {
+        let request = pb::TxnRequest {
+            success: (from..size.min(from + 200)).step_by(2).map(delete).collect(),
+            ..Default::default()
         };
-        let _: pb::DeleteRangeResponse = call(&client, DELETE, &request).await?;
+        let _: pb::TxnResponse = call(&client, TXN, &request).await?;
     }
     compact_all(&client).await?;
     let beside = Beside::start(server).await?;

@@ -79,7 +79,7 @@ pub async fn run(name: &str, binary: &Path, folder: &Path, scale: Scale) -> anyh
     }
     let members = if kind.starts_with("cluster-") { MEMBERS } else { 1 };
     let server = Server::start_cluster(binary, &data, members, &[])?;
-    let figures = match kind.trim_start_matches("cluster-") {
+    match kind.trim_start_matches("cluster-") {
         "put" => put(&server, clients, scale, false).await,
         "txn-put" => put(&server, clients, scale, true).await,
         "get-serializable" => get(&server, clients, scale, true).await,
@@ -89,9 +89,7 @@ pub async fn run(name: &str, binary: &Path, folder: &Path, scale: Scale) -> anyh
         "lease-keepalive" => keep_alive(&server, scale).await,
         "defrag" => defrag(&server, scale).await,
         other => anyhow::bail!("no scenario {other}"),
-    };
-    server.stop()?;
-    figures
+    }
 }
 
 pub fn key(number: usize) -> Bytes {
