@@ -63,6 +63,16 @@ impl Node {
         }
     }
 
+    /// The usual case of [`Node::renew_here`], in which nothing is waited for; `None` in all others.
+    pub fn renew_at_once(&self, id: LeaseId) -> Option<i64> {
+        if !self.leads() || self.lessor.reset_before_renewal(id).is_some() {
+            return None;
+        }
+        let ttl = self.lessor.renew(id, self.now()).ok()?;
+        self.metrics.debugging_lease_renewed_total.inc();
+        Some(ttl)
+    }
+
     /// Renews a lease; the time to live in seconds, 0 for a lease that is not there.
     ///
     /// # Errors

@@ -1,7 +1,7 @@
 //! What members ask each other outside of consensus, one function each (`docs/peer-protocol.md#pages`).
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api::pb::etcdserverpb as pb;
 use api::pb::leasepb;
@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::CLUSTER_ID;
 use super::client::{Answer, Call, CallError, Client};
 use super::dial::Dialler;
+use super::renewals::Renewals;
 
 pub(super) const PROTOBUF: &str = "application/protobuf";
 
@@ -101,6 +102,7 @@ pub enum Promotion {
 pub struct Peers {
     client: Arc<Client>,
     dialler: Arc<Dialler>,
+    pub(super) renewals: Arc<Renewals>,
 }
 
 impl Peers {
@@ -109,6 +111,7 @@ impl Peers {
         Peers {
             client: Arc::new(Client::new(dialler.clone())),
             dialler,
+            renewals: Arc::default(),
         }
     }
 
@@ -186,6 +189,11 @@ impl Peers {
 
     /// Has the leader renew a lease; its time to live in seconds.
     pub async fn renew(&self, url: &str, id: LeaseId, limit: Duration) -> Forwarded<i64> {
+        let begun = Instant::now();
+        if let Some(ttl) = self.renew_together(url, id).await {
+            return Forwarded::Done(ttl);
+        }
+        let limit = limit.saturating_sub(begun.elapsed());
         let request = pb::LeaseKeepAliveRequest { id: id.0 };
         let call = Call::post("/leases", PROTOBUF, request.encode_to_vec());
         match self.lease_answer::<pb::LeaseKeepAliveResponse>(url, &call, limit).await {

@@ -24,8 +24,8 @@ use crate::http::Body;
 /// The longest answer that is read: the keys of a lease can be many.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
 
-/// Connections kept for each member: one for each keep-alive of a client that is on its way to the leader, as long as
-/// those are not very many.
+/// Connections kept for each member: one for each keep-alive of a client that is on its way to a leader of etcd's, as
+/// long as those are not very many.
 const KEPT: usize = 128;
 
 /// Why there is no answer.

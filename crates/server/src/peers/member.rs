@@ -91,6 +91,10 @@ impl PeerMember for NodeMember {
         Box::pin(async move { node.renew_here(id).await })
     }
 
+    fn renew_at_once(&self, id: LeaseId) -> Option<i64> {
+        self.node.renew_at_once(id)
+    }
+
     fn time_to_live(&self, id: LeaseId, keys: bool) -> Result<pb::LeaseTimeToLiveResponse, LeaseError> {
         self.node.time_to_live_here(id, keys)
     }

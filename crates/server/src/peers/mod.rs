@@ -11,6 +11,7 @@ pub mod join;
 pub mod lookout;
 mod member;
 mod pages;
+mod renewals;
 #[cfg(test)]
 mod tests;
 mod who;

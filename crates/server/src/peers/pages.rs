@@ -16,8 +16,8 @@ use member::lessor::LeaseError;
 use prost::Message;
 use serde::Deserialize;
 
-use super::CLUSTER_ID;
 use super::calls::{Promotion, RemoteHash};
+use super::{CLUSTER_ID, renewals};
 use crate::host::failpoint;
 use crate::http::{Body, BoxFuture, Versions, answer, version_json};
 
@@ -40,6 +40,8 @@ pub trait PeerMember: Send + Sync {
     /// Waits about a second for what is committed now to be applied; whether it is.
     fn catch_up(&self) -> BoxFuture<bool>;
     fn renew(&self, id: LeaseId) -> BoxFuture<Result<i64, LeaseError>>;
+    /// Renews a lease if that takes no waiting.
+    fn renew_at_once(&self, id: LeaseId) -> Option<i64>;
     fn time_to_live(&self, id: LeaseId, keys: bool) -> Result<pb::LeaseTimeToLiveResponse, LeaseError>;
     /// The hash up to a revision, 0 for the current one; the text of why not.
     fn hash_kv(&self, revision: i64) -> BoxFuture<Result<RemoteHash, String>>;
@@ -67,6 +69,7 @@ impl PeerPages {
             "/downgrade/enabled" => self.downgrade(&method).await,
             "/members/hashkv" => self.hash_kv(request).await,
             "/leases" => self.renew(request).await,
+            renewals::PATH => self.renew_many(request).await,
             "/leases/internal" => self.time_to_live(request).await,
             path => match path.strip_prefix("/members/promote/") {
                 Some(id) => {
@@ -157,7 +160,10 @@ impl PeerPages {
     }
 
     async fn renew(&self, request: Request<Body>) -> Response<Body> {
-        let wanted = match self.lease_request::<pb::LeaseKeepAliveRequest>(request).await {
+        let wanted = match self
+            .lease_request(request, |body| pb::LeaseKeepAliveRequest::decode(body).ok())
+            .await
+        {
             Ok(wanted) => wanted,
             Err(refused) => return refused,
         };
@@ -173,8 +179,21 @@ impl PeerPages {
         }
     }
 
+    async fn renew_many(&self, request: Request<Body>) -> Response<Body> {
+        let ids = match self.lease_request(request, renewals::decode).await {
+            Ok(ids) => ids,
+            Err(refused) => return refused,
+        };
+        failpoint("beforeServeHTTPLeaseRenew").await;
+        let renew = |id| self.member.renew_at_once(LeaseId(id)).unwrap_or(renewals::ASK_ALONE);
+        answer::ok(renewals::CONTENT_TYPE, Body::full(renewals::encode(ids.into_iter().map(renew))))
+    }
+
     async fn time_to_live(&self, request: Request<Body>) -> Response<Body> {
-        let wanted = match self.lease_request::<leasepb::LeaseInternalRequest>(request).await {
+        let wanted = match self
+            .lease_request(request, |body| leasepb::LeaseInternalRequest::decode(body).ok())
+            .await
+        {
             Ok(wanted) => wanted,
             Err(refused) => return refused,
         };
@@ -192,13 +211,17 @@ impl PeerPages {
         }
     }
 
-    async fn lease_request<M: Message + Default>(&self, request: Request<Body>) -> Result<M, Response<Body>> {
+    async fn lease_request<M>(
+        &self,
+        request: Request<Body>,
+        decode: fn(&[u8]) -> Option<M>,
+    ) -> Result<M, Response<Body>> {
         if request.method() != Method::POST {
             return Err(answer::error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed"));
         }
         let body = read(request.into_body(), MAX_LEASE_BYTES).await?;
         let wanted =
-            M::decode(body).map_err(|_| answer::error(StatusCode::BAD_REQUEST, "error unmarshalling request"))?;
+            decode(&body).ok_or_else(|| answer::error(StatusCode::BAD_REQUEST, "error unmarshalling request"))?;
         if self.member.catch_up().await {
             return Ok(wanted);
         }

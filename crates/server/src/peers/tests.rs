@@ -27,6 +27,9 @@ const LIMIT: Duration = Duration::from_secs(10);
 struct Fake {
     behind: bool,
     leases: BTreeMap<i64, i64>,
+    /// Has etcd's pages and no others.
+    is_etcd: bool,
+    calls: Arc<AtomicUsize>,
 }
 
 fn ready<T: Send + 'static>(value: T) -> BoxFuture<T> {
@@ -82,6 +85,10 @@ impl PeerMember for Fake {
         })
     }
 
+    fn renew_at_once(&self, id: LeaseId) -> Option<i64> {
+        self.leases.get(&id.0).copied()
+    }
+
     fn time_to_live(&self, id: LeaseId, keys: bool) -> Result<pb::LeaseTimeToLiveResponse, LeaseError> {
         let ttl = *self.leases.get(&id.0).ok_or(LeaseError::NotFound)?;
         Ok(pb::LeaseTimeToLiveResponse {
@@ -110,6 +117,7 @@ impl PeerMember for Fake {
 async fn serve(member: Fake) -> (String, Arc<AtomicUsize>) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
+    let (is_etcd, calls) = (member.is_etcd, member.calls.clone());
     let pages = Arc::new(PeerPages::new(Arc::new(member)));
     let connections = Arc::new(AtomicUsize::new(0));
     let counted = connections.clone();
@@ -117,8 +125,12 @@ async fn serve(member: Fake) -> (String, Arc<AtomicUsize>) {
         loop {
             let (socket, _) = listener.accept().await.unwrap();
             counted.fetch_add(1, Ordering::Relaxed);
-            let pages = pages.clone();
-            let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
+            let (pages, calls) = (pages.clone(), calls.clone());
+            let service = service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
+                calls.fetch_add(1, Ordering::Relaxed);
+                if is_etcd && request.uri() == renewals::PATH {
+                    *request.uri_mut() = http::Uri::from_static("/unknown");
+                }
                 let pages = pages.clone();
                 async move { Ok::<_, Infallible>(pages.handle(request.map(crate::http::serve::body)).await) }
             });
@@ -223,6 +235,7 @@ async fn pages_answer_as_recorded() {
         ("POST", "/leases", b"\x0f", 400, "error unmarshalling request\n", None),
         ("POST", "/leases", &long, 413, "request body too large\n", None),
         ("POST", "/leases", b"\x08\x09", 404, "lease not found\n", None),
+        ("POST", "/leases/batch", b"short", 400, "error unmarshalling request\n", None),
         ("POST", "/leases/internal", b"", 400, "error unmarshalling request\n", None),
         ("GET", "/members/hashkv", b"no", 400, "error unmarshalling request\n", None),
         ("GET", "/health", b"", 404, "404 page not found\n", None),
@@ -249,7 +262,40 @@ async fn pages_answer_as_recorded() {
     );
 }
 
-/// Each keep-alive at another member than the leader is a call, and a new connection costs more than ten of those.
+/// Renews the leases 0 to `last` at once, twice; the first is not there. How many calls that took.
+async fn calls_for_renewals(last: i64, is_etcd: bool) -> usize {
+    let fake = Fake {
+        leases: (1..=last).map(|id| (id, id + 10)).collect(),
+        is_etcd,
+        ..Fake::default()
+    };
+    let calls = fake.calls.clone();
+    let (url, _) = serve(fake).await;
+    let peers = peers();
+    for _ in 0..2 {
+        let renewals = (0..=last).map(|id| peers.renew(&url, LeaseId(id), LIMIT));
+        let answers = futures_util::future::join_all(renewals).await;
+        assert_eq!(answers[0], Forwarded::NotFound);
+        assert!((1..=last).all(|id| answers[id as usize] == Forwarded::Done(id + 10)));
+    }
+    calls.load(Ordering::Relaxed)
+}
+
+#[tokio::test]
+async fn keep_alives_share_their_calls() {
+    assert_eq!(
+        calls_for_renewals(20, false).await,
+        2 * 2,
+        "all together, then the missing one alone"
+    );
+}
+
+#[tokio::test]
+async fn a_leader_of_etcd_is_asked_for_each_lease() {
+    assert_eq!(calls_for_renewals(20, true).await, 1 + 2 * 21, "and for all together only once");
+}
+
+/// Each keep-alive for a leader of etcd's is a call, and a new connection costs more than ten of those.
 #[tokio::test]
 async fn calls_at_once_keep_their_connections() {
     let (url, connections) = serve(Fake::default()).await;

@@ -1,0 +1,101 @@
+//! Keep-alives on their way to the leader. One call is under way at a time, and those that come meanwhile share the next.
+//!
+//! The page for that is ours alone (`docs/peer-protocol.md#pages`). Whoever is not served by it asks alone, as etcd does.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use api::LeaseId;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::Peers;
+use super::client::Call;
+
+pub(super) const PATH: &str = "/leases/batch";
+pub(super) const CONTENT_TYPE: &str = "application/octet-stream";
+/// In the place of a time to live: the answer is none, or would keep the others waiting.
+pub(super) const ASK_ALONE: i64 = -1;
+
+/// Keep-alives in one call.
+const MOST_RENEWALS: usize = 4096;
+/// All wait behind a call that hangs, so it is given up well within the shortest lease.
+const CALL_LIMIT: Duration = Duration::from_millis(500);
+/// For how long each asks alone where a call has failed: the leader is an etcd, far away, or in trouble.
+const ALONE_FOR: Duration = Duration::from_secs(10);
+
+type Renewal = (LeaseId, oneshot::Sender<i64>);
+
+enum Line {
+    /// A call is under way, and these wait for the next.
+    Busy(Vec<Renewal>),
+    Failed(Instant),
+}
+
+/// By the leader's URL.
+#[derive(Default)]
+pub(super) struct Renewals(Mutex<HashMap<String, Line>>);
+
+impl Renewals {
+    /// Those of the next call. If there are none, the line is free.
+    fn next(&self, url: &str) -> Option<Vec<Renewal>> {
+        let mut lines = self.0.lock();
+        match lines.get_mut(url) {
+            Some(Line::Busy(waiting)) if !waiting.is_empty() => {
+                Some(waiting.drain(..waiting.len().min(MOST_RENEWALS)).collect())
+            }
+            _ => {
+                lines.remove(url);
+                None
+            }
+        }
+    }
+}
+
+impl Peers {
+    /// Has the leader renew a lease along with others; its time to live, or `None` if it has to be asked alone.
+    pub(super) async fn renew_together(&self, url: &str, id: LeaseId) -> Option<i64> {
+        let (sender, ttl) = oneshot::channel();
+        {
+            let mut lines = self.renewals.0.lock();
+            match lines.get_mut(url) {
+                Some(Line::Busy(waiting)) => waiting.push((id, sender)),
+                Some(Line::Failed(at)) if at.elapsed() < ALONE_FOR => return None,
+                _ => {
+                    lines.insert(url.to_owned(), Line::Busy(vec![(id, sender)]));
+                    // A task of its own: the client of the first may go while the others wait.
+                    tokio::spawn(self.clone().carry_renewals(url.to_owned()));
+                }
+            }
+        }
+        ttl.await.ok().filter(|ttl| *ttl != ASK_ALONE)
+    }
+
+    async fn carry_renewals(self, url: String) {
+        while let Some(renewals) = self.renewals.next(&url) {
+            let call = Call::post(PATH, CONTENT_TYPE, encode(renewals.iter().map(|(id, _)| id.0)));
+            let answer = self.ask(&url, &call, CALL_LIMIT).await.ok();
+            let ttls = answer
+                .filter(|answer| answer.status.is_success())
+                .and_then(|answer| decode(&answer.body));
+            let Some(ttls) = ttls.filter(|ttls| ttls.len() == renewals.len()) else {
+                self.renewals.0.lock().insert(url, Line::Failed(Instant::now()));
+                return;
+            };
+            for ((_, sender), ttl) in renewals.into_iter().zip(ttls) {
+                // Its client may have gone.
+                let _ = sender.send(ttl);
+            }
+        }
+    }
+}
+
+/// Ids on the way there, times to live on the way back.
+pub(super) fn encode(numbers: impl Iterator<Item = i64>) -> Vec<u8> {
+    numbers.flat_map(i64::to_be_bytes).collect()
+}
+
+pub(super) fn decode(body: &[u8]) -> Option<Vec<i64>> {
+    let (numbers, rest) = body.as_chunks();
+    rest.is_empty().then(|| numbers.iter().copied().map(i64::from_be_bytes).collect())
+}
