@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use api::pb::raftpb::{self, Message};
+use api::pb::raftpb::{self, Message, MessageType};
 
 use super::{LogAck, LogBatch};
 
@@ -36,6 +36,8 @@ pub(super) struct LogWrites {
     /// The hard state as raft has it, and as the log was last told.
     wanted: raftpb::HardState,
     told: raftpb::HardState,
+    /// The next request is about an append that needs no answer.
+    unanswered: bool,
 }
 
 impl LogWrites {
@@ -50,12 +52,21 @@ impl LogWrites {
             next_ack: 1,
             wanted,
             told,
+            unanswered: false,
         }
+    }
+
+    /// The append that raft has just taken is not answered.
+    pub fn spare_answer(&mut self) {
+        self.unanswered = true;
     }
 
     /// Takes raft's request for a write. Gives the batch to be written; or what it asked to be told, where there is
     /// nothing to write and nothing to wait for.
-    pub fn take(&mut self, request: Message) -> Result<LogBatch, Vec<Message>> {
+    pub fn take(&mut self, mut request: Message) -> Result<LogBatch, Vec<Message>> {
+        if std::mem::take(&mut self.unanswered) {
+            request.responses.retain(|response| response.r#type() != MessageType::MsgAppResp);
+        }
         if request.term.unwrap_or(0) != 0 {
             self.wanted = raftpb::HardState {
                 term: request.term,

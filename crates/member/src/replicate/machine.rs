@@ -25,7 +25,7 @@ use crate::stats::Progress;
 pub struct Replicator {
     pub(super) member: MemberId,
     pub(super) node: RawNode<MemoryStorage>,
-    log: LogWrites,
+    pub(super) log: LogWrites,
     reads: Reads,
     /// Handed to the applier: the last index, and what raft wants to hear when it is applied.
     applying: VecDeque<(u64, Vec<Message>)>,

@@ -61,9 +61,21 @@ impl Replicator {
             Some(MessageType::MsgReadIndex) if !self.may_answer_reads() => return,
             _ => {}
         }
-        if let Err(error) = self.node.step(message) {
-            self.refused(from, error, effects);
+        let only_commits = kind == Some(MessageType::MsgApp) && self.only_commits(&message);
+        match self.node.step(message) {
+            Err(error) => self.refused(from, error, effects),
+            Ok(()) if only_commits && self.node.basic_status().hard_state.commit() > self.commit => {
+                self.log.spare_answer()
+            }
+            Ok(()) => {}
         }
+    }
+
+    /// Whether an append has no more to say than a commit index, behind entries that came from this very leader. Its
+    /// answer would repeat the one to those. If that was lost, the leader asks again behind its next heartbeat: then
+    /// with entries, or with a commit index that is no news.
+    fn only_commits(&self, append: &Message) -> bool {
+        append.entries.is_empty() && append.log_term == append.term && append.index() == self.node.last_index()
     }
 
     /// Whether this member knows another leader of the term that the sender claims to lead.

@@ -21,6 +21,7 @@ struct Machines {
     turned_away: Vec<Vec<u64>>,
     /// Messages of this type to this member are lost.
     lost: Option<(usize, MessageType)>,
+    sent: Vec<MessageType>,
 }
 
 /// Member `id` of `count`, with nothing in its log.
@@ -53,6 +54,7 @@ impl Machines {
             stopped: vec![None; count],
             turned_away: vec![Vec::new(); count],
             lost: None,
+            sent: Vec::new(),
         }
     }
 
@@ -103,6 +105,7 @@ impl Machines {
             Effect::Send(messages) => {
                 for message in messages {
                     let to = message.to.unwrap() as usize - 1;
+                    self.sent.push(message.r#type());
                     if self.lost == Some((to, message.r#type())) {
                         continue;
                     }
@@ -176,6 +179,31 @@ fn proposals_of_every_member_are_applied_everywhere_in_one_order() {
     assert_eq!(machines.applied[0].len(), 9);
     assert_eq!(machines.applied[0], machines.applied[1]);
     assert_eq!(machines.applied[0], machines.applied[2]);
+}
+
+#[test]
+fn a_commit_index_alone_is_not_answered() {
+    let mut machines = Machines::new(3);
+    let leader = machines.elect();
+    machines.sent.clear();
+    machines.step(leader, propose(0..1));
+    assert!(machines.applied.iter().all(|applied| applied.len() == 1));
+    let count = |kind| machines.sent.iter().filter(|sent| **sent == kind).count();
+    assert_eq!((count(MessageType::MsgApp), count(MessageType::MsgAppResp)), (4, 2));
+}
+
+#[test]
+fn answers_that_were_lost_are_given_again_behind_a_heartbeat() {
+    let mut machines = Machines::new(3);
+    let leader = machines.elect();
+    machines.lost = Some((leader, MessageType::MsgAppResp));
+    machines.step(leader, propose(0..1));
+    assert!(machines.applied[leader].is_empty());
+    machines.lost = None;
+    machines.tick();
+    let status = machines.list[leader].status();
+    assert!(status.peers.iter().all(|peer| peer.matched == status.last.0));
+    assert!(machines.applied.iter().all(|applied| applied.len() == 1));
 }
 
 #[test]
