@@ -190,7 +190,7 @@ impl Peers {
     /// Has the leader renew a lease; its time to live in seconds.
     pub async fn renew(&self, url: &str, id: LeaseId, limit: Duration) -> Forwarded<i64> {
         let begun = Instant::now();
-        if let Some(ttl) = self.renew_together(url, id).await {
+        if let Some(ttl) = self.renew_together(url, id, limit).await {
             return Forwarded::Done(ttl);
         }
         let limit = limit.saturating_sub(begun.elapsed());

@@ -1,6 +1,6 @@
-//! Keep-alives on their way to the leader. One call is under way at a time, and those that come meanwhile share the next.
+//! Keep-alives on their way to the leader. One call is under way at a time, and who comes meanwhile shares the next.
 //!
-//! The page for that is ours alone (`docs/peer-protocol.md#pages`). Whoever is not served by it asks alone, as etcd does.
+//! The page for that is ours alone (`docs/peer-protocol.md#pages`). Whom it does not serve asks alone, as in etcd.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -19,8 +19,8 @@ pub(super) const ASK_ALONE: i64 = -1;
 
 /// Keep-alives in one call.
 const MOST_RENEWALS: usize = 4096;
-/// All wait behind a call that hangs, so it is given up well within the shortest lease.
-const CALL_LIMIT: Duration = Duration::from_millis(500);
+/// All wait behind a call that hangs, so it is given up after one part in so many of a request's time.
+const CALL_SHARE: u32 = 10;
 /// For how long each asks alone where a call has failed: the leader is an etcd, far away, or in trouble.
 const ALONE_FOR: Duration = Duration::from_secs(10);
 
@@ -54,7 +54,7 @@ impl Renewals {
 
 impl Peers {
     /// Has the leader renew a lease along with others; its time to live, or `None` if it has to be asked alone.
-    pub(super) async fn renew_together(&self, url: &str, id: LeaseId) -> Option<i64> {
+    pub(super) async fn renew_together(&self, url: &str, id: LeaseId, limit: Duration) -> Option<i64> {
         let (sender, ttl) = oneshot::channel();
         {
             let mut lines = self.renewals.0.lock();
@@ -64,17 +64,17 @@ impl Peers {
                 _ => {
                     lines.insert(url.to_owned(), Line::Busy(vec![(id, sender)]));
                     // A task of its own: the client of the first may go while the others wait.
-                    tokio::spawn(self.clone().carry_renewals(url.to_owned()));
+                    tokio::spawn(self.clone().carry_renewals(url.to_owned(), limit / CALL_SHARE));
                 }
             }
         }
         ttl.await.ok().filter(|ttl| *ttl != ASK_ALONE)
     }
 
-    async fn carry_renewals(self, url: String) {
+    async fn carry_renewals(self, url: String, limit: Duration) {
         while let Some(renewals) = self.renewals.next(&url) {
             let call = Call::post(PATH, CONTENT_TYPE, encode(renewals.iter().map(|(id, _)| id.0)));
-            let answer = self.ask(&url, &call, CALL_LIMIT).await.ok();
+            let answer = self.ask(&url, &call, limit).await.ok();
             let ttls = answer
                 .filter(|answer| answer.status.is_success())
                 .and_then(|answer| decode(&answer.body));

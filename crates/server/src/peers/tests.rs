@@ -20,7 +20,7 @@ use super::*;
 use crate::http::{BoxFuture, Versions};
 use crate::tls::{TlsSettings, Trust};
 
-const LIMIT: Duration = Duration::from_secs(10);
+const LIMIT: Duration = Duration::from_secs(100);
 
 /// A member that answers what it was told to.
 #[derive(Default)]
