@@ -2,7 +2,6 @@
 //! once it is applied.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::Poll;
 use std::time::Instant;
 
 use api::pb::etcdserverpb::{AlarmType, RequestHeader};
@@ -137,10 +136,7 @@ impl Node {
             data,
             of_leader: false,
         };
-        self.raft.lay_down(RaftCommand::Propose(proposal));
-        // Whoever else on this thread has something to propose comes first: then it is one batch.
-        after_the_others().await;
-        self.raft.attend();
+        self.raft.bring_with_others(RaftCommand::Propose(proposal));
         let limit = started + self.limits.request_timeout;
         let (answer, lost) = loop {
             let look = limit.min(Instant::now() + self.limits.election / 4);
@@ -238,18 +234,4 @@ impl Node {
             waiter.tell(Err(status));
         }
     }
-}
-
-/// Lets the tasks that are ready on this thread run before it goes on.
-async fn after_the_others() {
-    let mut waited = false;
-    std::future::poll_fn(|cx| {
-        if std::mem::replace(&mut waited, true) {
-            return Poll::Ready(());
-        }
-        // Not `yield_now` of tokio, which asks the kernel for events before it goes on.
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
 }

@@ -47,7 +47,7 @@ impl Node {
                 &self.metrics.server_slow_read_indexes_total,
             ],
         };
-        self.raft.bring(RaftCommand::Read(ReadContext(id)));
+        self.raft.bring_with_others(RaftCommand::Read(ReadContext(id)));
         let answer = self.in_time(receiver).await;
         if answer.as_ref().is_err_and(|status| status.is(Error::Timeout)) {
             log::warn(

@@ -5,6 +5,7 @@
 //! before it has seen under the queue's lock that nothing waits, or has woken the machine's own thread for the rest: so
 //! nothing is left lying.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
@@ -75,6 +76,23 @@ impl<M: Machine> Baton<M> {
     pub(crate) fn bring(&self, command: M::Command) {
         self.lay_down(command);
         self.attend();
+    }
+
+    /// As [`Baton::bring`], once the tasks that are ready on this thread have had their turn: what they bring is one
+    /// batch. A handler can't wait for that by itself, since its connection polls it again before any other runs.
+    pub(crate) fn bring_with_others(self: &Arc<Self>, command: M::Command)
+    where
+        M: 'static,
+    {
+        let mut queue = self.queue.lock();
+        // Else somebody is to look at the queue anyway.
+        let is_first = queue.waiting.is_empty() && !queue.driven;
+        queue.waiting.push(command);
+        drop(queue);
+        if is_first {
+            let baton = self.clone();
+            tokio::spawn(async move { baton.attend() });
+        }
     }
 
     /// Only puts a command with what waits: the caller will [`Baton::attend`] when it has laid down the rest.
@@ -203,7 +221,7 @@ impl<M: Machine> Drop for Claim<'_, M> {
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
-    use std::sync::{Arc, Barrier, mpsc};
+    use std::sync::{Barrier, mpsc};
 
     use super::*;
 
@@ -335,6 +353,32 @@ mod tests {
         assert_eq!(stress(None, |_, _| Way::Claim), 0);
         assert_eq!(stress(None, |guest, _| WAYS[guest % WAYS.len()]), 0, "each in its way");
         assert_eq!(stress(None, |guest, number| WAYS[(guest + number as usize / 7) % WAYS.len()]), 0);
+    }
+
+    #[tokio::test]
+    async fn what_the_tasks_of_a_thread_bring_is_one_batch() {
+        struct Batches(tokio::sync::mpsc::UnboundedSender<Vec<u64>>);
+        impl Machine for Batches {
+            type Command = u64;
+            fn take(&mut self, commands: &mut Vec<u64>) {
+                self.0.send(std::mem::take(commands)).expect("the test ended");
+            }
+        }
+        let (sender, mut batches) = tokio::sync::mpsc::unbounded_channel();
+        // Without a thread of its own, which would find what is left lying.
+        let baton = Arc::new(Baton::new());
+        *baton.seat.lock() = Some(Seat {
+            machine: Batches(sender),
+            hand: Vec::new(),
+        });
+        baton.rest();
+        for count in [20, 1] {
+            for number in 0..count {
+                let baton = baton.clone();
+                tokio::spawn(async move { baton.bring_with_others(number) });
+            }
+            assert_eq!(tokio::time::timeout(LIMIT, batches.recv()).await, Ok(Some((0..count).collect())));
+        }
     }
 
     #[test]
