@@ -7,6 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use member::limits::SETTLED_INTERVAL;
+
 use crate::node::Node;
 
 /// Between two looks at what is held.
@@ -15,6 +17,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const PAUSE: u32 = 5;
 /// Looks after which memory that goes on growing is walked through all the same.
 const LONGEST_PAUSE: u32 = 30;
+/// Looks after a disk snapshot by which the log behind it has left the memory.
+const SETTLED: u64 = 2 * SETTLED_INTERVAL.as_secs() / INTERVAL.as_secs() + 3;
 /// About what an open watch stream, a watcher and a key take.
 const STREAM_BYTES: usize = 16 << 10;
 const WATCHER_BYTES: usize = 256;
@@ -25,6 +29,7 @@ const WORTH_BYTES: usize = 32 << 20;
 /// Runs as long as the process.
 pub async fn give_back(node: Arc<Node>) {
     let mut looks = Looks::default();
+    let mut snapshot = Snapshot::default();
     loop {
         tokio::time::sleep(INTERVAL).await;
         node.store.watch_hub().tidy();
@@ -35,11 +40,30 @@ pub async fn give_back(node: Arc<Node>) {
         let held = http2::shelved_bytes() + counted;
         // Clients may have come and gone between two looks.
         let most = http2::take_shelved_peak() + counted;
-        if looks.find(held, most, world::os::own_memory()) {
+        let settled = snapshot.has_settled(node.progress.snapshot_index());
+        if looks.find(held, most, world::os::own_memory()) || settled {
             // There is nothing to hear of it.
             let _ = tokio::task::spawn_blocking(world::os::give_memory_back).await;
             looks.given_back(held, world::os::own_memory());
         }
+    }
+}
+
+/// The newest disk snapshot. What its log frees shows nowhere: the process is as large as before.
+#[derive(Default)]
+struct Snapshot {
+    index: u64,
+    looks: u64,
+}
+
+impl Snapshot {
+    /// True once for each that has stayed the newest for long enough.
+    fn has_settled(&mut self, index: u64) -> bool {
+        if index != self.index {
+            *self = Snapshot { index, looks: 0 };
+        }
+        self.looks += 1;
+        self.looks == SETTLED
     }
 }
 
@@ -104,6 +128,13 @@ mod tests {
         assert_eq!(times((0..600).map(|n| 20 + n % 8)), 0, "what comes and goes");
         assert_eq!(times((20..500).step_by(40).chain([500; 600])), 1, "after a burst");
         assert!(times((0..600).map(|n| 20 + 10 * n)) <= 30, "under load");
+    }
+
+    #[test]
+    fn what_the_log_has_let_go_is_given_back_once() {
+        let mut snapshot = Snapshot::default();
+        assert!(!(0..600).any(|look| snapshot.has_settled(look / 10)), "under load");
+        assert_eq!((0..600).filter(|_| snapshot.has_settled(99)).count(), 1);
     }
 
     #[test]
