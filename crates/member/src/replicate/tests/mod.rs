@@ -210,7 +210,7 @@ fn an_old_log_leaves_the_memory_once_all_members_have_it() {
         for _ in 0..ticks {
             step(&mut machine, Input::Tick);
         }
-        assert_eq!(machine.node.storage().first_index(), Ok(first));
+        assert_eq!(raft::Storage::first_index(machine.node.storage()), Ok(first));
     }
 }
 
