@@ -426,7 +426,6 @@ impl DiskFile for SimFile {
     fn map(&self, len: usize) -> io::Result<Arc<dyn Map>> {
         assert!(len > 0, "an empty map");
         let _state = self.disk.look()?;
-        self.node.check_end(len as u64)?;
         Ok(Arc::new(SimMap {
             node: self.node.clone(),
             len,

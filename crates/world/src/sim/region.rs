@@ -6,7 +6,8 @@ use std::io;
 use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous, munmap};
 
 /// Address space per file. Untouched pages cost nothing; a file longer than this is refused with `FileTooLarge`.
-pub(super) const RESERVED: usize = 32 << 30;
+/// A process has 128 TiB of it, and a cluster with tiny segments has thousands of files, each copied at a power cut.
+pub(super) const RESERVED: usize = 2 << 30;
 
 /// Reserved memory, zero until written.
 pub(super) struct Region {
@@ -76,5 +77,16 @@ impl Drop for Region {
         // SAFETY: exactly the range that `new` made, unmapped once; slices borrow from self and are gone by now.
         let result = unsafe { munmap(self.address.cast(), RESERVED) };
         debug_assert!(result.is_ok());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ten_thousand_files_have_room() {
+        let regions: io::Result<Vec<Region>> = (0..10_000).map(|_| Region::new()).collect();
+        assert!(regions.is_ok());
     }
 }
