@@ -85,6 +85,12 @@ fn disks_that_are_put_back_make_no_second_history() {
     assert!(sum.contradicted > 10, "{sum:?}");
 }
 
+/// A copy was made between a member's hearing of a term and its vote in it, so that it voted twice.
+#[test]
+fn disks_that_are_put_back_forget_no_deciding_vote() {
+    hold(3_069_670..3_069_671, &Settings::default());
+}
+
 /// Found by seed 100447: room was to be made up to a revision that clients had been told before the disks were put
 /// back.
 #[test]

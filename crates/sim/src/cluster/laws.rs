@@ -24,6 +24,10 @@ impl Laws {
         self.forgotten > 0 && term >= behind && self.leaders.range(behind..).next().is_none()
     }
 
+    pub fn has_leader(&self, term: u64) -> bool {
+        self.leaders.contains_key(&term)
+    }
+
     /// A member knows this leader of this term; 0: none.
     ///
     /// # Errors

@@ -76,9 +76,12 @@ impl Cluster {
                 let first = self.chance.below(self.hosts.len() as u64) as usize;
                 let hosts = (0..count).map(|nth| (first + nth) % self.hosts.len());
                 let disks: Vec<_> = hosts.map(|host| (host, self.hosts[host].disk.crash(host as u64))).collect();
-                // A term that is not on the disk yet would be a later one.
+                // A term that is not on the disk yet would be a later one. So would a vote that may still decide it.
+                let is_decided = self.laws.has_leader(term);
                 let has_term = |(host, disk): &(usize, SimDisk)| {
-                    disks::found(disk, &self.hosts[*host].config).is_ok_and(|found| found.hard_state.term() >= term)
+                    disks::found(disk, &self.hosts[*host].config).is_ok_and(|found| {
+                        found.hard_state.term() >= term && (is_decided || found.hard_state.vote() != 0)
+                    })
                 };
                 self.copies = disks.iter().all(has_term).then_some(Copies { disks, term });
             }
