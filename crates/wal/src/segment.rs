@@ -16,6 +16,9 @@ pub(crate) const SEGMENT_MODE: u32 = 0o600;
 /// Permission bits of the log's folder.
 pub(crate) const DIR_MODE: u32 = 0o700;
 
+/// Zeros that go to the disk at a time: the syncs of the log wait behind them.
+const SYNC_BYTES: u64 = 2 << 20;
+
 /// Linux caches a file in pieces as large as the writes that made them, and each later write and sync walks through all
 /// blocks of its piece.
 static ZEROS: [u8; 32 << 10] = [0; 32 << 10];
@@ -66,8 +69,10 @@ impl PrepareJob {
 
     fn write(&self, disk: &DynDisk) -> Result<Prepared, WalError> {
         let file = open_empty(disk, &self.path)?;
-        write_zeros(&*file, &self.path, 0, self.bytes)?;
-        file.sync_data().at("sync", &self.path)?;
+        for from in (0..self.bytes).step_by(SYNC_BYTES as usize) {
+            write_zeros(&*file, &self.path, from, self.bytes.min(from + SYNC_BYTES))?;
+            file.sync_data().at("sync", &self.path)?;
+        }
         Ok(Prepared {
             path: self.path.clone(),
             file,
