@@ -427,6 +427,33 @@ async fn pings_that_come_too_fast() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn probes_of_the_window_wait_among_small_calls() {
+    let probe = frame(PING, 0, 0, &[2, 4, 16, 16, 9, 14, 7, 7]);
+    let echo = |stream, bytes| {
+        let body = framed(&vec![0; bytes]);
+        [frame(HEADERS, 4, stream, &grpc("/test.Toy/Echo")), frame(DATA, 1, stream, &body)].concat()
+    };
+    let mut peer = Peer::new(Config::default()).await;
+    let rounds = [
+        ("the first", 1, probe.clone(), false),
+        ("soon after another", 3, probe.clone(), true),
+        ("a keep-alive", 5, frame(PING, 0, 0, &[0; 8]), false),
+        ("before a long answer", 7, [probe.clone(), echo(9, 16_379)].concat(), false),
+        ("behind a long answer", 11, probe.clone(), false),
+        ("among small calls again", 13, [probe, echo(15, 10)].concat(), true),
+    ];
+    for (what, stream, frames, waits) in rounds {
+        peer.send(&echo(stream, 10)).await;
+        while peer.find(DATA).await.stream != stream {}
+        // This clock moves only when all wait for it.
+        let sent = tokio::time::Instant::now();
+        peer.send(&frames).await;
+        assert_eq!(peer.find(PING).await.payload, frames[9..17], "{what}");
+        assert_eq!(!sent.elapsed().is_zero(), waits, "{what}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_silent_peer_is_pinged_and_then_left() {
     let mut peer = Peer::new(Config::default()).await;
     peer.expect_alive().await;

@@ -204,10 +204,14 @@ impl<S: Service, H: HttpHandler> Role for Server<S, H> {
             Drain::Asked(until) => Some(until),
             _ => None,
         };
-        self.deadlines.next().into_iter().chain(drain).min()
+        [self.deadlines.next(), drain, self.wire.probe.next_time()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     fn on_time(&mut self, now: Instant) {
+        self.wire.probe.on_time(now, &mut self.wire.out);
         while let Some((slot, id)) = self.deadlines.pop(now) {
             self.on_deadline(slot, id, now);
         }

@@ -3,6 +3,7 @@
 //! Checks every frame against RFC 9113 and keeps both sides' windows; never looks into a header list or a message (the
 //! roles do).
 
+mod probe;
 mod receive;
 mod send;
 
@@ -145,6 +146,7 @@ pub(crate) struct Wire<T> {
     pub last_peer_stream: u32,
     /// Frames of a call were sent since the peer's last ping: then a ping is no strike (grpc-go's rule).
     pub sent_since_ping: bool,
+    pub probe: probe::Probe,
     pub peer_max_streams: u32,
     /// When the bytes being worked on came; one look at the clock a read.
     pub now: Instant,
@@ -199,6 +201,7 @@ impl<T> Wire<T> {
             send_queue: VecDeque::new(),
             last_peer_stream: 0,
             sent_since_ping: false,
+            probe: probe::Probe::default(),
             peer_max_streams: u32::MAX,
             now: Instant::now(),
             side,

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use super::probe::PROBE;
 use super::{Block, Event, Fault, MAX_BLOCK_FRAMES, RAPID_RESET, Side, Target, Wire, fatal};
 use crate::frame::{self, ErrorCode, FrameHeader, MAX_STREAM_ID, MAX_WINDOW, flag, kind, setting};
 
@@ -299,7 +300,13 @@ impl<T> Wire<T> {
         if !self.sent_since_ping {
             self.nuisance(1)?;
         }
-        frame::put_ping(self.out.buffer(), true, &data);
+        if data == PROBE && self.side == Side::Server {
+            self.probe.came(self.now, &mut self.out);
+        } else {
+            // Answers keep their order.
+            self.probe.answer(self.now, &mut self.out);
+            frame::put_ping(self.out.buffer(), true, &data);
+        }
         Ok(Event::Ping)
     }
 
