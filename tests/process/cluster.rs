@@ -161,6 +161,13 @@ impl Cluster {
         self.members[place].take().expect("it runs").kill();
     }
 
+    /// It stands still from now on, with its connections open.
+    pub fn freeze(&self, place: usize) {
+        let process = self.members[place].as_ref().expect("it runs").pid().to_string();
+        let signal = std::process::Command::new("kill").args(["-STOP", &process]).status();
+        assert!(signal.is_ok_and(|status| status.success()));
+    }
+
     pub fn restart(&mut self, place: usize) {
         self.members[place] = Some(self.plans[place].spawn());
     }

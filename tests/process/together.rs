@@ -401,9 +401,7 @@ async fn a_write_that_is_lost_with_its_leader_is_told_soon() {
         Cluster::start_with(folder.path(), None, &[("heartbeat-interval", "30"), ("election-timeout", "300")]);
     cluster.put(0, "before", "1").await;
     let leader = cluster.leader().await;
-    let frozen = cluster.members[leader].as_ref().expect("it runs").pid().to_string();
-    let signal = std::process::Command::new("kill").args(["-STOP", &frozen]).status();
-    assert!(signal.is_ok_and(|status| status.success()));
+    cluster.freeze(leader);
     let request = pb::PutRequest {
         key: "lost".into(),
         ..Default::default()
@@ -414,4 +412,23 @@ async fn a_write_that_is_lost_with_its_leader_is_told_soon() {
     if let Err(error) = told {
         assert!(error.contains("possibly due to previous leader failure"), "{error}");
     }
+}
+
+/// A lease must not run out under the next leader while its keep-alive waits for the one before.
+#[tokio::test]
+async fn what_a_frozen_leader_was_asked_of_leases_is_answered_by_the_next_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster =
+        Cluster::start_with(folder.path(), None, &[("heartbeat-interval", "30"), ("election-timeout", "300")]);
+    let grant = pb::LeaseGrantRequest { ttl: 600, id: 7 };
+    let _: pb::LeaseGrantResponse = cluster.ask(0, "/etcdserverpb.Lease/LeaseGrant", &grant).await;
+    let leader = cluster.leader().await;
+    cluster.freeze(leader);
+    let (other, renew) = ((leader + 1) % 3, pb::LeaseKeepAliveRequest { id: 7 });
+    let ask = pb::LeaseTimeToLiveRequest { id: 7, keys: false };
+    let (kept, left) = tokio::join!(
+        cluster.try_ask::<pb::LeaseKeepAliveResponse>(other, "/etcdserverpb.Lease/LeaseKeepAlive", &renew),
+        cluster.try_ask::<pb::LeaseTimeToLiveResponse>(other, "/etcdserverpb.Lease/LeaseTimeToLive", &ask),
+    );
+    assert_eq!((kept.map(|kept| kept.ttl), left.map(|left| left.granted_ttl)), (Ok(600), Ok(600)));
 }

@@ -31,6 +31,7 @@ pub struct Leadership {
     lost: watch::Sender<bool>,
     /// This member has begun to lead.
     begun: Notify,
+    changed: Notify,
 }
 
 impl Default for Leadership {
@@ -39,6 +40,7 @@ impl Default for Leadership {
             elected: Mutex::new(None),
             lost: watch::Sender::new(false),
             begun: Notify::new(),
+            changed: Notify::new(),
         }
     }
 }
@@ -49,6 +51,7 @@ impl Leadership {
         if leader.0 != 0 {
             *self.elected.lock() = Some(Instant::now());
         }
+        self.changed.notify_waiters();
     }
 
     /// This member leads, and knows what is committed.
@@ -168,6 +171,23 @@ impl Node {
                     field("transferee-member-id", target.to_string()),
                 ],
             );
+        }
+    }
+
+    /// Waits for an answer of the leader as long as it is the leader: one that stands still never gives any. For
+    /// questions that may be asked twice.
+    pub(super) async fn while_led_by<T>(&self, leader: MemberId, answer: impl Future<Output = T>) -> Option<T> {
+        let mut answer = std::pin::pin!(answer);
+        loop {
+            let changed = self.leadership.changed.notified();
+            if self.progress.leader() != leader.0 {
+                return None;
+            }
+            tokio::select! {
+                biased;
+                answer = &mut answer => return Some(answer),
+                () = changed => {}
+            }
         }
     }
 

@@ -93,10 +93,10 @@ impl Node {
             } else {
                 let leader = self.wait_leader(deadline).await?;
                 for url in &leader.peer_urls {
-                    match self.peers.renew(url, id, left).await {
-                        Forwarded::Done(ttl) => return Ok(ttl),
-                        Forwarded::NotFound => return Ok(0),
-                        Forwarded::Failed(_) => {}
+                    match self.while_led_by(leader.id(), self.peers.renew(url, id, left)).await {
+                        Some(Forwarded::Done(ttl)) => return Ok(ttl),
+                        Some(Forwarded::NotFound) => return Ok(0),
+                        Some(Forwarded::Failed(_)) | None => {}
                     }
                 }
             }
@@ -143,10 +143,10 @@ impl Node {
             } else {
                 let leader = self.wait_leader(deadline).await?;
                 for url in &leader.peer_urls {
-                    match self.peers.time_to_live(url, id, keys, left).await {
-                        Forwarded::Done(found) => return Ok(Some(found)),
-                        Forwarded::NotFound => return Ok(None),
-                        Forwarded::Failed(_) => {}
+                    match self.while_led_by(leader.id(), self.peers.time_to_live(url, id, keys, left)).await {
+                        Some(Forwarded::Done(found)) => return Ok(Some(found)),
+                        Some(Forwarded::NotFound) => return Ok(None),
+                        Some(Forwarded::Failed(_)) | None => {}
                     }
                 }
             }

@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 
 use super::Peers;
 use super::client::Call;
+use crate::log::{self, field};
 
 pub(super) const PATH: &str = "/leases/batch";
 pub(super) const CONTENT_TYPE: &str = "application/octet-stream";
@@ -73,20 +74,30 @@ impl Peers {
 
     async fn carry_renewals(self, url: String, limit: Duration) {
         while let Some(renewals) = self.renewals.next(&url) {
-            let call = Call::post(PATH, CONTENT_TYPE, encode(renewals.iter().map(|(id, _)| id.0)));
-            let answer = self.ask(&url, &call, limit).await.ok();
-            let ttls = answer
-                .filter(|answer| answer.status.is_success())
-                .and_then(|answer| decode(&answer.body));
-            let Some(ttls) = ttls.filter(|ttls| ttls.len() == renewals.len()) else {
-                self.renewals.0.lock().insert(url, Line::Failed(Instant::now()));
-                return;
+            let ttls = match self.ask_renewals(&url, &renewals, limit).await {
+                Ok(ttls) => ttls,
+                Err(reason) => {
+                    log::info(
+                        "keep-alives go to the leader one by one for a while",
+                        &[field("leader-url", url.clone()), field("reason", reason)],
+                    );
+                    self.renewals.0.lock().insert(url, Line::Failed(Instant::now()));
+                    return;
+                }
             };
             for ((_, sender), ttl) in renewals.into_iter().zip(ttls) {
                 // Its client may have gone.
                 let _ = sender.send(ttl);
             }
         }
+    }
+
+    async fn ask_renewals(&self, url: &str, renewals: &[Renewal], limit: Duration) -> Result<Vec<i64>, String> {
+        let call = Call::post(PATH, CONTENT_TYPE, encode(renewals.iter().map(|(id, _)| id.0)));
+        let answer = self.ask(url, &call, limit).await.map_err(|error| error.to_string())?;
+        decode(&answer.body)
+            .filter(|ttls| answer.status.is_success() && ttls.len() == renewals.len())
+            .ok_or_else(|| format!("{PATH} answered {} with {} bytes", answer.status, answer.body.len()))
     }
 }
 
