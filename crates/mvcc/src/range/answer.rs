@@ -7,6 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::encode_varint;
 
+use super::PACKED_BYTES;
 use crate::MvccError;
 use crate::kv;
 
@@ -52,14 +53,14 @@ impl RangeAnswer {
         out.freeze()
     }
 
-    /// The same in pieces: what is sent of a long answer need not be kept until its end is. A pair that is as long as a
-    /// piece is one, shared instead of copied. Parts of an answer may come without a header.
+    /// The same in pieces: what is sent of a long answer need not be kept until its end is. A pair with a buffer of its
+    /// own is one, shared instead of copied. Parts of an answer may come without a header.
     pub fn encode_in_pieces(&self, header: Option<ResponseHeader>) -> Vec<Bytes> {
         let mut pieces = Vec::with_capacity(self.len_hint() / PIECE_BYTES + 1);
         let mut piece = BytesMut::with_capacity(PIECE_BYTES);
         self.put(header, |part| {
             if let Part::Pair(pair) = part
-                && pair.len() >= PIECE_BYTES
+                && pair.len() > PACKED_BYTES
             {
                 pieces.push(piece.split().freeze());
                 pieces.push(pair.clone());
