@@ -349,17 +349,7 @@ async fn what_was_acknowledged_after_a_failed_sync_outlives_the_machine() {
         assert_eq!(member.ended(Duration::from_secs(30)).code(), Some(1));
         disk.run("rm host/full").expect("makes room");
 
-        let member = plan.try_start().unwrap_or_else(|end| {
-            // The ext4 of some kernels lets nobody read what it failed to write until it is mounted again. That must not
-            // be taken for the end of the log.
-            assert!(
-                disk.run("cat disk/data/member/*/* >/dev/null").is_err(),
-                "all can be read, but {end}"
-            );
-            assert!(end.lines().last().is_some_and(|line| line.contains("Input/output error")), "{end}");
-            disk.mount_again();
-            plan.start()
-        });
+        let member = plan.start();
         let client = connect(&member.endpoint).await.expect("a connection");
         check_all(&client, &acknowledged, bytes).await;
         for n in acknowledged.len()..acknowledged.len() + 20 {

@@ -108,16 +108,11 @@ impl Plan {
 
     /// Starts it and waits until it serves.
     pub fn start(&self) -> Member {
-        self.try_start().unwrap_or_else(|end| panic!("{end}"))
-    }
-
-    /// The same; or how it ended before that, with its log.
-    pub fn try_start(&self) -> Result<Member, String> {
         let mut member = self.spawn();
         let begun = Instant::now();
         while !healthy(&member.endpoint) {
             if let Some(status) = member.child.try_wait().expect("the child can be asked") {
-                return Err(format!("etcd ended with {status} before it served:\n{}", member.log_text()));
+                panic!("etcd ended with {status} before it served:\n{}", member.log_text());
             }
             assert!(
                 begun.elapsed() < Duration::from_secs(60),
@@ -126,7 +121,7 @@ impl Plan {
             );
             std::thread::sleep(Duration::from_millis(5));
         }
-        Ok(member)
+        member
     }
 }
 

@@ -230,7 +230,6 @@ impl ReadView {
     /// The hash of `Maintenance.Hash` (CRC-32C over all buckets but what differs from member to member). Go takes it
     /// after a commit; here the batches not in the file count as if they were.
     pub fn hash(&self) -> Result<u32, BackendError> {
-        let _ahead = self.state.base.read_ahead();
         let mut hash = 0;
         for name in self.state.base.buckets()? {
             hash = crc32c::crc32c_append(hash, name);

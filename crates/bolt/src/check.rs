@@ -140,7 +140,6 @@ pub(crate) fn check(version: &Version) -> CheckReport {
     check_metas(version, &mut report.faults);
     let mark = version.meta.mark;
     let freed = stored_free_pages(version, &mut report);
-    let _ahead = version.read_ahead();
     let mut walk = Walk::new(version, freed.as_ref(), |fault| {
         report.faults.push(fault);
         if report.faults.len() < CheckReport::MAX_FAULTS {

@@ -57,7 +57,6 @@ pub fn compact_into(
         tx_keys: tx_keys.max(1),
         names: Vec::new(),
     };
-    let _ahead = source.read_ahead();
     copy.bucket(&source.root())?;
     if let Some(tx) = copy.tx.take() {
         tx.commit()?;

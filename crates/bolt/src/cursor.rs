@@ -9,6 +9,9 @@ use crate::{Bucket, PageError};
 /// A key and its value. The value of a nested bucket is given as empty.
 pub type Element<'t> = (&'t [u8], &'t [u8]);
 
+/// Who has gone forward through so many pages is taken to go on.
+const LONG_RUN: u64 = 256;
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Direction {
     Forward,
@@ -160,9 +163,21 @@ impl<'t> Cursor<'t> {
         if self.stack.len() >= MAX_DEPTH || self.entered > version.meta.mark + MAX_DEPTH as u64 {
             return Err(version.circle(child, version.meta.mark));
         }
+        if self.entered >= LONG_RUN && self.direction == Direction::Forward {
+            self.read_ahead();
+        }
         let child = version.node(child)?;
         self.push(child);
         Ok(())
+    }
+
+    fn read_ahead(&self) {
+        // At first the branch above as well: that asks for the children of this one and of the next ones.
+        let begins = self.entered == LONG_RUN;
+        let levels = if begins { 2 } else { 1 };
+        for (branch, index) in &self.stack[self.stack.len().saturating_sub(levels)..] {
+            self.bucket.version.read_ahead(branch, *index, begins || *index == 0);
+        }
     }
 
     #[inline]

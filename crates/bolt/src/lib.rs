@@ -17,11 +17,13 @@
 //! | `version` | what a reader holds: a meta, a map, and how a page is found in them |
 //! | `read`, `cursor`, `stats` | buckets, keys and cursors of a committed state |
 //! | `walk`, `check` | every page from the roots down; the faults that may be found |
+//! | `ahead` | which pages a long read will need next |
 //! | `freelist` | which pages are free, which will be, and which to take |
 //! | `open`, `db` | opening, creating, the one writer |
 //! | `write`, `tree`, `spill`, `commit` | the changes of a transaction, and their way to the disk |
 //! | `reclaim`, `join`, `compact`, `image` | giving space back, copying into a new file, the snapshot image |
 
+mod ahead;
 mod check;
 mod commit;
 mod compact;
@@ -52,7 +54,6 @@ pub use error::{CommitError, OpenError, PageError, PageFault, TxError};
 pub use read::{Bucket, ReadTx};
 pub use reclaim::Reclaimed;
 pub use stats::BucketStats;
-pub use version::ReadAhead;
 pub use write::{BucketId, CommitStats, WriteTx};
 
 /// The longest key, in bytes.

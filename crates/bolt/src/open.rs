@@ -231,7 +231,6 @@ fn read_meta(path: &Path, file: &dyn DiskFile, offset: u64) -> Result<Result<Met
 /// Walks the whole tree and refuses the file at any fault, as Go does when it has no stored list. Returns the pages
 /// reached.
 fn walk(version: &Version) -> Result<PageSet, OpenError> {
-    let _ahead = version.read_ahead();
     let mut faults: Vec<Fault> = Vec::new();
     let mut walk = Walk::new(version, None, |fault| {
         faults.push(fault);

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use crate::page::{Leaf, MAX_DEPTH, NodeRef};
-use crate::version::{ReadAhead, Root, Version};
+use crate::version::{Root, Version};
 use crate::{BucketStats, CheckReport, Cursor, PageError};
 
 /// A committed state, unchanged for as long as this lives. Cheap to clone; may be used from any thread.
@@ -47,11 +47,6 @@ impl ReadTx {
     /// The page size of the file, in bytes.
     pub fn page_size(&self) -> usize {
         self.version.handle.page_size
-    }
-
-    /// To be held while all of it is read.
-    pub fn read_ahead(&self) -> ReadAhead<'_> {
-        self.version.read_ahead()
     }
 
     /// Hands over the database image (`docs/data-directory.md#snapshot-files`) piece by piece, exactly [`ReadTx::size`]

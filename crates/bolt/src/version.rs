@@ -30,22 +30,7 @@ pub(crate) enum Root<'a> {
     Inline(NodeRef<'a>),
 }
 
-/// While it lives, the system reads ahead in the file.
-pub struct ReadAhead<'v>(&'v dyn Map);
-
-impl Drop for ReadAhead<'_> {
-    fn drop(&mut self) {
-        self.0.read_ahead(false);
-    }
-}
-
 impl Version {
-    /// For who reads all of it: a file that is not in memory comes many times as fast.
-    pub fn read_ahead(&self) -> ReadAhead<'_> {
-        self.map.read_ahead(true);
-        ReadAhead(&*self.map)
-    }
-
     #[cold]
     pub fn fault(&self, page: PageId, fault: PageFault) -> PageError {
         PageError::new(&self.handle.path, page, fault)

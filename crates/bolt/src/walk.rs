@@ -85,6 +85,8 @@ pub(crate) struct Walk<'v, F: FnMut(Fault) -> Keep> {
     buckets: Vec<Root<'v>>,
     stack: Vec<PageId>,
     stopped: bool,
+    /// No pages are passed over: it pays to read ahead.
+    whole: bool,
 }
 
 impl<'v, F: FnMut(Fault) -> Keep> Walk<'v, F> {
@@ -101,11 +103,13 @@ impl<'v, F: FnMut(Fault) -> Keep> Walk<'v, F> {
             buckets: Vec::new(),
             stack: Vec::new(),
             stopped: false,
+            whole: true,
         }
     }
 
     /// Does not enter these pages.
     pub fn pass_over(&mut self, pages: &PageSet) {
+        self.whole = false;
         let reached = &mut self.reached.0;
         reached.resize(reached.len().max(pages.0.len()), 0);
         reached.iter_mut().zip(&pages.0).for_each(|(reached, known)| *reached |= known);
@@ -239,6 +243,9 @@ impl<'v, F: FnMut(Fault) -> Keep> Walk<'v, F> {
             };
             self.order(node.child(index), "branch", index, key, highest, max);
             let next = if index + 1 < node.count { node.key(index + 1) } else { max };
+            if self.whole {
+                self.version.read_ahead(node, index, index == 0);
+            }
             found = self.page(node.child(index), Some(key), next);
             if self.stopped {
                 return None;

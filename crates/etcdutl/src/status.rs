@@ -33,7 +33,6 @@ pub struct Status {
 pub fn status(disk: &DynDisk, path: &Path) -> Result<Status, Failure> {
     let db = files::open_to_read(disk, path)?;
     let tx = db.begin_read();
-    let _ahead = tx.read_ahead();
     let report = tx.check();
     if !report.is_clean() {
         let faults: Vec<String> = report.faults.iter().map(ToString::to_string).collect();

@@ -120,7 +120,6 @@ impl Core {
                 // The index may have lost what this revision needs, or the view what it would count.
                 continue;
             }
-            let _ahead = view.base().read_ahead();
             let mut hasher = Hasher::new(compacted, at, &keep);
             let mut odd = None;
             let end = Revision::new(at.saturating_add(1), 0).to_key();

@@ -38,7 +38,6 @@ pub(crate) fn restore(backend: Backend, attach: &mut dyn FnMut(LeaseId, Bytes)) 
     let scheduled = compact_revision(&view, schema::SCHEDULED_COMPACT)?;
     let finished = compact_revision(&view, schema::FINISHED_COMPACT)?;
     let index = KeyIndex::new();
-    let _ahead = view.base().read_ahead();
     let newest = Entries::new(&view)?.read_into(&index, attach)?;
 
     let previous = finished.unwrap_or(-1);

@@ -1,6 +1,7 @@
 //! The door to the disk: what a storage crate may do to files, and what each call promises about a power cut.
 
 use std::io;
+use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::path::Path;
 use std::sync::Arc;
@@ -157,7 +158,7 @@ pub trait Map: Send + Sync + 'static {
     /// If the range lies beyond the map.
     #[allow(unsafe_code)] // what a file holds is not the map's to promise
     unsafe fn slice(&self, offset: usize, len: usize) -> &[u8];
-    /// One more reader begins to read all of it, or ends: meanwhile the system is asked to read ahead. Else it fetches
-    /// single pages, which is right for who looks here and there.
-    fn read_ahead(&self, begins: bool);
+    /// Has the system begin to fetch bytes that will be read soon. Else it fetches single pages when they are touched,
+    /// which is right for who looks here and there.
+    fn read_ahead(&self, bytes: Range<usize>);
 }

@@ -1,15 +1,18 @@
 //! The real disk, clock and chance, by way of the operating system. Linux semantics (OFD locks, fdatasync).
 #![allow(unsafe_code)] // memory maps; each use says why it holds
 
+mod lost;
+
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use rustix::io::Errno;
 
 use crate::disk::copy_through_memory;
@@ -48,6 +51,7 @@ impl Disk for OsDisk {
             file: options.open(path)?,
             path: path.to_owned(),
             no_sync: self.no_sync,
+            settled: AtomicBool::new(false),
         }))
     }
 
@@ -101,6 +105,8 @@ struct OsFile {
     file: File,
     path: PathBuf,
     no_sync: bool,
+    /// Reads are to find what the disk holds.
+    settled: AtomicBool,
 }
 
 impl OsFile {
@@ -117,6 +123,11 @@ impl DiskFile for OsFile {
         loop {
             match self.file.read_at(buf, offset) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) if error.raw_os_error() == Some(libc::EIO) && self.settled.load(Ordering::Relaxed) => {
+                    let zeros = buf.len().min(lost::without_place(&self.file, offset).ok_or(error)? as usize);
+                    buf[..zeros].fill(0);
+                    return Ok(zeros);
+                }
                 other => return other,
             }
         }
@@ -147,7 +158,9 @@ impl DiskFile for OsFile {
         }
         // Where earlier writes fail only now, they are forgotten, as those are that have failed before. The second time
         // nothing is left of them: what fails then is the disk.
-        self.settle_once().or_else(|_| self.settle_once())
+        self.settle_once().or_else(|_| self.settle_once())?;
+        self.settled.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     fn begin_sync(&self, offset: u64, len: u64) {
@@ -229,7 +242,6 @@ impl DiskFile for OsFile {
         Ok(Arc::new(OsMap {
             address: address.cast(),
             len,
-            reading_ahead: Mutex::new(0),
         }))
     }
 
@@ -241,8 +253,6 @@ impl DiskFile for OsFile {
 struct OsMap {
     address: *const u8,
     len: usize,
-    /// How many read all of it now.
-    reading_ahead: Mutex<usize>,
 }
 
 // SAFETY: the mapping is read-only through this type and lives until drop; sharing an address between threads is sound.
@@ -266,13 +276,15 @@ impl Map for OsMap {
         unsafe { std::slice::from_raw_parts(self.address.add(offset), len) }
     }
 
-    fn read_ahead(&self, begins: bool) {
+    fn read_ahead(&self, bytes: Range<usize>) {
         use rustix::mm::{Advice, madvise};
-        let mut readers = self.reading_ahead.lock();
-        *readers = if begins { *readers + 1 } else { *readers - 1 };
-        let advice = if *readers > 0 { Advice::Sequential } else { Advice::Random };
-        // SAFETY: exactly our mapping; advice changes no content. A refusal costs speed only.
-        let _ = unsafe { madvise(self.address.cast_mut().cast(), self.len, advice) };
+        // Of one call Linux takes only as much as it reads ahead by itself, which is this much by default.
+        const PIECE: usize = 128 << 10;
+        let (start, end) = (bytes.start - bytes.start % rustix::param::page_size(), bytes.end.min(self.len));
+        for at in (start..end).step_by(PIECE) {
+            // SAFETY: inside our mapping; advice changes no content. A refusal costs speed only.
+            let _ = unsafe { madvise(self.address.add(at).cast_mut().cast(), PIECE.min(end - at), Advice::WillNeed) };
+        }
     }
 }
 

@@ -476,5 +476,5 @@ impl Map for SimMap {
         unsafe { self.node.bytes.slice(offset, len) }
     }
 
-    fn read_ahead(&self, _begins: bool) {}
+    fn read_ahead(&self, _bytes: std::ops::Range<usize>) {}
 }

@@ -1,0 +1,128 @@
+//! For who reads a tree in key order: the pages that come next are asked for before they are needed.
+//!
+//! The system's own read-ahead follows the file, but in a file whose pages have been reused the next one of the tree
+//! lies anywhere. Where such a file does not fit the memory, that reads it many times over.
+
+use std::ops::Range;
+
+use crate::page::{NodeRef, PageId};
+use crate::version::Version;
+
+/// So many children ahead of the reader, what lies right below them is asked for.
+const LEAD: usize = 4;
+/// Pages with no more than this between them are read in one go, which costs a disk less than two requests.
+const GAP_BYTES: usize = 32 << 10;
+
+impl Version {
+    /// A reader is about to enter this child of a branch. `begins`: it has not said so of the child before.
+    pub fn read_ahead(&self, branch: &NodeRef<'_>, index: usize, begins: bool) {
+        let from = if begins { index } else { index + LEAD };
+        for child in from..branch.count.min(index + LEAD + 1) {
+            self.ask_below(branch.child(child));
+        }
+    }
+
+    /// Asks for what only a page itself can tell: its overflow pages and its children.
+    fn ask_below(&self, id: PageId) {
+        // Damage is for the reader to report, when it gets there.
+        let Ok((header, data)) = self.raw(id) else { return };
+        self.ask_for(id + 1..id + 1 + u64::from(header.overflow));
+        let Some(branch) = NodeRef::new(data, id).filter(|node| !node.is_leaf) else {
+            return;
+        };
+        let mut children: Vec<PageId> = (0..branch.count).map(|index| branch.child(index)).collect();
+        children.retain(|child| *child < self.meta.mark);
+        children.sort_unstable();
+        let gap = (GAP_BYTES / self.handle.page_size) as u64;
+        for near in children.chunk_by(|one, next| next - one <= gap + 1) {
+            self.ask_for(near[0]..near[near.len() - 1] + 1);
+        }
+    }
+
+    fn ask_for(&self, pages: Range<PageId>) {
+        if !pages.is_empty() {
+            let offset = |id| id as usize * self.handle.page_size;
+            self.map.read_ahead(offset(pages.start)..offset(pages.end));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::sync::Arc;
+
+    use parking_lot::Mutex;
+    use world::Map;
+    use world::sim::SimDisk;
+
+    use super::*;
+    use crate::{Db, Options, ReadTx};
+
+    const PAGE: usize = 4096;
+    const KEYS: u32 = 12_000;
+
+    /// A map of which nothing is in memory at first.
+    struct Cold {
+        map: Arc<dyn Map>,
+        asked: Mutex<BTreeSet<usize>>,
+        missed: Mutex<BTreeSet<usize>>,
+    }
+
+    #[allow(unsafe_code)] // hands the caller's promise on
+    impl Map for Cold {
+        fn len(&self) -> usize {
+            self.map.len()
+        }
+
+        unsafe fn slice(&self, offset: usize, len: usize) -> &[u8] {
+            if !self.asked.lock().contains(&(offset / PAGE)) {
+                self.missed.lock().insert(offset / PAGE);
+            }
+            // SAFETY: as promised by the caller.
+            unsafe { self.map.slice(offset, len) }
+        }
+
+        fn read_ahead(&self, bytes: Range<usize>) {
+            self.asked.lock().extend(bytes.start / PAGE..bytes.end / PAGE);
+        }
+    }
+
+    /// How many pages `read` asks for ahead, and for how many it has to wait.
+    fn pages(db: &Db, read: impl Fn(&ReadTx)) -> (usize, usize) {
+        let warm = db.begin_read();
+        let cold = Arc::new(Cold {
+            map: warm.version.map.clone(),
+            asked: Mutex::default(),
+            missed: Mutex::default(),
+        });
+        let (meta, map, handle) = (warm.version.meta, cold.clone(), warm.version.handle.clone());
+        let version = Arc::new(Version { meta, map, handle });
+        read(&ReadTx { version });
+        (cold.asked.lock().len(), cold.missed.lock().len())
+    }
+
+    #[test]
+    fn who_reads_much_finds_scattered_pages_asked_for() {
+        let db = Db::open(&SimDisk::new().dyn_disk(), "/db".as_ref(), Options::default()).unwrap();
+        for round in 0..20 {
+            let mut tx = db.begin_write();
+            let bucket = tx.create_bucket_if_missing(&[b"key"]).unwrap();
+            for n in round * KEYS / 20..(round + 1) * KEYS / 20 {
+                tx.put(bucket, &(n * 7919 % KEYS).to_be_bytes(), &[7; 1000]).unwrap();
+            }
+            tx.commit().unwrap();
+        }
+        let scan = |keys| {
+            pages(&db, |tx| {
+                let mut cursor = tx.root().bucket(b"key").unwrap().unwrap().cursor();
+                cursor.seek(&500u32.to_be_bytes()).unwrap();
+                assert!((0..keys).all(|_| cursor.next().unwrap().is_some()));
+            })
+        };
+        assert_eq!(scan(100).0, 0, "who reads little fetches nothing else");
+        for (asked, missed) in [scan(KEYS - 501), pages(&db, |tx| assert!(tx.check().is_clean()))] {
+            assert!(missed * 10 < asked, "{missed} pages came one by one, {asked} ahead");
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Blocks that a failed sync never gave a place on the disk.
+//!
+//! The disk has a hole there. The ext4 of some kernels goes on counting them as delayed, and answers each read with an
+//! error until it is mounted again. Then it shows zeros.
+
+use std::fs::File;
+use std::os::fd::AsRawFd;
+
+use rustix::fs::fstatfs;
+
+/// As in `linux/fs.h`, `linux/fiemap.h` and `linux/magic.h`.
+const FS_IOC_FIEMAP: u32 = 0xC020_660B;
+const FIEMAP_EXTENT_DELALLOC: u32 = 4;
+const EXT4_SUPER_MAGIC: u16 = 0xEF53;
+
+#[derive(Default)]
+#[repr(C)]
+struct Fiemap {
+    start: u64,
+    length: u64,
+    flags: u32,
+    mapped_extents: u32,
+    extent_count: u32,
+    reserved: u32,
+    extent: Extent,
+}
+
+#[derive(Default)]
+#[repr(C)]
+struct Extent {
+    logical: u64,
+    physical: u64,
+    length: u64,
+    reserved64: [u64; 2],
+    flags: u32,
+    reserved: [u32; 3],
+}
+
+/// If the block at `offset` has no place on the disk: the bytes from there to its end. A bad sector has a place.
+pub(super) fn without_place(file: &File, offset: u64) -> Option<u64> {
+    // Where blocks are copied on write, one that is delayed may hide an older one.
+    let system = fstatfs(file).ok().filter(|system| system.f_type == EXT4_SUPER_MAGIC.into())?;
+    let mut map = Fiemap {
+        start: offset,
+        length: 1,
+        extent_count: 1,
+        ..Fiemap::default()
+    };
+    // SAFETY: `map` is a `struct fiemap` with room for as many extents as it says, and outlives the call.
+    let told = unsafe { libc::ioctl(file.as_raw_fd(), FS_IOC_FIEMAP as _, &raw mut map) } == 0;
+    let delayed = told && map.extent.logical <= offset && map.extent.flags & FIEMAP_EXTENT_DELALLOC != 0;
+    let end = (offset + 1)
+        .next_multiple_of(system.f_bsize as u64)
+        .min(file.metadata().ok()?.len());
+    delayed.then(|| end.saturating_sub(offset))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt;
+
+    use super::*;
+
+    /// Lost blocks are made in `tests/process/disk.rs`.
+    #[test]
+    fn what_was_synced_once_has_a_place() {
+        let file = tempfile::tempfile().unwrap();
+        file.write_all_at(&[1; 5000], 0).unwrap();
+        file.sync_data().unwrap();
+        file.write_all_at(&[2; 100_000], 5000).unwrap();
+        assert_eq!([0, 4999, 5000].map(|offset| without_place(&file, offset)), [None; 3]);
+    }
+}
