@@ -300,12 +300,15 @@ async fn emptied(server: &Server, size: usize) -> anyhow::Result<Figures> {
     let client = load::connect(server.endpoint()).await?;
     let (before, begun) = (server.cost()?, Instant::now());
     fill(&server.endpoints, size, value()).await?;
-    let all = pb::DeleteRangeRequest {
-        key: Bytes::from_static(&[0]),
-        range_end: Bytes::from_static(&[0]),
-        ..Default::default()
-    };
-    let _: pb::DeleteRangeResponse = call(&client, DELETE, &all).await?;
+    // A tenth of the namespaces at a time: etcd's request times out over a million keys.
+    for range_end in (1..10).map(|tenth| key(tenth * 100)).chain([Bytes::from_static(&[0])]) {
+        let part = pb::DeleteRangeRequest {
+            key: Bytes::from_static(&[0]),
+            range_end,
+            ..Default::default()
+        };
+        let _: pb::DeleteRangeResponse = call(&client, DELETE, &part).await?;
+    }
     compact_all(&client).await?;
     let figures = job(begun, size, before, server.cost()?);
     Ok(Figures {

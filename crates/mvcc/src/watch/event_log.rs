@@ -65,10 +65,14 @@ impl EventLog {
     }
 
     /// Hands out what has been routed while there is too much here (the newest transaction alone may be), to be dropped
-    /// without a lock.
-    pub fn release(&mut self, routed: i64) -> Vec<Arc<LoggedTxn>> {
+    /// without a lock. Also what is compacted: nobody may read it, and it lies strewn over the memory that the
+    /// compaction frees.
+    pub fn release(&mut self, routed: i64, compacted: i64) -> Vec<Arc<LoggedTxn>> {
         let mut released = Vec::new();
-        while self.size > MOST_BYTES && self.txns.front().is_some_and(|txn| txn.revision <= routed) {
+        while let Some(txn) = self.txns.front()
+            && txn.revision <= routed
+            && (self.size > MOST_BYTES || txn.revision < compacted)
+        {
             released.extend(self.forget_oldest());
         }
         released

@@ -176,7 +176,7 @@ impl WatchHub {
             let txns = {
                 let mut log = self.log.lock();
                 if log.head() == state.routed {
-                    let released = log.release(state.routed);
+                    let released = log.release(state.routed, self.compact_revision());
                     drop((log, state));
                     drop(released);
                     return;

@@ -218,3 +218,17 @@ fn members_keep_their_seats() {
     left.into_iter().for_each(|member| router.remove(member));
     assert_eq!(router.len(), 0);
 }
+
+#[test]
+fn compacted_events_leave_the_memory_once_they_are_routed() {
+    let mut store = with_past(0, 1).store;
+    let client = store.stream();
+    client.create(watch(b"k", b"l"));
+    for number in 0..5 {
+        store.write(&[(&name(number)[..], Some(&b"v"[..]))]);
+    }
+    store.hub.compacted(store.revision);
+    store.hub.pump();
+    assert_eq!(store.hub.log.lock().begin(), store.revision - 1);
+    assert_eq!(client.receive(&store).iter().map(|answer| answer.events.len()).sum::<usize>(), 5);
+}
