@@ -35,18 +35,19 @@ fn every_named_path_exists() {
     }
 }
 
-/// What a text like `256 MiB`, `5 s` or `1024 answers` begins with, in bytes, seconds or pieces.
+/// What a text like `256 MiB`, `5 s` or `1024 answers` begins with, in bytes, milliseconds or pieces.
 fn amount(text: &str) -> Option<u64> {
     let mut words = text.split_whitespace();
     let number: u64 = words.next()?.parse().ok()?;
-    Some(match words.next() {
+    Some(match words.next().map(|unit| unit.trim_end_matches([',', ';', ':'])) {
         Some("KiB") => number << 10,
         Some("MiB") => number << 20,
+        Some("s") => number * 1000,
         _ => number,
     })
 }
 
-/// The value of a constant or field in a source, as far as it is products and shifts of numbers; times in seconds.
+/// The value of a constant or field in a source, as far as it is products and shifts of numbers; times in ms.
 fn value(source: &str, name: &str) -> Option<u64> {
     let place = format!("{name}: ");
     let definitions = source.lines().filter_map(|line| line.split_once(&place));
@@ -57,9 +58,9 @@ fn value(source: &str, name: &str) -> Option<u64> {
     let number = |text: &str| text.trim().replace('_', "").parse::<u64>().ok();
     text.filter_map(|text| {
         let text = text
-            .strip_prefix("Duration::from_secs(")
-            .and_then(|text| text.strip_suffix(')'))
-            .unwrap_or(text);
+            .replace("Duration::from_secs(", "1000 * ")
+            .replace("Duration::from_millis(", "");
+        let text = text.trim_end_matches(')');
         match text.split_once("<<") {
             Some((left, right)) => Some(number(left)? << number(right)?),
             None => text.split('*').map(number).product(),
