@@ -163,9 +163,7 @@ impl Cluster {
 
     /// It stands still from now on, with its connections open.
     pub fn freeze(&self, place: usize) {
-        let process = self.members[place].as_ref().expect("it runs").pid().to_string();
-        let signal = std::process::Command::new("kill").args(["-STOP", &process]).status();
-        assert!(signal.is_ok_and(|status| status.success()));
+        self.members[place].as_ref().expect("it runs").signal("-STOP");
     }
 
     pub fn restart(&mut self, place: usize) {

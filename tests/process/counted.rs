@@ -173,9 +173,7 @@ impl Watched {
     }
 
     fn signal(&self, place: usize, name: &str) {
-        let pid = self.members[place].as_ref().expect("it runs").pid();
-        let sent = std::process::Command::new("kill").args([name, &pid.to_string()]).status();
-        assert!(sent.expect("kill runs").success());
+        self.members[place].as_ref().expect("it runs").signal(name);
     }
 
     fn failpoint(&self, place: usize, name: &str, terms: &str) {

@@ -1,7 +1,6 @@
 //! What happens to members among others.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use api::pb::etcdserverpb as pb;
@@ -69,10 +68,7 @@ pub async fn freeze(folder: &Path) {
     let compared = || (0..3).any(|place| cluster.log(place).contains("finished compaction hash check"));
     until(async || so(compared(), "not compared"), || cluster.log(0)).await;
     let leader = cluster.leader().await;
-    let signal = |name: &str| {
-        let pid = cluster.members[leader].as_ref().expect("it runs").pid().to_string();
-        assert!(Command::new("kill").args([name, &pid]).status().expect("kill runs").success());
-    };
+    let signal = |name| cluster.members[leader].as_ref().expect("it runs").signal(name);
     let late = || cluster.log(leader).contains("failed to send out heartbeat");
     let begun = Instant::now();
     while !late() {

@@ -14,6 +14,7 @@ use tokio::sync::{Notify, watch};
 
 use super::Node;
 use crate::log::{self, field};
+use crate::peers::Forwarded;
 use crate::threads::RaftCommand;
 
 /// Streams are cut only when there has been no leader for so many elections: to open them again costs more than to
@@ -176,16 +177,20 @@ impl Node {
 
     /// Waits for an answer of the leader as long as it is the leader: one that stands still never gives any. For
     /// questions that may be asked twice.
-    pub(super) async fn while_led_by<T>(&self, leader: MemberId, answer: impl Future<Output = T>) -> Option<T> {
+    pub(super) async fn while_led_by<T>(
+        &self,
+        leader: MemberId,
+        answer: impl Future<Output = Forwarded<T>>,
+    ) -> Forwarded<T> {
         let mut answer = std::pin::pin!(answer);
         loop {
             let changed = self.leadership.changed.notified();
             if self.progress.leader() != leader.0 {
-                return None;
+                return Forwarded::Failed(Error::NotLeader.to_string());
             }
             tokio::select! {
                 biased;
-                answer = &mut answer => return Some(answer),
+                answer = &mut answer => return answer,
                 () = changed => {}
             }
         }

@@ -94,9 +94,9 @@ impl Node {
                 let leader = self.wait_leader(deadline).await?;
                 for url in &leader.peer_urls {
                     match self.while_led_by(leader.id(), self.peers.renew(url, id, left)).await {
-                        Some(Forwarded::Done(ttl)) => return Ok(ttl),
-                        Some(Forwarded::NotFound) => return Ok(0),
-                        Some(Forwarded::Failed(_)) | None => {}
+                        Forwarded::Done(ttl) => return Ok(ttl),
+                        Forwarded::NotFound => return Ok(0),
+                        Forwarded::Failed(_) => {}
                     }
                 }
             }
@@ -144,9 +144,9 @@ impl Node {
                 let leader = self.wait_leader(deadline).await?;
                 for url in &leader.peer_urls {
                     match self.while_led_by(leader.id(), self.peers.time_to_live(url, id, keys, left)).await {
-                        Some(Forwarded::Done(found)) => return Ok(Some(found)),
-                        Some(Forwarded::NotFound) => return Ok(None),
-                        Some(Forwarded::Failed(_)) | None => {}
+                        Forwarded::Done(found) => return Ok(Some(found)),
+                        Forwarded::NotFound => return Ok(None),
+                        Forwarded::Failed(_) => {}
                     }
                 }
             }
