@@ -3,6 +3,7 @@
 //! Checks every frame against RFC 9113 and keeps both sides' windows; never looks into a header list or a message (the
 //! roles do).
 
+mod autotune;
 mod probe;
 mod receive;
 mod send;
@@ -167,6 +168,7 @@ pub(crate) struct Wire<T> {
     settings_seen: bool,
     next_own_stream: u32,
     calm: Calm,
+    autotune: autotune::Autotune,
 }
 
 impl<T> Wire<T> {
@@ -218,6 +220,7 @@ impl<T> Wire<T> {
             peer_max_frame: frame::DEFAULT_MAX_FRAME,
             settings_seen: false,
             next_own_stream: 1,
+            autotune: autotune::Autotune::new(),
             calm: Calm {
                 left: NUISANCE_BURST,
                 filled: Instant::now(),

@@ -70,6 +70,7 @@ impl<T> Wire<T> {
             frame::put_window_update(self.out.buffer(), 0, self.recv_unacked);
             self.recv_unacked = 0;
         }
+        self.tune_windows(header.len);
         let end_stream = header.has(flag::END_STREAM);
         if data.is_empty() && !end_stream {
             self.nuisance(1)?;
@@ -234,6 +235,7 @@ impl<T> Wire<T> {
             return fatal(ErrorCode::PROTOCOL_ERROR, "SETTINGS on a stream");
         }
         if header.has(flag::ACK) {
+            self.autotune.acknowledged(self.now);
             return match payload.len() {
                 0 => Ok(Event::Nothing),
                 _ => fatal(ErrorCode::FRAME_SIZE_ERROR, "SETTINGS acknowledgement with a payload"),
