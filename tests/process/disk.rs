@@ -35,7 +35,7 @@ async fn get(client: &Client, key: &str) -> Option<Bytes> {
 }
 
 /// A plan whose failpoints are set over HTTP; the address of their pages.
-fn with_failpoints(folder: &Path) -> (Plan, String) {
+pub fn with_failpoints(folder: &Path) -> (Plan, String) {
     let mut plan = Plan::new(folder);
     let address = format!("127.0.0.1:{}", free_port());
     plan.environment = vec![("GOFAIL_HTTP".into(), address.clone())];
@@ -313,15 +313,23 @@ host/image disk
         if output.status.success() { Ok(()) } else { Err(text()) }
     }
 
+    /// A container's writable layer on this disk.
+    fn mount_overlay(&self) {
+        self.run("mkdir -p lower overlay disk/upper disk/work").expect("directories");
+        self.run("mount -t overlay -o lowerdir=lower,upperdir=disk/upper,workdir=disk/work none overlay")
+            .expect("overlayfs mounts");
+    }
+
     /// What only lay in memory is gone, as after a power cut.
     fn mount_again(&self) {
-        self.run("umount disk; mount -o loop host/image disk").expect("mounts again");
+        self.run("umount overlay || true; umount disk; mount -o loop host/image disk")
+            .expect("mounts again");
     }
 }
 
 impl Drop for ThinDisk {
     fn drop(&mut self) {
-        let _ = self.run("umount -l disk || true; umount -l host");
+        let _ = self.run("umount -l overlay disk || true; umount -l host");
     }
 }
 
@@ -330,13 +338,16 @@ impl Drop for ThinDisk {
 #[tokio::test]
 async fn what_was_acknowledged_after_a_failed_sync_outlives_the_machine() {
     // Either meets the full disk first: the log, or the database.
-    for (interval, bytes) in [("20s", 900_000), ("1ms", 90_000)] {
+    for (interval, bytes, mount) in [("20s", 900_000, "disk"), ("1ms", 90_000, "disk"), ("20s", 900_000, "overlay")] {
         let folder = tempfile::tempdir().expect("a folder");
         let Some(disk) = ThinDisk::new(folder.path()) else {
             return;
         };
         let mut plan = Plan::new(folder.path()).with(&[&format!("--backend-batch-interval={interval}")]);
-        plan.data = folder.path().join("disk/data");
+        plan.data = folder.path().join(mount).join("data");
+        if mount == "overlay" {
+            disk.mount_overlay();
+        }
         plan.log = folder.path().join("member.log");
         let mut member = plan.start();
         let client = connect(&member.endpoint).await.expect("a connection");
@@ -361,6 +372,9 @@ async fn what_was_acknowledged_after_a_failed_sync_outlives_the_machine() {
         }
         member.kill();
         disk.mount_again();
+        if mount == "overlay" {
+            disk.mount_overlay();
+        }
         let member = plan.start();
         let client = connect(&member.endpoint).await.expect("a connection");
         check_all(&client, &acknowledged, bytes).await;

@@ -6,12 +6,14 @@
 use std::fs::File;
 use std::os::fd::AsRawFd;
 
-use rustix::fs::fstatfs;
+use rustix::fs::{fstatfs, ioctl_getflags};
 
 /// As in `linux/fs.h`, `linux/fiemap.h` and `linux/magic.h`.
 const FS_IOC_FIEMAP: u32 = 0xC020_660B;
 const FIEMAP_EXTENT_DELALLOC: u32 = 4;
 const EXT4_SUPER_MAGIC: u16 = 0xEF53;
+const OVERLAYFS_SUPER_MAGIC: i32 = 0x794C_7630;
+const FS_EXTENT_FL: u32 = 0x8_0000;
 
 #[derive(Default)]
 #[repr(C)]
@@ -39,7 +41,12 @@ struct Extent {
 /// If the block at `offset` has no place on the disk: the bytes from there to its end. A bad sector has a place.
 pub(super) fn without_place(file: &File, offset: u64) -> Option<u64> {
     // Where blocks are copied on write, one that is delayed may hide an older one.
-    let system = fstatfs(file).ok().filter(|system| system.f_type == EXT4_SUPER_MAGIC.into())?;
+    // overlayfs hides the type of its upper layer, but passes on an inode flag that only ext4 sets.
+    let has_extents = || ioctl_getflags(file).is_ok_and(|flags| flags.bits() & FS_EXTENT_FL != 0);
+    let system = fstatfs(file).ok().filter(|system| {
+        system.f_type == EXT4_SUPER_MAGIC.into()
+            || system.f_type == OVERLAYFS_SUPER_MAGIC as rustix::fs::FsWord && has_extents()
+    })?;
     let mut map = Fiemap {
         start: offset,
         length: 1,
