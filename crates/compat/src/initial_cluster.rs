@@ -80,7 +80,7 @@ impl InitialCluster {
             return Some(wanted);
         }
         let parsed: Vec<Url> = wanted.iter().filter_map(|text| url::parse(text).ok()).collect();
-        let all_resolved = |urls: &[Url]| -> Option<Vec<String>> {
+        let all_resolved = |urls: &[Url]| -> Option<Vec<Vec<String>>> {
             let mut texts = urls
                 .iter()
                 .map(|url| resolved(url, deadline, tell).ok())
@@ -89,10 +89,9 @@ impl InitialCluster {
             Some(texts)
         };
         let wanted = all_resolved(&parsed)?;
-        let own = self
-            .members
-            .values()
-            .find(|own| own.len() == parsed.len() && all_resolved(own).as_ref() == Some(&wanted))?;
+        let own = self.members.values().find(|own| {
+            own.len() == parsed.len() && all_resolved(own).is_some_and(|own| mismatch(&own, &wanted).is_none())
+        })?;
         Some(texts(own))
     }
 
@@ -163,7 +162,7 @@ fn difference(a: &[Url], b: &[Url], tell: Tell) -> Option<String> {
         return None;
     }
     let deadline = Instant::now() + RESOLVE_DEADLINE;
-    let resolve = |urls: &[&Url]| -> Result<Vec<String>, String> {
+    let resolve = |urls: &[&Url]| -> Result<Vec<Vec<String>>, String> {
         let mut texts = urls
             .iter()
             .map(|url| resolved(url, deadline, tell))
@@ -173,11 +172,18 @@ fn difference(a: &[Url], b: &[Url], tell: Tell) -> Option<String> {
     };
     match (resolve(&a), resolve(&b)) {
         (Ok(a), Ok(b)) => {
-            let (a, b) = a.iter().zip(&b).find(|(a, b)| a != b)?;
+            let (a, b) = mismatch(&a, &b)?;
             Some(format!("resolved urls: {} != {}", quote(a), quote(b)))
         }
         (Err(error), _) | (_, Err(error)) => Some(error),
     }
+}
+
+/// The first pair of resolved URLs of which one shares no address with the other list.
+fn mismatch<'u>(a: &'u [Vec<String>], b: &'u [Vec<String>]) -> Option<(&'u String, &'u String)> {
+    let is_among = |one: &[String], all: &[Vec<String>]| all.iter().flatten().any(|text| one.contains(text));
+    let (one, other) = a.iter().zip(b).find(|(one, other)| !is_among(one, b) || !is_among(other, a))?;
+    one.first().zip(other.first())
 }
 
 /// A list of texts as Go's `%q` prints it.
@@ -200,15 +206,15 @@ pub fn addresses(host: &str) -> std::io::Result<std::vec::IntoIter<std::net::Soc
     }
 }
 
-/// The URL with an address in the place of a host name. `localhost` stays: it means this machine whatever the resolver
+/// The URL once for each address of its host. `localhost` stays: it means this machine whatever the resolver
 /// says.
-fn resolved(url: &Url, deadline: Instant, tell: Tell) -> Result<String, String> {
+fn resolved(url: &Url, deadline: Instant, tell: Tell) -> Result<Vec<String>, String> {
     let Some((host, _)) = url.host_port().filter(|(host, _)| host != "localhost" && !url.is_unix()) else {
-        return Ok(url.to_string());
+        return Ok(vec![url.to_string()]);
     };
     loop {
-        let error = match addresses(&url.host).map(|mut found| found.next()) {
-            Ok(Some(address)) => {
+        let error = match addresses(&url.host) {
+            Ok(found) if let Some(&address) = found.as_slice().first() => {
                 if host.parse::<std::net::IpAddr>().is_err() {
                     tell(
                         Level::Info,
@@ -216,9 +222,9 @@ fn resolved(url: &Url, deadline: Instant, tell: Tell) -> Result<String, String> 
                         &[display("url", url), field("host", &url.host), display("resolved-addr", &address)],
                     );
                 }
-                return Ok(format!("{}://{address}", url.scheme));
+                return Ok(found.map(|address| format!("{}://{address}", url.scheme)).collect());
             }
-            Ok(None) => "no address".to_owned(),
+            Ok(_) => "no address".to_owned(),
             Err(error) => crate::errno::reason(&error),
         };
         tell(
@@ -236,6 +242,13 @@ fn resolved(url: &Url, deadline: Instant, tell: Tell) -> Result<String, String> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn any_address_of_a_name_matches() {
+        let url = |addresses: &[&str]| [addresses.iter().map(|text| (*text).to_owned()).collect()];
+        assert!(mismatch(&url(&["v6", "v4"]), &url(&["v4"])).is_none());
+        assert!(mismatch(&url(&["v6", "v4"]), &url(&["other"])).is_some());
+    }
 
     fn check(name: &str, advertised: &str, cluster: &str) -> Result<(), String> {
         let advertised = url::parse_list(advertised).unwrap();
