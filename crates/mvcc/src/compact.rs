@@ -14,6 +14,7 @@ use world::fail;
 use crate::MvccError;
 use crate::hash::{HashKv, Hasher};
 use crate::index::{Compaction, KeepSet};
+use crate::range::Cursors;
 use crate::store::{Core, Store};
 
 /// Keys of the index looked at under one hold of its lock: apply waits for no longer.
@@ -33,6 +34,7 @@ pub enum Step {
 /// A compaction under way. Jobs run one after another, in the order in which they were made.
 pub struct CompactJob {
     core: Arc<Core>,
+    cursors: Arc<Cursors>,
     batch_limit: usize,
     revision: i64,
     previous: i64,
@@ -54,6 +56,7 @@ impl CompactJob {
     pub(crate) fn new(store: &Store, core: Arc<Core>, revision: i64, previous: i64, remember: bool) -> CompactJob {
         CompactJob {
             core,
+            cursors: store.inner.cursors.clone(),
             batch_limit: store.inner.options.compaction_batch.max(1),
             revision,
             previous,
@@ -87,6 +90,7 @@ impl CompactJob {
         assert!(self.core.compacted() >= self.revision, "compacts before the entry has ended");
         match std::mem::replace(&mut self.phase, Phase::Waiting) {
             Phase::Waiting => {
+                self.cursors.pin_before(self.revision);
                 let compaction = self.core.index.start_compaction(self.revision);
                 self.index_slice(compaction);
             }

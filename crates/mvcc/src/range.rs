@@ -1,6 +1,8 @@
 //! Ranges: from a request to the stored bytes that answer it, at one moment of the store.
 
 mod answer;
+mod cursor;
+mod plan;
 
 use std::cell::Cell;
 use std::ops::ControlFlow;
@@ -16,6 +18,8 @@ use crate::kv::{self, Kv};
 use crate::{MvccError, gosort};
 
 pub use answer::{PIECE_BYTES, RangeAnswer};
+pub(crate) use cursor::Cursors;
+pub use cursor::{OpenRange, RangeCursor};
 
 /// Stored pairs up to this size are packed together into one buffer; larger ones get their own.
 const PACKED_BYTES: usize = 4096;
@@ -65,6 +69,17 @@ impl<'a> Reader<'a> {
 
     /// The same, but only the first `most` bytes of pairs and what is left of the last one are fetched.
     pub fn range_up_to(&self, request: &RangeRequest, most: usize) -> Result<RangeAnswer, MvccError> {
+        let (found, mut answer) = self.select(request)?;
+        if most < usize::MAX && !request.keys_only {
+            self.fetch_up_to(&found, most, &mut answer)?;
+        } else {
+            answer.kvs = self.fetch(found, request.keys_only)?;
+        }
+        Ok(answer)
+    }
+
+    /// The keys of the response in their order, and the response without them.
+    fn select(&self, request: &RangeRequest) -> Result<(Vec<Found>, RangeAnswer), MvccError> {
         let at = self.at(request.revision)?;
         let range = KeyRange::of(&request.key, &request.range_end);
         let mut answer = RangeAnswer {
@@ -73,7 +88,7 @@ impl<'a> Reader<'a> {
         };
         if request.count_only {
             answer.count = self.count(range, at);
-            return Ok(answer);
+            return Ok((Vec::new(), answer));
         }
         let sort = Sort::of(request);
         let filters = has_filters(request);
@@ -95,12 +110,7 @@ impl<'a> Reader<'a> {
             found.truncate(request.limit as usize);
             answer.more = true;
         }
-        if most < usize::MAX && !request.keys_only {
-            self.fetch_up_to(&found, most, &mut answer)?;
-        } else {
-            answer.kvs = self.fetch(found, request.keys_only)?;
-        }
-        Ok(answer)
+        Ok((found, answer))
     }
 
     fn fetch_up_to(&self, found: &[Found], most: usize, answer: &mut RangeAnswer) -> Result<(), MvccError> {

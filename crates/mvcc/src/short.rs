@@ -16,18 +16,21 @@ pub const SHORT_BYTES: usize = 1 << 20;
 impl Reader<'_> {
     /// How many keys a range visits; `None` where only a walk would tell.
     fn visits(&self, request: &RangeRequest) -> Option<u64> {
+        let is_past = request.revision > 0 && request.revision < self.current;
+        (request.range_end.is_empty() || !is_past).then(|| self.visits_now(request))
+    }
+
+    /// How many keys a range would visit at the current revision.
+    fn visits_now(&self, request: &RangeRequest) -> u64 {
         let range = KeyRange::of(&request.key, &request.range_end);
         if range.until == Until::Single {
-            return Some(1);
-        }
-        if request.revision > 0 && request.revision < self.current {
-            return None;
+            return 1;
         }
         if request.count_only {
-            return Some(0);
+            return 0;
         }
         let live = self.index.count(range, self.current);
-        Some(self.stops_at(request).map_or(live, |limit| live.min(limit as u64)))
+        self.stops_at(request).map_or(live, |limit| live.min(limit as u64))
     }
 
     fn txn_visits(&self, request: &TxnRequest) -> Option<u64> {
@@ -53,6 +56,11 @@ fn unless_long<T>(result: Result<T, MvccError>) -> Result<Option<T>, MvccError> 
 }
 
 impl Store {
+    /// Estimates the keys that a Range visits, without visiting them.
+    pub fn estimate_visits(&self, request: &RangeRequest) -> Result<u64, MvccError> {
+        self.inner.core.load().read(0, |reader| Ok(reader.visits_now(request)))
+    }
+
     /// Answers a Range as [`Store::range`] does, if that is over in no time. `None`: do it on a thread that may take
     /// its time.
     pub fn range_at_once(&self, request: &RangeRequest) -> Result<Option<RangeAnswer>, MvccError> {

@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use crate::hash::Hashes;
 use crate::index::KeyIndex;
-use crate::range::Reader;
+use crate::range::{Cursors, Reader};
 use crate::stream::RangeStream;
 use crate::watch::{History, HistoryError, WatchHub};
 use crate::{HashKv, MvccError, RangeAnswer, Writer, kv, restore, txn};
@@ -51,6 +51,7 @@ pub(crate) struct Inner {
     /// Replaced when the leader sends a snapshot.
     pub core: ArcSwap<Core>,
     pub hub: Arc<WatchHub>,
+    pub cursors: Arc<Cursors>,
     pub options: StoreOptions,
 }
 
@@ -136,6 +137,7 @@ impl Store {
         let inner = Arc::new(Inner {
             core: ArcSwap::new(restored.core.clone()),
             hub,
+            cursors: Arc::default(),
             options,
         });
         let store = Store { inner };

@@ -102,7 +102,7 @@ impl RangeAnswer {
         }
     }
 
-    fn end(&self) -> RangeResponse {
+    pub(super) fn end(&self) -> RangeResponse {
         RangeResponse {
             more: self.more,
             count: self.count,
