@@ -51,6 +51,8 @@ pub struct Duties {
     version_at: Duration,
     agreement: Agreement,
     scan_at: Duration,
+    /// The term of the previous step.
+    term: api::Term,
 }
 
 impl Duties {
@@ -67,6 +69,7 @@ impl Duties {
             version_at: config.started,
             agreement: Agreement::default(),
             scan_at: config.started,
+            term: progress.term(),
             config,
             cluster,
             lessor,
@@ -77,10 +80,12 @@ impl Duties {
         }
     }
 
-    /// Adds what is due to `proposals`.
-    pub fn step(&mut self, now: Duration, proposals: &mut Vec<Proposal>) {
+    /// Starts or stops counting the time of leases. Returns whether this member leads.
+    pub fn follow_leadership(&mut self, now: Duration) -> bool {
         let leads = self.progress.leader() == self.cluster.local_id().0;
-        if leads != self.lessor.is_primary() {
+        // While the applier was stalled, another member may have led and renewed leases.
+        let is_new_term = std::mem::replace(&mut self.term, self.progress.term()) != self.term;
+        if leads != self.lessor.is_primary() || leads && is_new_term {
             if leads {
                 self.lessor.promote(now, self.config.election);
                 self.version_at = now;
@@ -88,6 +93,12 @@ impl Duties {
                 self.lessor.demote();
             }
         }
+        leads
+    }
+
+    /// Adds what is due to `proposals`.
+    pub fn step(&mut self, now: Duration, proposals: &mut Vec<Proposal>) {
+        let leads = self.follow_leadership(now);
         if now >= self.publish_at && !self.is_published() && !self.cluster.is_removed(self.cluster.local_id()) {
             world::fail::point("beforePublishing");
             self.publish_at = now + self.config.retry;

@@ -16,6 +16,7 @@
 //!    the member itself has to propose.
 //! 4. Any thread reads: [`stats::Progress`], the store's views, [`lessor::Lessor::renew`], [`cluster::Cluster`].
 
+pub mod admission;
 pub mod alarms;
 pub mod apply;
 pub mod auth;
@@ -25,6 +26,7 @@ pub mod database;
 pub mod duties;
 pub mod lessor;
 pub mod limits;
+pub mod nospace;
 pub mod propose;
 pub mod quota;
 pub mod replicate;

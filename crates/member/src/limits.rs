@@ -1,17 +1,25 @@
-//! Limits and defaults of a member, those of etcd 3.7.4. The only place of these numbers.
+//! Limits and defaults of a member: those of etcd 3.7.4, where it has them. The only place of these numbers.
 
 use std::time::Duration;
 
-/// Proposals are refused while more than this many committed entries wait to be applied.
+/// No write is admitted while more than this many committed entries wait to be applied.
 pub const MAX_UNAPPLIED: u64 = 5_000;
 /// The same for what eases the load, if that is let through (`PriorityRequest`), and what consensus itself holds to.
 pub const MAX_UNAPPLIED_URGENT: u64 = 2 * MAX_UNAPPLIED;
+/// Writes that one member has between admission and apply.
+pub const MAX_ADMITTED_WRITES: u64 = 8_000;
+/// Bytes of writes that may wait for admission. The other bounds on writes derive from it: a member's window is at most
+/// an eighth. With a quarter unapplied, a leader queues forwarded writes; with half, admission pauses; with all of it,
+/// a follower stops accepting entries.
+pub const WRITE_BUDGET_BYTES: u64 = 256 << 20;
 /// How long a request may take, two elections not counted.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most bytes of entries in one message between members, and of proposals handed to consensus at a time.
 pub const MAX_MESSAGE_BYTES: u64 = 1024 * 1024;
 /// Messages with entries on their way to one member.
 pub const MAX_INFLIGHT_MESSAGES: usize = 512;
+/// Bytes of entries in flight to one member.
+pub const MAX_INFLIGHT_BYTES: u64 = 64 << 20;
 /// The most bytes of entries between consensus and the applier: what a slow apply may pile up in memory.
 pub const MAX_APPLYING_BYTES: u64 = 64 * 1024 * 1024;
 /// After this time without an answer a read index is asked for again.
@@ -24,11 +32,13 @@ pub const CATCH_UP_ENTRIES: u64 = 5_000;
 pub const SNAPSHOT_COUNT: u64 = 10_000;
 /// Bytes of entries applied between two disk snapshots, and kept in memory behind one: large requests come to this long
 /// before they come to the two counts.
-pub const SNAPSHOT_BYTES: u64 = 512 * 1024 * 1024;
+pub const SNAPSHOT_BYTES: u64 = 64 * 1024 * 1024;
+/// A leader keeps this many times [`SNAPSHOT_BYTES`] for a follower that lacks the entries.
+pub const LAGGING_FACTOR: u64 = 4;
 /// Between two looks at what of the log may leave the memory before the counts say so.
 pub const SETTLED_INTERVAL: Duration = Duration::from_secs(15);
 /// Of [`SNAPSHOT_BYTES`], one part in so many (16 MiB) stays at least.
-pub const SETTLED_SHARE: u64 = 32;
+pub const SETTLED_SHARE: u64 = 4;
 /// Disk snapshots and log segments kept (`--max-snapshots`, `--max-wals`); 0 keeps all.
 pub const MAX_SNAPSHOTS: usize = 5;
 /// See [`MAX_SNAPSHOTS`].

@@ -2,11 +2,13 @@
 //!
 //! Written by the machines, read by handlers, metrics and health pages. Never decides anything.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use api::{RaftIndex, Term};
+use api::{LeaseId, RaftIndex, Term};
+use parking_lot::Mutex;
 
-/// Indexes and term of this member. Each number only grows.
+/// Indexes and term of this member.
 #[derive(Debug, Default)]
 pub struct Progress {
     term: AtomicU64,
@@ -20,6 +22,10 @@ pub struct Progress {
     proposals_failed: AtomicU64,
     leader_changes: AtomicU64,
     snapshot_index: AtomicU64,
+    queued_write_bytes: AtomicU64,
+    write_window_bytes: AtomicU64,
+    /// The number of unapplied grants and revocations of each lease.
+    pub(crate) lease_changes: Mutex<BTreeMap<i64, usize>>,
 }
 
 macro_rules! numbers {
@@ -45,6 +51,10 @@ numbers! {
     leader_changes, set_leader_changes, leader_changes;
     /// Index of the last disk snapshot.
     snapshot_index, set_snapshot_index, snapshot_index;
+    /// Bytes of writes that wait for admission.
+    queued_write_bytes, set_queued_write_bytes, queued_write_bytes;
+    /// Bytes of writes that this member may have in flight.
+    write_window_bytes, set_write_window_bytes, write_window_bytes;
 }
 
 impl Progress {
@@ -77,6 +87,10 @@ impl Progress {
     /// How many committed entries wait to be applied.
     pub fn unapplied(&self) -> u64 {
         self.committed().0.saturating_sub(self.applied().0)
+    }
+    /// Whether an entry that grants or revokes this lease was appended since startup and is not applied yet.
+    pub fn is_lease_changing(&self, lease: LeaseId) -> bool {
+        self.lease_changes.lock().contains_key(&lease.0)
     }
     pub(crate) fn set_term(&self, term: Term) {
         self.term.store(term.0, Ordering::Release);

@@ -14,11 +14,11 @@ impl Applier {
     pub(super) fn change_membership(
         &mut self,
         wanted: &MemberChange,
+        max_learners: usize,
         done: &mut ApplyOutcome,
     ) -> Result<Response, Status> {
         let cluster = self.parts.cluster.clone();
         let batch = self.parts.writer.batch();
-        let max_learners = self.parts.max_learners;
         let mut before = None;
         let members = cluster.change(|state| {
             wanted.check(state, max_learners)?;

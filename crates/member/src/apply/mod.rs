@@ -248,7 +248,8 @@ impl Applier {
             raftpb::ConfChange::decode(entry.data.clone()).map_err(|e| fail(format!("membership change: {e}")))?;
         let id = change.id.unwrap_or(0);
         let wanted = MemberChange::read(&change).map_err(fail)?;
-        let result = self.change_membership(&wanted, done);
+        let max_learners = MemberChange::learner_limit(&change, self.parts.max_learners);
+        let result = self.change_membership(&wanted, max_learners, done);
         // The first members of a cluster are added by entries with id 0, for which nobody waits.
         if id != 0 && self.parts.ids.is_own(id) {
             done.answers.push(Answer { id, result });

@@ -118,6 +118,7 @@ pub fn carry_on(state: &mut State, entries: &[raftpb::Entry], held: u64, max_lea
         }
         let data = entry.data.clone().unwrap_or_default();
         let change = raftpb::ConfChange::decode(data).map_err(|e| OpenError::Refused(format!("entry {index}: {e}")))?;
+        let max_learners = MemberChange::learner_limit(&change, max_learners);
         let change =
             MemberChange::read(&change).map_err(|text| OpenError::Refused(format!("entry {index}: {text}")))?;
         if change.check(state, max_learners).is_ok() {

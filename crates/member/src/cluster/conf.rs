@@ -54,6 +54,8 @@ struct Context {
     member: StoredMember,
     #[serde(rename = "isPromote", default)]
     is_promote: bool,
+    #[serde(rename = "quorateMaxLearners", default)]
+    max_learners: Option<usize>,
 }
 
 impl MemberChange {
@@ -94,10 +96,26 @@ impl MemberChange {
         })
     }
 
+    /// The learner limit for an entry: the one that it carries, else this member's own.
+    pub fn learner_limit(change: &raftpb::ConfChange, own: usize) -> usize {
+        let context = serde_json::from_slice::<Context>(change.context()).ok();
+        context.and_then(|context| context.max_learners).unwrap_or(own)
+    }
+
     /// Writes a change as a proposal's data, with the request's id.
     pub fn to_entry(&self, id: u64) -> Bytes {
+        self.to_entry_with_limit(id, None)
+    }
+
+    /// The same with the learner limit for an addition, so that its outcome depends on no member's flag, during WAL
+    /// replay either. etcd ignores the field.
+    pub fn to_entry_with_limit(&self, id: u64, max_learners: Option<usize>) -> Bytes {
         use prost::Message;
         let context = match self {
+            MemberChange::Add(member) if let Some(limit) = max_learners => {
+                let opening = format!(r#"{{"quorateMaxLearners":{limit},"#);
+                Some([opening.as_bytes(), &member.to_json()[1..]].concat().into())
+            }
             MemberChange::Add(member) | MemberChange::Update(member) => Some(member.to_json()),
             MemberChange::Promote(id) => Some(format!(r#"{{"id":{id},"peerURLs":null,"isPromote":true}}"#).into()),
             MemberChange::Remove(_) => None,
@@ -215,6 +233,20 @@ fn check_urls(state: &State, member: &Member) -> Result<(), ChangeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_learner_limit_in_the_entry_overrides_the_flag() {
+        let add = MemberChange::Add(Member {
+            id: 7,
+            is_learner: true,
+            ..Member::default()
+        });
+        for (carried, effective) in [(None, 1), (Some(3), 3)] {
+            let entry = prost::Message::decode(add.to_entry_with_limit(1, carried)).unwrap();
+            assert_eq!(MemberChange::learner_limit(&entry, 1), effective);
+            assert_eq!(MemberChange::read(&entry).as_ref(), Ok(&add));
+        }
+    }
     use prost::Message;
 
     fn member(id: u64, url: &str, is_learner: bool) -> Member {

@@ -15,12 +15,7 @@ pub(crate) const HEADER_TAG: u32 = 100;
 pub fn wrap(header: &RequestHeader, body: Body, raw: &[u8]) -> Bytes {
     let tag = body as u32;
     let header_len = header.encoded_len();
-    let capacity = key_len(tag)
-        + encoded_len_varint(raw.len() as u64)
-        + raw.len()
-        + key_len(HEADER_TAG)
-        + encoded_len_varint(header_len as u64)
-        + header_len;
+    let capacity = wrapped_len(header, body, raw.len());
     let mut out = BytesMut::with_capacity(capacity);
     if tag < HEADER_TAG {
         put_field(&mut out, tag, raw);
@@ -31,6 +26,12 @@ pub fn wrap(header: &RequestHeader, body: Body, raw: &[u8]) -> Bytes {
     }
     assert_eq!(out.len(), capacity, "the length was counted wrong");
     out.freeze()
+}
+
+/// The length of [`wrap`]'s result for a request of `len` bytes.
+pub fn wrapped_len(header: &RequestHeader, body: Body, len: usize) -> usize {
+    let field = |tag, len: usize| key_len(tag) + encoded_len_varint(len as u64) + len;
+    field(body as u32, len) + field(HEADER_TAG, header.encoded_len())
 }
 
 fn put_field(out: &mut BytesMut, tag: u32, raw: &[u8]) {

@@ -5,19 +5,24 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::pb::raftpb::{self, ConfChangeType, Message, MessageType};
-use api::{MemberId, RaftIndex, Term};
+use api::{LeaseId, MemberId, RaftIndex, Term};
 use raft::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, MemoryStorage, RawNode, Ready, Role};
 use world::recovery::{Way, takes};
 
+use super::backlog::Backlog;
 use super::entries::{self, committed, entry_kind};
 use super::log::LogWrites;
 use super::parting::Parting;
 use super::reads::Reads;
 use super::start::{Intervals, check, stored};
-use super::{Effect, Effects, Input, LogAck, Proposal, Refusal, ReplicationStatus, Start, StartError};
-use crate::limits::{MAX_APPLYING_BYTES, MAX_INFLIGHT_MESSAGES, MAX_MESSAGE_BYTES, SETTLED_SHARE};
+use super::{Effect, Effects, Input, LogAck, Proposal, ReadContext, Refusal, ReplicationStatus, Start, StartError};
+use crate::admission::FairQueue;
+use crate::limits::{
+    MAX_APPLYING_BYTES, MAX_INFLIGHT_BYTES, MAX_INFLIGHT_MESSAGES, MAX_MESSAGE_BYTES, WRITE_BUDGET_BYTES,
+};
 use crate::propose::RequestIds;
 use crate::stats::Progress;
 
@@ -27,6 +32,12 @@ pub struct Replicator {
     pub(super) node: RawNode<MemoryStorage>,
     pub(super) log: LogWrites,
     reads: Reads,
+    pub(super) queue: FairQueue,
+    pub(super) backlog: Backlog,
+    pub(super) write_budget: u64,
+    pub(super) now: Duration,
+    /// The tick from which a stalled database may cause another leadership transfer.
+    next_stall_transfer: u64,
     /// Handed to the applier: the last index, and what raft wants to hear when it is applied.
     applying: VecDeque<(u64, Vec<Message>)>,
     /// Proposals that came while no leader could take them, and the tick at which they came. They wait for one as long
@@ -59,14 +70,14 @@ pub struct Replicator {
     hurried: bool,
     /// Snapshots on their way to other members; while there are some, and a while after, the log in memory is kept for
     /// what comes next.
-    snapshots_sent: u32,
-    keep_log_until: u64,
+    pub(super) snapshots_sent: u32,
+    pub(super) keep_log_until: u64,
     pub(super) ticks: u64,
     pub(super) every: Intervals,
-    catch_up_entries: u64,
-    catch_up_bytes: u64,
+    pub(super) catch_up_entries: u64,
+    pub(super) catch_up_bytes: u64,
     /// The disk snapshot that was the newest when this was looked at last.
-    settled: u64,
+    pub(super) settled: u64,
     ids: Arc<RequestIds>,
     pub(super) progress: Arc<Progress>,
 }
@@ -96,6 +107,7 @@ impl Replicator {
             max_size_per_msg: MAX_MESSAGE_BYTES,
             max_committed_size_per_ready: MAX_APPLYING_BYTES,
             max_inflight_msgs: MAX_INFLIGHT_MESSAGES,
+            max_inflight_bytes: MAX_INFLIGHT_BYTES,
             check_quorum: true,
             pre_vote: start.pre_vote,
             logger: start.logger,
@@ -111,6 +123,11 @@ impl Replicator {
             node,
             log: LogWrites::new(start.hard_state, hard_state.commit()),
             reads: Reads::default(),
+            queue: FairQueue::default(),
+            backlog: Backlog::new(progress.clone()),
+            write_budget: WRITE_BUDGET_BYTES,
+            now: Duration::ZERO,
+            next_stall_transfer: 0,
             applying: VecDeque::new(),
             early: VecDeque::new(),
             leader: 0,
@@ -145,10 +162,16 @@ impl Replicator {
             Input::Tick => self.tick(effects),
             Input::FromPeer(message) => self.take_message(*message, effects),
             Input::Propose(proposals) => self.propose(proposals, effects),
+            Input::Submit(writes) => self.submit(writes, effects),
+            Input::Cancel(id) => drop(self.queue.cancel(id)),
+            Input::DatabaseStalled => self.database_stalled(),
             Input::LogSynced(ack) => self.synced(ack, effects),
             Input::Applied(index, conf_changes) => self.applied(index, &conf_changes, effects),
-            Input::Read(context) if self.is_going() => effects.push(Effect::RefuseReads(vec![context])),
+            Input::Read(context) | Input::Confirm(context, _) if self.is_going() => {
+                effects.push(Effect::RefuseReads(vec![context]))
+            }
             Input::Read(context) => self.reads.push(context),
+            Input::Confirm(context, leases) => self.confirm(context, &leases),
             Input::PeerActive => self.hurry(),
             Input::PeerUnreachable(member) => self.node.report_unreachable(member.0),
             Input::Unsent(message) => self.keep(&message.entries),
@@ -184,6 +207,7 @@ impl Replicator {
         // What could not be sent to the leader before: it may be back.
         self.propose_early(effects);
         self.give_up_early(effects);
+        self.release_lost_writes();
         if !self.leaving {
             self.node.tick();
             if self.leader == 0 && self.role == Role::Follower && self.node.is_only_voter() {
@@ -199,24 +223,6 @@ impl Replicator {
         if self.ticks.is_multiple_of(self.every.settled) {
             self.let_settled_go();
         }
-    }
-
-    /// What was behind a disk snapshot a while ago has reached all members that are well, and need not stay in memory
-    /// until enough entries come after it. A leader knows whom it has not reached.
-    fn let_settled_go(&mut self) {
-        let settled = std::mem::replace(&mut self.settled, self.progress.snapshot_index());
-        if self.keeps_log() {
-            return;
-        }
-        let lacking = self.status().peers.iter().map(|peer| peer.matched).min();
-        let storage = self.node.storage_mut();
-        let kept = storage.back_from(settled, self.catch_up_bytes / SETTLED_SHARE);
-        // It may be gone already.
-        let _ = storage.compact(kept.min(lacking.unwrap_or(kept)));
-    }
-
-    fn keeps_log(&self) -> bool {
-        self.snapshots_sent > 0 || self.ticks < self.keep_log_until
     }
 
     /// Whether this member is none any more, or will soon be gone: others have to answer.
@@ -235,6 +241,24 @@ impl Replicator {
         if let Some(best) = healthy.max_by_key(|peer| peer.matched) {
             takes(Way::LeadershipGivenAway);
             self.node.transfer_leader(best.id.0);
+        }
+    }
+
+    fn database_stalled(&mut self) {
+        if self.role == Role::Leader && self.ticks >= self.next_stall_transfer {
+            // If every disk is stalled, leadership must not move at every tick.
+            self.next_stall_transfer = self.ticks + self.every.request;
+            self.give_leadership_away();
+        }
+    }
+
+    /// A leader that has applied all entries of earlier terms, and all that grant or revoke these leases, already
+    /// knows their state.
+    fn confirm(&mut self, context: ReadContext, leases: &[LeaseId]) {
+        self.reads.push(context);
+        let is_current = self.own_first.is_some_and(|first| first <= self.applied);
+        if is_current && !leases.iter().any(|lease| self.progress.is_lease_changing(*lease)) {
+            self.reads.skip_apply(context);
         }
     }
 
@@ -295,6 +319,7 @@ impl Replicator {
             }
         }
         self.applied = self.applied.max(index.0);
+        self.backlog.applied(index.0, self.now);
         while let Some((_, responses)) = self.applying.pop_front_if(|(last, _)| *last <= index.0) {
             for response in responses {
                 let _ = self.node.step(response);
@@ -313,42 +338,13 @@ impl Replicator {
     fn turn_away(&mut self, effects: &mut Effects) {
         let early: Vec<Proposal> = self.early.drain(..).map(|(_, proposal)| proposal).collect();
         self.refuse(&early, Refusal::Stopped, effects);
+        while let Some(write) = self.queue.pop() {
+            self.refuse_one(write.id(), Refusal::Stopped, effects);
+        }
         let reads = self.reads.give_up();
         if !reads.is_empty() {
             effects.push(Effect::RefuseReads(reads));
         }
-    }
-
-    fn snapshot_sent(&mut self, member: MemberId, received: bool) {
-        self.snapshots_sent = self.snapshots_sent.saturating_sub(1);
-        self.keep_log_until = self.ticks + self.every.snapshot_grace;
-        self.node.report_snapshot(member.0, received);
-    }
-
-    /// The log's record counts only if its hard state commits the index (`docs/data-directory.md#reading-the-log`).
-    fn snapshot_saved(&mut self, record: api::pb::walpb::Snapshot, effects: &mut Effects) {
-        let index = record.index.unwrap_or(0);
-        assert!(
-            index <= self.applied.max(self.commit),
-            "a snapshot of entries that are not committed"
-        );
-        let keep = self.keeps_log();
-        let storage = self.node.storage_mut();
-        if storage
-            .create_snapshot(index, record.conf_state.clone(), bytes::Bytes::new())
-            .is_err()
-        {
-            // Overtaken by one from the leader. Its record is in the log already, and Go starts from the last record
-            // that it finds; between this index and that one, the log has no entries.
-            return;
-        }
-        if !keep {
-            let by_count = index.saturating_sub(self.catch_up_entries);
-            let _ = storage.compact(by_count.max(storage.back_from(index, self.catch_up_bytes)));
-        }
-        effects.extend(self.log.untold().map(Effect::Append));
-        self.progress.set_snapshot_index(index);
-        effects.push(Effect::RecordSnapshot(record));
     }
 
     fn leave(&mut self, effects: &mut Effects) {
@@ -360,6 +356,7 @@ impl Replicator {
     /// Turns all that raft wants into effects.
     fn carry_on(&mut self, effects: &mut Effects) {
         loop {
+            self.admit_queued(effects);
             self.ask_for_reads();
             if !self.node.has_ready() {
                 break;
@@ -413,7 +410,10 @@ impl Replicator {
             self.append(when_durable, effects);
         }
         for state in ready.read_states {
-            self.reads.answered(&state.request_ctx, state.index, self.term());
+            let confirmed = self.reads.answered(&state.request_ctx, state.index, self.term());
+            if !confirmed.is_empty() {
+                effects.read_at(RaftIndex(self.applied), confirmed);
+            }
         }
         self.release_reads(effects);
     }
@@ -429,12 +429,14 @@ impl Replicator {
     fn roles(&mut self, state: raft::SoftState, effects: &mut Effects) {
         if state.role != self.role {
             self.own_first = None;
+            self.reads.require_apply();
         }
         self.role = state.role;
         if state.lead == self.leader {
             return;
         }
         self.leader = state.lead;
+        self.backlog.window.release_lost(self.now);
         if self.leader != 0 {
             self.progress.set_leader_changes(self.progress.leader_changes() + 1);
             // An answer from the leader before may be lost with it.
@@ -448,6 +450,7 @@ impl Replicator {
         let storage = self.node.storage_mut();
         if let Some(snapshot) = &request.snapshot {
             self.restored = snapshot.metadata.as_ref().and_then(|m| m.index).unwrap_or(0);
+            self.backlog.truncate(0);
             // An older one than what is there changes nothing.
             let _ = storage.apply_snapshot(snapshot.clone());
         }
@@ -456,6 +459,7 @@ impl Replicator {
             effects.push(Effect::Stop(format!("raft writes entries that do not follow the log: {error}")));
             return;
         }
+        self.backlog.append(&request.entries);
         self.look_for_own_removal(&request.entries);
         match self.log.take(request) {
             Ok(batch) => effects.push(Effect::Append(batch)),
@@ -495,6 +499,8 @@ impl Replicator {
         self.commit = self.commit.max(hard_state.commit());
         self.progress.set_term(Term(hard_state.term()));
         self.progress.set_committed(RaftIndex(self.commit));
+        self.progress.set_queued_write_bytes(self.queue.bytes());
+        self.progress.set_write_window_bytes(self.backlog.window.size());
         // Who was removed has no leader, and is none.
         self.progress.set_leader(if self.removed { 0 } else { self.leader });
         let knows = self.own_first.is_some_and(|first| first <= self.applied);

@@ -4,6 +4,8 @@
 //! readers' questions, and turns what it wants into effects. Never writes the log, sends or applies: these are effects,
 //! and each answers with an input.
 
+mod admit;
+mod backlog;
 mod entries;
 mod log;
 mod machine;
@@ -12,6 +14,7 @@ mod parting;
 mod proposals;
 mod reads;
 mod receive;
+mod retention;
 mod start;
 mod status;
 
@@ -19,13 +22,14 @@ use std::sync::Arc;
 
 use api::pb::raftpb;
 use api::pb::walpb;
-use api::{MemberId, RaftIndex, Term};
+use api::{LeaseId, MemberId, RaftIndex, Term};
 use bytes::Bytes;
 
 pub use machine::Replicator;
 pub use status::{PeerStatus, ReplicationStatus};
 
 use self::outgoing::Outgoing;
+use crate::admission::Submission;
 use crate::propose::RequestIds;
 
 /// The id of a request: in its entry's header, and under which its waiter is registered.
@@ -94,7 +98,7 @@ pub struct LogAck(pub u64);
 /// Why a proposal was not taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// More than [`crate::limits::MAX_UNAPPLIED_URGENT`] entries wait to be applied.
+    /// More than [`crate::limits::MAX_UNAPPLIED_URGENT`] entries wait to be applied, or the write queue is full.
     #[error("etcdserver: too many requests")]
     TooManyRequests,
     /// The member is stopping.
@@ -133,8 +137,16 @@ pub enum Input {
     SnapshotSent(MemberId, bool),
     /// Hand leadership over to this member.
     TransferLeader(MemberId),
-    /// New proposals, in order.
+    /// Proposals that skip admission, in order.
     Propose(Vec<Proposal>),
+    /// Clients' writes, subject to [`crate::admission`].
+    Submit(Vec<Submission>),
+    /// The caller of a submitted write has given up. No effect once the write is admitted.
+    Cancel(ProposalId),
+    /// A write to the database file is overdue. Repeated while that lasts.
+    DatabaseStalled,
+    /// Like `Read`, for a request that depends only on these leases: it does not wait for unrelated entries.
+    Confirm(ReadContext, Vec<LeaseId>),
     /// The log is durable up to here.
     LogSynced(LogAck),
     /// The applier is done up to this index; the membership changes that took effect since its last report.

@@ -7,16 +7,25 @@ use api::pb::raftpb;
 use raft::Role;
 
 use super::entries::{entry_kind, entry_of, proposal_of};
-use super::{Effect, Effects, EntryKind, Proposal, Refusal, Replicator};
+use super::{Effect, Effects, EntryKind, Proposal, ProposalId, Refusal, Replicator};
 use crate::limits::{MAX_MESSAGE_BYTES, MAX_UNAPPLIED_URGENT};
 
 impl Replicator {
-    pub(super) fn propose(&mut self, mut proposals: Vec<Proposal>, effects: &mut Effects) {
+    pub(super) fn propose(&mut self, proposals: Vec<Proposal>, effects: &mut Effects) {
+        let is_overloaded = self.unapplied() > MAX_UNAPPLIED_URGENT
+            && proposals.iter().all(|proposal| proposal.kind == EntryKind::Normal);
+        self.propose_unless(is_overloaded, proposals, effects);
+    }
+
+    /// Committed entries that wait for the applier.
+    pub(super) fn unapplied(&self) -> u64 {
+        self.commit.saturating_sub(self.applied)
+    }
+
+    pub(super) fn propose_unless(&mut self, is_overloaded: bool, mut proposals: Vec<Proposal>, effects: &mut Effects) {
         let refusal = if self.is_going() {
             Some(Refusal::Stopped)
-        } else if self.commit.saturating_sub(self.applied) > MAX_UNAPPLIED_URGENT
-            || self.early.len() as u64 > MAX_UNAPPLIED_URGENT
-        {
+        } else if is_overloaded || self.early.len() as u64 > MAX_UNAPPLIED_URGENT {
             Some(Refusal::TooManyRequests)
         } else {
             None
@@ -36,11 +45,13 @@ impl Replicator {
 
     /// Whether there is a leader who takes proposals: one who hands over leadership does not.
     pub(super) fn has_open_leader(&self) -> bool {
-        self.leader != 0 && self.node.basic_status().lead_transferee == 0
+        let status = self.node.basic_status();
+        // Within a step, Raft may have lost its leader before `roles` hears of it.
+        self.leader != 0 && status.soft_state.lead == self.leader && status.lead_transferee == 0
     }
 
     /// Whether the leader can take these now, and this member is there to hear what becomes of them.
-    fn may_go(&self, kinds: impl Iterator<Item = EntryKind>) -> bool {
+    pub(super) fn may_go(&self, kinds: impl Iterator<Item = EntryKind>) -> bool {
         self.has_open_leader() && !self.is_parting() && !self.is_too_early(kinds)
     }
 
@@ -53,7 +64,12 @@ impl Replicator {
 
     /// Keeps proposals that no leader has seen.
     pub(super) fn keep(&mut self, entries: &[raftpb::Entry]) {
-        let room = (MAX_UNAPPLIED_URGENT as usize).saturating_sub(self.early.len());
+        let kept: u64 = self.early.iter().map(|(_, proposal)| proposal.data.len() as u64).sum();
+        let room = if kept < self.write_budget / 2 {
+            (MAX_UNAPPLIED_URGENT as usize).saturating_sub(self.early.len())
+        } else {
+            0
+        };
         let proposals = entries
             .iter()
             .filter_map(|entry| Some((self.ticks, proposal_of(entry, entry_kind(entry)?))));
@@ -81,7 +97,7 @@ impl Replicator {
     }
 
     /// Gives proposals to raft: it appends them to its log, or sends them on to the leader.
-    fn hand_over(&mut self, mut proposals: Vec<Proposal>, effects: &mut Effects) {
+    pub(super) fn hand_over(&mut self, mut proposals: Vec<Proposal>, effects: &mut Effects) {
         while !proposals.is_empty() {
             let mut bytes = 0;
             let count = proposals.iter().take_while(|proposal| {
@@ -99,11 +115,15 @@ impl Replicator {
         }
     }
 
-    pub(super) fn refuse(&self, proposals: &[Proposal], refusal: Refusal, effects: &mut Effects) {
-        let failed = self.progress.proposals_failed() + proposals.len() as u64;
-        self.progress.set_proposals_failed(failed);
+    pub(super) fn refuse(&mut self, proposals: &[Proposal], refusal: Refusal, effects: &mut Effects) {
         for proposal in proposals {
-            effects.push(Effect::Refuse(proposal.id, refusal));
+            self.refuse_one(proposal.id, refusal, effects);
         }
+    }
+
+    pub(super) fn refuse_one(&mut self, id: ProposalId, refusal: Refusal, effects: &mut Effects) {
+        self.progress.set_proposals_failed(self.progress.proposals_failed() + 1);
+        self.backlog.window.release(id);
+        effects.push(Effect::Refuse(id, refusal));
     }
 }

@@ -19,7 +19,7 @@
 //!   entries from its leader show the contradiction and end it.
 //! - One that leads the same term as another: who has heard of one leader of a term refuses the other.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
@@ -50,6 +50,8 @@ pub(super) struct Reads {
     /// For how long a request is under way, or none can be made.
     ticks: u32,
     known: VecDeque<Known>,
+    /// Contexts that only need leadership confirmed.
+    skipping_apply: BTreeSet<u64>,
 }
 
 impl Reads {
@@ -58,6 +60,16 @@ impl Reads {
             self.ticks = 0;
         }
         self.waiting.push(context);
+    }
+
+    /// Releases this read as soon as leadership is confirmed.
+    pub fn skip_apply(&mut self, context: ReadContext) {
+        self.skipping_apply.insert(context.0);
+    }
+
+    /// Undoes [`Reads::skip_apply`] for all reads.
+    pub fn require_apply(&mut self) {
+        self.skipping_apply.clear();
     }
 
     /// Whether a request is due.
@@ -80,11 +92,17 @@ impl Reads {
 
     /// Takes the answer of a term's leader to a request: its reads may see what is applied at `index` or later. One
     /// that nobody waits for any more is dropped, and so is one of a leader that has lost what it had committed.
-    pub fn answered(&mut self, context: &[u8], index: u64, term: u64) {
+    /// Returns the reads that need not wait for the apply.
+    pub fn answered(&mut self, context: &[u8], index: u64, term: u64) -> Vec<ReadContext> {
         let fits = |asked: &mut Asked| asked.id.to_be_bytes() == context && asked.committed <= index;
-        if let Some(Asked { contexts, .. }) = self.asked.take_if(fits) {
+        let Some(Asked { mut contexts, .. }) = self.asked.take_if(fits) else {
+            return Vec::new();
+        };
+        let confirmed = contexts.extract_if(.., |context| self.skipping_apply.remove(&context.0)).collect();
+        if !contexts.is_empty() {
             self.known.push_back(Known { index, term, contexts });
         }
+        confirmed
     }
 
     /// The reads whose index the applier was given, in the history of the leader that named it: `index` and `term`

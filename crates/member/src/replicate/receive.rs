@@ -24,7 +24,7 @@ const BEYOND_LOG: &str = "it acknowledges entries that this leader does not have
                           put back to an older state";
 
 impl Replicator {
-    pub(super) fn take_message(&mut self, message: Message, effects: &mut Effects) {
+    pub(super) fn take_message(&mut self, mut message: Message, effects: &mut Effects) {
         let from = message.from.unwrap_or(0);
         if [LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD].contains(&from) {
             return self.bad_message(from, MALFORMED, effects);
@@ -51,6 +51,11 @@ impl Replicator {
                     // Raft would drop them, and whoever sent them on would not hear of it.
                     return self.keep(&message.entries);
                 }
+                let proposed = message.entries.len();
+                self.queue_forwarded(&mut message, effects);
+                if proposed > 0 && message.entries.is_empty() {
+                    return;
+                }
             }
             Some(MessageType::MsgApp | MessageType::MsgHeartbeat | MessageType::MsgSnap)
                 if self.follows_another(&message) =>
@@ -58,6 +63,7 @@ impl Replicator {
                 // Who heard of a term's leader stays with it, so that the other one finds no quorum.
                 return self.bad_message(from, SECOND_LEADER, effects);
             }
+            Some(MessageType::MsgApp) if self.is_backlog_full() => return,
             Some(MessageType::MsgReadIndex) if !self.may_answer_reads() => return,
             _ => {}
         }

@@ -16,6 +16,7 @@ impl Start {
 /// Spans of time, in ticks.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Intervals {
+    pub(super) tick: std::time::Duration,
     pub(super) election: u32,
     pub(super) purge: u64,
     pub(super) settled: u64,
@@ -28,6 +29,7 @@ impl Intervals {
     pub(super) fn new(start: &Start) -> Intervals {
         let ticks = |time: std::time::Duration| (time.as_millis() / start.tick.as_millis().max(1)).max(1) as u64;
         Intervals {
+            tick: start.tick,
             election: start.election_ticks,
             purge: ticks(PURGE_INTERVAL),
             settled: ticks(SETTLED_INTERVAL),

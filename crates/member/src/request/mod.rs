@@ -73,6 +73,33 @@ pub fn decode(data: Bytes) -> Result<Decoded, DecodeError> {
     Ok(Decoded { id, asker, request })
 }
 
+/// What the replicator needs to know about a request before it is applied.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Summary {
+    pub id: u64,
+    pub body: Option<Body>,
+    /// The lease that it grants or revokes.
+    pub lease: Option<i64>,
+}
+
+/// Reads a normal entry without decoding keys or values. `None` if it is malformed, which the applier reports.
+pub(crate) fn summarize(data: Bytes) -> Option<Summary> {
+    let fields = Fields::read(data).ok()?;
+    let id = match fields.header {
+        Some(header) => read_header(header).ok()?.0,
+        None => fields.id,
+    };
+    let (field, value) = fields.body?;
+    let body = Body::of_field(field);
+    let of_lease = body.filter(|body| matches!(body, Body::LeaseGrant | Body::LeaseRevoke));
+    let lease = match of_lease.map(|body| Request::read(body, value)) {
+        Some(Ok(Request::LeaseGrant(grant))) => Some(grant.id),
+        Some(Ok(Request::LeaseRevoke(revoke))) => Some(revoke.id),
+        _ => None,
+    };
+    Some(Summary { id, body, lease })
+}
+
 /// The top-level fields of an entry, undecoded.
 #[derive(Default)]
 struct Fields {

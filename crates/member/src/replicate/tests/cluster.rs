@@ -5,6 +5,7 @@ use raft::Storage;
 
 use super::*;
 
+mod overload;
 mod parting;
 
 struct Machines {
@@ -17,6 +18,8 @@ struct Machines {
     cut: Vec<bool>,
     /// Members whose log acknowledges nothing.
     stalled: Vec<bool>,
+    /// Members whose applier reports nothing.
+    not_applying: Vec<bool>,
     stopped: Vec<Option<String>>,
     turned_away: Vec<Vec<u64>>,
     /// Messages of this type to this member are lost.
@@ -51,6 +54,7 @@ impl Machines {
             refused: vec![Vec::new(); count],
             cut: vec![false; count],
             stalled: vec![false; count],
+            not_applying: vec![false; count],
             stopped: vec![None; count],
             turned_away: vec![Vec::new(); count],
             lost: None,
@@ -93,6 +97,7 @@ impl Machines {
             Effect::Append(batch) if batch.must_sync && !self.stalled[at] => {
                 inputs.push_back((at, Input::LogSynced(batch.ack)))
             }
+            Effect::Apply(_) if self.not_applying[at] => {}
             Effect::Apply(entries) => {
                 let last = entries.last().unwrap().index;
                 let (changes, requests): (Vec<_>, Vec<_>) =

@@ -194,7 +194,7 @@ fn an_old_log_leaves_the_memory_once_all_members_have_it() {
         data: Some(Bytes::from(vec![0; 10_000])),
         ..entry(index, 1)
     };
-    for (learners, first) in [(vec![], 98), (vec![9], 1)] {
+    for (learners, first) in [(vec![], 75), (vec![9], 1)] {
         let mut begin = start((1..=100).map(large).collect(), 1, 100);
         begin.conf_state.learners = learners;
         let mut machine = Replicator::new(begin, Arc::default()).unwrap();

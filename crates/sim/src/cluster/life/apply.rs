@@ -132,7 +132,12 @@ impl Life {
         Ok(())
     }
 
-    fn answer_reads(&mut self, index: RaftIndex, contexts: Vec<ReadContext>, out: &mut Out) -> Result<(), Stop> {
+    pub(super) fn answer_reads(
+        &mut self,
+        index: RaftIndex,
+        contexts: Vec<ReadContext>,
+        out: &mut Out,
+    ) -> Result<(), Stop> {
         let applied = self.applied();
         assert!(index.0 <= applied, "reads at {} while {applied} is applied", index.0);
         for context in contexts {

@@ -17,6 +17,7 @@ use std::time::Duration;
 use api::MemberId;
 use api::pb::mvccpb;
 use api::pb::raftpb;
+use member::admission::{Content, Origin, Submission};
 use member::apply::ApplyOutcome;
 use member::bootstrap::{self, Config, Opened};
 use member::cluster::{MemberChange, Version};
@@ -39,6 +40,8 @@ use log::{LogActor, LogCommand};
 
 pub use receive::Image;
 pub use state::StateHash;
+
+const TIGHT_WRITE_BUDGET: u64 = 8 << 10;
 
 /// Why a life ends: an error of the disk, or a reason of the member's own.
 #[derive(Debug)]
@@ -141,7 +144,11 @@ impl Life {
             planted::set_index_back(&disk, &config.db_path())?;
         }
         let mut parts = bootstrap::open(&disk, config, Duration::ZERO, unix_ms).map_err(stop)?;
-        let replicator = Replicator::new(parts.start.clone(), parts.progress.clone()).map_err(stop)?;
+        let mut replicator = Replicator::new(parts.start.clone(), parts.progress.clone()).map_err(stop)?;
+        // Simulated writes are small: only a small budget makes them queue.
+        if (parts.member_id.0 ^ number).is_multiple_of(3) {
+            replicator.set_write_budget(TIGHT_WRITE_BUDGET);
+        }
         let unfinished = parts.unfinished_compaction.take();
         let held = parts.backend.consistent_index().0;
         let mut life = Life {
@@ -204,6 +211,7 @@ impl Life {
 
     /// Hands an input to the replicator and carries out what follows from it.
     pub fn step(&mut self, input: Input, out: &mut Out) -> Result<(), Stop> {
+        self.replicator.set_time(self.now);
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
             self.replicator.step(input, &mut self.effects);
@@ -235,6 +243,7 @@ impl Life {
             Effect::Append(batch) => self.give_log(LogCommand::Append(batch), inputs, out)?,
             Effect::RecordSnapshot(record) => self.give_log(LogCommand::RecordSnapshot(record), inputs, out)?,
             Effect::Apply(entries) => self.give_entries(entries, out),
+            Effect::ReadAt(index, contexts) if index.0 <= self.applied() => self.answer_reads(index, contexts, out)?,
             Effect::ReadAt(index, contexts) => self.give_reads(index, contexts, out),
             Effect::InstallSnapshot(snapshot) => self.give_snapshot(snapshot, out),
             Effect::Refuse(id, _) => {
@@ -306,6 +315,7 @@ impl Life {
         if self.planted == Some(Planted::LeaseOfTheDeposed) {
             self.end_old_leases(out)?;
         }
+        self.parts.duties.follow_leadership(self.now);
         if !self.parts.progress.is_overloaded()
             && let Some(input) = self.duties()
         {
@@ -361,13 +371,15 @@ impl Life {
             username: asker.username,
             auth_revision: asker.revision,
         };
-        let proposal = Proposal {
-            id: ProposalId(id),
-            kind: EntryKind::Normal,
-            data: member::propose::wrap(&header, body, raw),
-            of_leader: false,
+        let write = Submission {
+            origin: Origin {
+                identity: id % 2,
+                connection: id % 3,
+            },
+            deadline: self.now + member::limits::REQUEST_TIMEOUT,
+            content: Content::Request(header, body, raw.to_vec().into()),
         };
-        self.step(Input::Propose(vec![proposal]), out)
+        self.step(Input::Submit(vec![write]), out)
     }
 
     /// A client's request has arrived.
@@ -394,6 +406,10 @@ impl Life {
                 Ok(())
             }
             Request::Read { .. } | Request::Renew(_) => {
+                let input = match request {
+                    Request::Renew(lease) => Input::Confirm(ReadContext(id), vec![api::LeaseId(lease)]),
+                    _ => Input::Read(ReadContext(id)),
+                };
                 self.reads.insert(id, (operation, request));
                 let unasked = match self.planted {
                     Some(Planted::ReadOfTheDeposed) => self.leads(),
@@ -405,7 +421,7 @@ impl Life {
                     self.give_reads(index, vec![ReadContext(id)], out);
                     return Ok(());
                 }
-                self.step(Input::Read(ReadContext(id)), out)
+                self.step(input, out)
             }
         }
     }

@@ -1,0 +1,123 @@
+//! Connects write admission ([`crate::admission`]) to Raft.
+
+use std::time::Duration;
+
+use api::pb::raftpb::{Entry, Message};
+use raft::Role;
+
+use super::backlog::summary_of;
+use super::entries::proposal_of;
+use super::{Effects, EntryKind, Proposal, Refusal, Replicator};
+use crate::admission::{Content, Origin, Submission, is_exempt};
+use crate::limits::{MAX_ADMITTED_WRITES, MAX_UNAPPLIED};
+
+impl Replicator {
+    /// Sets the monotonic time for the following steps. It affects only when writes are admitted, never safety.
+    pub fn set_time(&mut self, now: Duration) {
+        self.now = now;
+    }
+
+    /// Replaces [`crate::limits::WRITE_BUDGET_BYTES`].
+    pub fn set_write_budget(&mut self, bytes: u64) {
+        self.write_budget = bytes;
+    }
+
+    pub(super) fn submit(&mut self, writes: Vec<Submission>, effects: &mut Effects) {
+        let is_open = self.is_admitting();
+        let (mut admitted, mut exempt) = (Vec::with_capacity(writes.len()), Vec::new());
+        for write in writes {
+            if self.is_going() {
+                self.refuse_one(write.id(), Refusal::Stopped, effects);
+            } else if write.deadline <= self.now {
+                // The caller's own timer reports it.
+            } else if matches!(&write.content, Content::Request(_, body, raw) if is_exempt(*body, raw.len())) {
+                exempt.push(write.into_proposal());
+            } else if is_open && self.queue.bytes() == 0 && self.fits(write.cost()) {
+                admitted.push(self.admit(write));
+            } else {
+                self.enqueue(write, effects);
+            }
+        }
+        self.hand_over(admitted, effects);
+        self.propose_unless(self.is_backlog_full(), exempt, effects);
+    }
+
+    /// Admits queued writes while they fit.
+    pub(super) fn admit_queued(&mut self, effects: &mut Effects) {
+        if self.queue.bytes() == 0 || !self.is_admitting() {
+            return;
+        }
+        // Under sustained overload the oldest write is always about to expire: admitting it would waste the work.
+        let completion = self.now + self.backlog.window.target().min(self.every.tick);
+        let mut admitted = Vec::new();
+        while self.queue.next_cost().is_some_and(|cost| self.fits(cost)) {
+            let write = self.queue.pop().filter(|write| write.deadline > completion);
+            admitted.extend(write.map(|write| self.admit(write)));
+        }
+        self.hand_over(admitted, effects);
+    }
+
+    /// Moves the writes of a forwarded proposal into the queue if the leader's backlog is large. A Quorate follower
+    /// limits itself before that; etcd and earlier releases do not.
+    pub(super) fn queue_forwarded(&mut self, message: &mut Message, effects: &mut Effects) {
+        let from = message.from();
+        let is_congested = self.backlog.bytes() >= self.write_budget / 4
+            || self.unapplied() > MAX_UNAPPLIED
+            || self.queue.has_identity(from);
+        if self.role != Role::Leader || !is_congested {
+            return;
+        }
+        let is_load =
+            |entry: &mut Entry| summary_of(entry).body.is_some_and(|body| !is_exempt(body, entry.data().len()));
+        for entry in message.entries.extract_if(.., is_load) {
+            let write = Submission {
+                origin: Origin {
+                    identity: from,
+                    connection: 0,
+                },
+                deadline: self.now + self.every.tick * self.every.request as u32,
+                content: Content::Forwarded(proposal_of(&entry, EntryKind::Normal)),
+            };
+            self.enqueue(write, effects);
+        }
+    }
+
+    /// Whether a follower has to apply entries before it accepts more. The leader sends ignored entries again.
+    pub(super) fn is_backlog_full(&self) -> bool {
+        self.backlog.bytes() >= self.write_budget && self.commit > self.applied
+    }
+
+    pub(super) fn release_lost_writes(&mut self) {
+        let timeout = (self.every.tick * self.every.election).max(2 * self.backlog.window.target());
+        if let Some(admitted_by) = self.now.checked_sub(timeout) {
+            self.backlog.window.release_lost(admitted_by);
+        }
+    }
+
+    fn is_admitting(&self) -> bool {
+        self.may_go(std::iter::empty())
+            && self.backlog.bytes() < self.write_budget / 2
+            && self.unapplied() <= MAX_UNAPPLIED
+    }
+
+    fn fits(&self, cost: u64) -> bool {
+        let window = &self.backlog.window;
+        window.writes() < MAX_ADMITTED_WRITES && window.fits(cost, self.write_budget / 8)
+    }
+
+    fn admit(&mut self, write: Submission) -> Proposal {
+        self.backlog.window.admit(write.id(), write.cost(), self.now);
+        write.into_proposal()
+    }
+
+    fn enqueue(&mut self, write: Submission, effects: &mut Effects) {
+        // A single write always fits, however small the budget is.
+        let limit = self.write_budget.max(write.cost());
+        self.queue.push(write);
+        while self.queue.bytes() > limit
+            && let Some(evicted) = self.queue.evict()
+        {
+            self.refuse_one(evicted.id(), Refusal::TooManyRequests, effects);
+        }
+    }
+}

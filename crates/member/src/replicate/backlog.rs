@@ -1,0 +1,83 @@
+//! Accounts for the entries of the Raft log that are not applied yet.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::pb::raftpb::{Entry, EntryType};
+
+use super::ProposalId;
+use crate::admission::{Window, cost};
+use crate::request::{Summary, summarize};
+use crate::stats::Progress;
+
+#[derive(Debug)]
+struct Unapplied {
+    index: u64,
+    cost: u64,
+    summary: Summary,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    entries: VecDeque<Unapplied>,
+    bytes: u64,
+    progress: Arc<Progress>,
+    pub window: Window,
+}
+
+pub(super) fn summary_of(entry: &Entry) -> Summary {
+    let request = entry.data.clone().filter(|_| entry.r#type() == EntryType::EntryNormal);
+    request.and_then(summarize).unwrap_or_default()
+}
+
+impl Backlog {
+    pub fn new(progress: Arc<Progress>) -> Backlog {
+        Backlog {
+            progress,
+            ..Backlog::default()
+        }
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub fn append(&mut self, entries: &[Entry]) {
+        let Some(first) = entries.first() else { return };
+        self.truncate(first.index());
+        for entry in entries {
+            let (index, cost, summary) = (entry.index(), cost(entry.data().len()), summary_of(entry));
+            self.bytes += cost;
+            self.window.logged(ProposalId(summary.id));
+            if let Some(lease) = summary.lease {
+                *self.progress.lease_changes.lock().entry(lease).or_default() += 1;
+            }
+            self.entries.push_back(Unapplied { index, cost, summary });
+        }
+    }
+
+    /// Drops the entries from this index on: a new leader or a snapshot replaces them.
+    pub fn truncate(&mut self, from: u64) {
+        while let Some(entry) = self.entries.pop_back_if(|entry| entry.index >= from) {
+            self.forget(&entry);
+            self.window.release(ProposalId(entry.summary.id));
+        }
+    }
+
+    pub fn applied(&mut self, index: u64, now: Duration) {
+        while let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= index) {
+            self.forget(&entry);
+            self.window.applied(ProposalId(entry.summary.id), entry.cost, now);
+        }
+    }
+
+    fn forget(&mut self, entry: &Unapplied) {
+        self.bytes -= entry.cost;
+        let Some(lease) = entry.summary.lease else { return };
+        let mut changes = self.progress.lease_changes.lock();
+        if let Some(count @ 2..) = changes.remove(&lease) {
+            changes.insert(lease, count - 1);
+        }
+    }
+}

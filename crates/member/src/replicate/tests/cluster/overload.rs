@@ -1,0 +1,136 @@
+//! Admission, lease confirmation and stalled disks.
+
+use api::pb::etcdserverpb::{LeaseRevokeRequest, RequestHeader};
+
+use super::*;
+use crate::admission::{Content, Origin, Submission};
+use crate::propose::Body;
+
+const BUDGET: u64 = 800_000;
+
+fn request(id: u64, body: Body, raw: Vec<u8>) -> Submission {
+    let header = RequestHeader {
+        id,
+        ..RequestHeader::default()
+    };
+    Submission {
+        origin: Origin::default(),
+        deadline: Duration::from_secs(id),
+        content: Content::Request(header, body, raw.into()),
+    }
+}
+
+/// Fills the window of [`BUDGET`], and expires after `id` seconds.
+fn large(id: u64) -> Submission {
+    request(id, Body::Put, vec![0; 100_000])
+}
+
+/// Returns the leader and a follower too.
+fn cluster() -> (Machines, usize, usize) {
+    let mut machines = Machines::new(3);
+    machines.list.iter_mut().for_each(|machine| machine.set_write_budget(BUDGET));
+    let leader = machines.elect();
+    (machines, leader, (leader + 1) % 3)
+}
+
+impl Machines {
+    fn ids(&self, at: usize) -> Vec<u64> {
+        self.applied[at]
+            .iter()
+            .map(|data| crate::request::summarize(data.clone()).unwrap().id)
+            .collect()
+    }
+
+    fn resume_apply(&mut self, at: usize) {
+        self.not_applying[at] = false;
+        self.step(at, Input::Applied(RaftIndex(self.list[at].handed_over.0), Vec::new()));
+    }
+}
+
+#[test]
+fn an_admitted_write_counts_until_applied_and_a_queued_one_can_be_dropped() {
+    for at_leader in [true, false] {
+        let (mut machines, leader, follower) = cluster();
+        let (at, other) = if at_leader { (leader, follower) } else { (follower, leader) };
+        machines.not_applying[at] = true;
+        machines.step(at, Input::Submit((1..=9).map(large).collect()));
+        assert_eq!(machines.refused[at], [9], "the queue is full");
+        machines.step_at_once([1, 5].map(|id| (at, Input::Cancel(ProposalId(id)))));
+        machines.step(
+            at,
+            Input::Submit(vec![request(10, Body::Compaction, vec![]), request(11, Body::Put, vec![])]),
+        );
+        assert_eq!(machines.ids(other), [1, 10, 11]);
+        machines.list[at].set_time(Duration::from_secs(3));
+        machines.resume_apply(at);
+        assert_eq!(machines.ids(other), [1, 10, 11, 4, 6, 7, 8]);
+    }
+}
+
+#[test]
+fn a_follower_without_admission_cannot_exceed_the_leaders_budget() {
+    let (mut machines, leader, follower) = cluster();
+    machines.not_applying[leader] = true;
+    (1..=50).for_each(|id| machines.step(follower, Input::Propose(vec![large(id).into_proposal()])));
+    machines.step(leader, Input::Tick);
+    assert!(machines.list[leader].backlog.bytes() < BUDGET);
+    let admitted = machines.ids(follower).len() as u64;
+    machines.resume_apply(leader);
+    assert_eq!(
+        machines.ids(follower),
+        (1..=admitted + 7).collect::<Vec<_>>(),
+        "the queue held seven"
+    );
+}
+
+#[test]
+fn a_lost_proposal_does_not_block_the_window() {
+    let (mut machines, leader, follower) = cluster();
+    machines.lost = Some((leader, MessageType::MsgProp));
+    machines.step(follower, Input::Submit(vec![large(5), large(6)]));
+    machines.lost = None;
+    machines.list[follower].set_time(Duration::from_secs(1));
+    machines.tick();
+    assert_eq!(machines.ids(leader), [6]);
+}
+
+#[test]
+fn a_follower_that_cannot_apply_holds_a_bounded_backlog_and_catches_up() {
+    let (mut machines, leader, follower) = cluster();
+    machines.not_applying[follower] = true;
+    (1..=50).for_each(|id| machines.step(leader, Input::Submit(vec![large(id)])));
+    assert!(machines.list[follower].backlog.bytes() < 2 * BUDGET);
+    machines.resume_apply(follower);
+    (0..10).for_each(|_| machines.tick());
+    assert_eq!(machines.ids(follower).last(), Some(&50));
+}
+
+#[test]
+fn a_renewal_needs_a_quorum_and_waits_only_for_entries_of_its_lease() {
+    let (mut machines, leader, _) = cluster();
+    let applied = machines.list[leader].applied;
+    machines.not_applying[leader] = true;
+    let revoke = request(2, Body::LeaseRevoke, LeaseRevokeRequest { id: 8 }.encode_to_vec());
+    machines.step(leader, Input::Submit(vec![large(1), revoke]));
+    let confirm = |lease: u64| Input::Confirm(ReadContext(lease), vec![LeaseId(lease as i64)]);
+    machines.step(leader, confirm(7));
+    machines.step(leader, confirm(8));
+    machines.cut[leader] = true;
+    machines.step(leader, confirm(9));
+    assert_eq!(machines.reads[leader], [(RaftIndex(applied), 7), (RaftIndex(applied + 2), 8)]);
+}
+
+#[test]
+fn a_stalled_database_moves_leadership() {
+    let (mut machines, leader, _) = cluster();
+    machines.step(leader, Input::DatabaseStalled);
+    assert_ne!(machines.elect(), leader);
+}
+
+#[test]
+fn queued_writes_follow_a_leadership_transfer() {
+    let (mut machines, leader, follower) = cluster();
+    let transfer = Input::TransferLeader(MemberId(follower as u64 + 1));
+    machines.step_at_once([(leader, transfer), (leader, Input::Submit(vec![large(1), large(2)]))]);
+    assert_eq!((machines.elect(), machines.ids(leader)), (follower, vec![1, 2]));
+}
