@@ -14,6 +14,7 @@ mod growth;
 mod load;
 mod ports;
 mod process;
+mod profile;
 mod report;
 mod scenario;
 mod store;
@@ -84,10 +85,14 @@ fn arguments() -> anyhow::Result<Arguments> {
         }
     }
     let is_wanted = |name: &String| match wanted.is_empty() {
-        true => !name.starts_with(growth::PREFIX),
+        true => !name.starts_with(growth::PREFIX) && (tls || name != profile::NAME),
         false => wanted.iter().any(|wanted| means(wanted, name)),
     };
     let scenarios = known.into_iter().filter(is_wanted).collect();
+    ensure!(
+        tls || !wanted.iter().any(|name| name == profile::NAME),
+        "the production profile needs --tls"
+    );
     let binary = |folder: Option<PathBuf>, flag: &str| {
         folder.with_context(|| format!("{flag} DIR is missing")).map(|dir| dir.join("etcd"))
     };

@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use production::{delay, slow_fsync};
 
 use crate::ports::free_port;
 use crate::tls;
@@ -29,6 +30,8 @@ pub struct Server {
     health: Vec<String>,
     /// From start of the process to its first answer.
     pub started_in: Duration,
+    fsync_delay: Duration,
+    _proxies: Vec<delay::Proxy>,
 }
 
 /// What a server has cost so far.
@@ -51,9 +54,29 @@ impl Server {
     /// Starts a cluster of `count` members on folders below `data` (a member alone on `data` itself) and waits until
     /// all answer.
     pub fn start_cluster(binary: &Path, data: &Path, count: usize, extra: &[&str]) -> anyhow::Result<Server> {
-        let mut ports = Vec::new();
+        Server::start_delayed(binary, data, count, extra, Duration::ZERO, Duration::ZERO)
+    }
+
+    /// The same with a round-trip time between the members and slower fsyncs.
+    pub fn start_delayed(
+        binary: &Path,
+        data: &Path,
+        count: usize,
+        extra: &[&str],
+        round_trip: Duration,
+        fsync_delay: Duration,
+    ) -> anyhow::Result<Server> {
+        let (mut ports, mut listen_urls, mut proxies) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..count {
-            ports.push((free_port(), free_port()));
+            let mut peer = free_port();
+            listen_urls.push(format!("{}://127.0.0.1:{peer}", tls::scheme()));
+            if !round_trip.is_zero() {
+                let local = |port| ([127, 0, 0, 1], port).into();
+                let proxy = delay::Proxy::start(local(0), local(peer), round_trip)?;
+                peer = proxy.address().port();
+                proxies.push(proxy);
+            }
+            ports.push((free_port(), peer));
         }
         let peer_urls: Vec<String> = ports
             .iter()
@@ -67,6 +90,8 @@ impl Server {
             endpoints: ports.iter().map(|(client, _)| format!("127.0.0.1:{client}")).collect(),
             health: ports.iter().map(|_| format!("127.0.0.1:{}", free_port())).collect(),
             started_in: Duration::ZERO,
+            fsync_delay,
+            _proxies: proxies,
         };
         for (number, peer_url) in peer_urls.iter().enumerate() {
             let data = if count == 1 {
@@ -80,14 +105,20 @@ impl Server {
             command
                 .args(["--name", &format!("m{number}"), &format!("--data-dir={}", data.display())])
                 .args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url])
-                .args(["--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url])
+                .args([
+                    "--listen-peer-urls",
+                    &listen_urls[number],
+                    "--initial-advertise-peer-urls",
+                    peer_url,
+                ])
                 .args(["--initial-cluster", &cluster.join(","), "--quota-backend-bytes", "8589934592"])
                 .arg(format!("--listen-metrics-urls=http://{}", server.health[number]))
                 .args(tls::flags())
                 .args(extra)
                 .stdout(Stdio::null())
                 .stderr(File::create(data.with_extension("log"))?);
-            let child = command.spawn().with_context(|| format!("start {}", binary.display()))?;
+            let child =
+                slow_fsync::spawn(&mut command, fsync_delay).with_context(|| format!("start {}", binary.display()))?;
             server.children.push(child);
             server.commands.push(command);
         }
@@ -127,7 +158,7 @@ impl Server {
 
     /// Starts a killed member again, as it was started first.
     pub fn start_again(&mut self, member: usize) -> anyhow::Result<()> {
-        self.children[member] = self.commands[member].spawn()?;
+        self.children[member] = slow_fsync::spawn(&mut self.commands[member], self.fsync_delay)?;
         Ok(())
     }
 

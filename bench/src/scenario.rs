@@ -15,6 +15,7 @@ use crate::catch_up;
 use crate::growth;
 use crate::load::{self, Outcome, call};
 use crate::process::{Cost, Server};
+use crate::profile;
 use crate::report::Figures;
 use crate::unread;
 
@@ -53,6 +54,7 @@ pub fn all() -> Vec<String> {
     names.extend(["cluster-lease-keepalive", "catch-up"].map(String::from));
     names.extend(["unread-ranges", "unread-watches", "unread-greetings"].map(String::from));
     names.extend(["page", "watch-fanout", "lease-keepalive", "start-up", "defrag"].map(String::from));
+    names.push(profile::NAME.to_owned());
     names.extend(growth::names());
     names
 }
@@ -70,6 +72,9 @@ pub async fn run(name: &str, binary: &Path, folder: &Path, scale: Scale) -> anyh
     let clients: usize = clients.parse()?;
     if kind == "start-up" {
         return start_up(binary, &data, scale).await;
+    }
+    if kind == profile::NAME {
+        return profile::run(binary, &data, scale).await;
     }
     if kind == "catch-up" {
         return catch_up::run(binary, &data, scale).await;
@@ -150,7 +155,7 @@ pub async fn fill(endpoints: &[String], count: usize, value: Bytes) -> anyhow::R
     Ok(())
 }
 
-fn figures(outcome: &Outcome, before: Cost, after: Cost) -> Figures {
+pub fn figures(outcome: &Outcome, before: Cost, after: Cost) -> Figures {
     let at = |quantile| Some(load::quantile(&outcome.latency, quantile));
     Figures {
         per_second: Some(outcome.operations as f64 / outcome.took.as_secs_f64()),

@@ -28,6 +28,7 @@ type cluster struct {
 	bin, folder string // of etcd's binaries; of data and logs
 	endpoints   []string
 	peers       []string
+	listening   []string // the peer addresses behind the production profile's delay
 	members     []*exec.Cmd
 	api         *exec.Cmd
 	config      *rest.Config
@@ -38,8 +39,8 @@ type cluster struct {
 
 func newCluster(bin, folder string) *cluster {
 	must(os.MkdirAll(folder, 0o700))
-	ports := freePorts(7)
-	c := &cluster{bin: bin, folder: folder, members: make([]*exec.Cmd, 3)}
+	ports := freePorts(10)
+	c := &cluster{bin: bin, folder: folder, listening: ports[7:], members: make([]*exec.Cmd, 3)}
 	for n := range c.members {
 		c.endpoints = append(c.endpoints, "https://"+ports[n])
 		c.peers = append(c.peers, fmt.Sprintf("m%d=https://%s", n, ports[n+3]))
@@ -86,13 +87,18 @@ func (c *cluster) data(n int) string { return filepath.Join(c.folder, fmt.Sprint
 // startMember starts one with the flags that kubeadm gives it.
 func (c *cluster) startMember(n int) {
 	name, peer, _ := strings.Cut(c.peers[n], "=")
-	c.members[n] = c.start(name, filepath.Join(c.bin, "etcd"),
+	command, listen := []string{filepath.Join(c.bin, "etcd")}, peer
+	if production != "" {
+		command = []string{production, strings.TrimPrefix(peer, "https://"), c.listening[n], command[0]}
+		listen = "https://" + c.listening[n]
+	}
+	c.members[n] = c.start(name, command[0], append(command[1:],
 		"--name="+name, "--data-dir="+c.data(n), "--initial-cluster="+strings.Join(c.peers, ","),
 		"--listen-client-urls="+c.endpoints[n], "--advertise-client-urls="+c.endpoints[n],
-		"--listen-peer-urls="+peer, "--initial-advertise-peer-urls="+peer,
+		"--listen-peer-urls="+listen, "--initial-advertise-peer-urls="+peer,
 		"--client-cert-auth", "--trusted-ca-file=ca.pem", "--cert-file=cert.pem", "--key-file=key.pem",
 		"--peer-client-cert-auth", "--peer-trusted-ca-file=ca.pem", "--peer-cert-file=cert.pem", "--peer-key-file=key.pem",
-		"--snapshot-count=10000", "--watch-progress-notify-interval=5s", "--feature-gates=InitialCorruptCheck=true")
+		"--snapshot-count=10000", "--watch-progress-notify-interval=5s", "--feature-gates=InitialCorruptCheck=true")...)
 }
 
 // startAPI starts the API server: secrets are read from etcd and not from its cache, the past and events live for seconds.
@@ -115,6 +121,9 @@ func (c *cluster) start(name, binary string, args ...string) *exec.Cmd {
 	command := exec.Command(binary, args...)
 	command.Stdout, command.Stderr = log, log
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if binary == production {
+		command.SysProcAttr.Pdeathsig = syscall.SIGTERM // which it passes on
+	}
 	must(command.Start())
 	return command
 }

@@ -16,6 +16,10 @@ import (
 var background = context.Background()
 
 func main() {
+	if production != "" {
+		soak(os.Args[2])
+		return
+	}
 	if len(os.Args) == 4 {
 		compare(os.Args[2], os.Args[3])
 		return

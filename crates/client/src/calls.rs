@@ -104,7 +104,7 @@ impl Client {
     /// # Errors
     /// Code 14 when there is no connection.
     pub async fn snapshot(&self) -> Result<Receiver<SnapshotResponse>, Status> {
-        self.server_stream(path::SNAPSHOT, &SnapshotRequest {}).await
+        Ok(self.start_stream(path::SNAPSHOT, &SnapshotRequest {}, false).await?.1)
     }
 
     /// A range in pieces.
@@ -112,17 +112,41 @@ impl Client {
     /// # Errors
     /// Code 14 when there is no connection.
     pub async fn range_stream(&self, request: &RangeRequest) -> Result<Receiver<RangeStreamResponse>, Status> {
-        self.server_stream(path::RANGE_STREAM, request).await
+        Ok(self.start_stream(path::RANGE_STREAM, request, false).await?.1)
     }
 
-    async fn server_stream<Q: prost::Message, A: prost::Message + Default>(
+    /// Renews a lease once; the response has a TTL of 0 if the lease does not exist.
+    ///
+    /// # Errors
+    /// The call's status.
+    pub async fn lease_keep_alive_once(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
+        // etcd's gRPC proxy may drop the response once the client has closed its side.
+        let (_sender, mut receiver) = self
+            .start_stream(path::LEASE_KEEP_ALIVE, &LeaseKeepAliveRequest { id }, true)
+            .await?;
+        receiver
+            .message()
+            .await?
+            .ok_or_else(|| Status::new(api::Code::Unavailable, "the stream has ended"))
+    }
+
+    /// Opens a stream and sends one request; does both again after a login if the server rejects the token.
+    async fn start_stream<Q: prost::Message, A: prost::Message + Default>(
         &self,
         path: &'static str,
         request: &Q,
-    ) -> Result<Receiver<A>, Status> {
-        let (sender, receiver) = self.stream::<Q, A>(path).await?;
-        // A call that ended already tells the receiver why.
-        let _ = sender.send(request).await;
-        Ok(receiver)
+        keep_open: bool,
+    ) -> Result<(Option<Sender<Q>>, Receiver<A>), Status> {
+        let mut attempts = 0;
+        loop {
+            let (sender, mut receiver) = self.stream::<Q, A>(path).await?;
+            // A call that ended already tells the receiver why.
+            let _ = sender.send(request).await;
+            let sender = keep_open.then_some(sender);
+            attempts += 1;
+            if !self.may_log_in(attempts) || !receiver.is_token_rejected().await {
+                return Ok((sender, receiver));
+            }
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use api::{Code, Error, Status};
@@ -19,6 +20,8 @@ use crate::{Connector, Endpoint, Ends, PlainConnector, path};
 const API_VERSION: &str = "3.7";
 /// Largest request, in bytes.
 const MAX_SEND_BYTES: usize = 2 * 1024 * 1024;
+/// Logins in a row for one stream. A change of permissions can outdate even a fresh token.
+const MAX_STREAM_LOGINS: u32 = 5;
 
 /// How a client behaves.
 #[derive(Clone, Debug)]
@@ -104,6 +107,8 @@ struct Inner {
     metadata: Mutex<Metadata>,
     /// Who logged in, to do so again when the server does not know the token any more.
     credentials: Mutex<Option<Credentials>>,
+    /// The server has rejected the token on a stream.
+    needs_login: Arc<AtomicBool>,
 }
 
 #[derive(Clone)]
@@ -146,6 +151,7 @@ impl Client {
                 options,
                 metadata: Mutex::new(metadata(None)),
                 credentials: Mutex::default(),
+                needs_login: Arc::default(),
             }),
         }
     }
@@ -205,9 +211,12 @@ impl Client {
             name: name.to_string(),
             password: password.to_string(),
         };
-        self.authenticate_as(&credentials).await?;
-        *self.inner.credentials.lock() = Some(credentials);
-        Ok(())
+        let result = self.authenticate_as(&credentials).await;
+        // Authentication may be enabled while this client runs.
+        if result.as_ref().err().is_none_or(|error| error.is(Error::AuthNotEnabled)) {
+            *self.inner.credentials.lock() = Some(credentials);
+        }
+        result
     }
 
     /// Takes over the token and the login of another client of the same cluster.
@@ -225,13 +234,13 @@ impl Client {
             })
             .await?;
         self.set_token(Some(&answer.token));
+        self.inner.needs_login.store(false, Ordering::Relaxed);
         Ok(())
     }
 
     /// Logs in anew if that may help; whether it did.
     async fn renew_token(&self, path: &str, refused: &Status) -> bool {
-        let stale = [Error::UserEmpty, Error::InvalidAuthToken, Error::AuthOldRevision];
-        if path == path::AUTHENTICATE || !stale.iter().any(|error| refused.is(*error)) {
+        if path == path::AUTHENTICATE || !is_stale_token(&refused.message) {
             return false;
         }
         let credentials = self.inner.credentials.lock().clone();
@@ -332,7 +341,7 @@ impl Client {
         })
     }
 
-    /// A streaming call of any method.
+    /// A streaming call of any method. Logs in first if the server has rejected the token on an earlier stream.
     ///
     /// # Errors
     /// Code 14 when there is no connection.
@@ -340,9 +349,21 @@ impl Client {
         &self,
         path: &'static str,
     ) -> Result<(Sender<Q>, Receiver<A>), Status> {
+        let credentials = self.inner.credentials.lock().clone();
+        if let Some(credentials) = credentials.filter(|_| self.inner.needs_login.load(Ordering::Relaxed))
+            && let Err(error) = self.authenticate_as(&credentials).await
+            && !error.is(Error::AuthNotEnabled)
+        {
+            return Err(error);
+        }
         let link = self.inner.links.get(None).await?;
         let (send, receive) = link.connection.stream(path, &self.metadata(), None).map_err(status)?;
-        Ok(stream(send, receive))
+        Ok(stream(send, receive, self.inner.needs_login.clone()))
+    }
+
+    /// Whether a stream whose token was rejected so many times in a row is worth another login.
+    pub(crate) fn may_log_in(&self, rejections: u32) -> bool {
+        rejections <= MAX_STREAM_LOGINS && self.inner.credentials.lock().is_some()
     }
 
     fn metadata(&self) -> Metadata {
@@ -352,6 +373,12 @@ impl Client {
         }
         metadata
     }
+}
+
+/// Whether an error text, or a watch's cancel reason, asks for a new login.
+pub(crate) fn is_stale_token(reason: &str) -> bool {
+    let stale = [Error::UserEmpty, Error::InvalidAuthToken, Error::AuthOldRevision];
+    stale.iter().any(|error| reason.ends_with(error.message()))
 }
 
 fn metadata(token: Option<&str>) -> Metadata {

@@ -1,12 +1,12 @@
 //! Bytes to a server: plain sockets here, TLS behind the feature `tls`, anything else through the [`Connector`] trait.
 
 use std::io;
-use std::net::SocketAddr;
 
 use http2::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, UnixStream, lookup_host};
+use tokio::net::{TcpStream, UnixStream};
 
+use crate::net::{self, ProxyUse};
 use crate::{Endpoint, Target};
 
 /// A connection's bytes.
@@ -71,7 +71,7 @@ fn named(endpoint: &Endpoint, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("cannot connect to {endpoint}: {}", reason(error)))
 }
 
-fn reason(error: &io::Error) -> String {
+pub(crate) fn reason(error: &io::Error) -> String {
     #[cfg(feature = "tls")]
     if let Some(reason) = crate::tls::io_reason(error) {
         return reason;
@@ -79,37 +79,21 @@ fn reason(error: &io::Error) -> String {
     error.to_string()
 }
 
-/// The addresses of a host. A name may end with a dot, which keeps the resolver from adding a domain; but the system's
-/// own table (`/etc/hosts`) has names without it, and is only found by those.
-///
-/// # Errors
-/// The name leads nowhere.
-pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    match (lookup_host((host, port)).await, host.strip_suffix('.')) {
-        (Ok(found), _) => Ok(found.collect()),
-        (Err(_), Some(bare)) if !bare.is_empty() => Ok(lookup_host((bare, port)).await?.collect()),
-        (Err(error), _) => Err(error),
-    }
-}
-
-/// A connection to a host, whichever of its addresses answers.
+/// A direct connection to a host, whichever of its addresses answers.
 ///
 /// # Errors
 /// The system's.
 pub async fn dial(host: &str, port: u16) -> io::Result<TcpStream> {
-    let socket = TcpStream::connect(&resolve(host, port).await?[..]).await?;
-    // Requests are written whole; waiting for more to send only delays them.
-    socket.set_nodelay(true)?;
-    Ok(socket)
+    net::connect(host, port, None, ProxyUse::Never).await
 }
 
-/// Opens a socket.
+/// Opens a socket, through the proxy in `HTTPS_PROXY` if that applies.
 ///
 /// # Errors
 /// The system's.
 pub async fn open(target: &Target) -> io::Result<Box<dyn Io>> {
     match target {
-        Target::Tcp { host, port } => Ok(Box::new(dial(host, *port).await?)),
+        Target::Tcp { host, port } => Ok(Box::new(net::connect(host, *port, None, ProxyUse::Https).await?)),
         Target::Unix(path) => Ok(Box::new(UnixStream::connect(path).await?)),
         Target::Unusable(why) => Err(io::Error::new(io::ErrorKind::InvalidInput, why.clone())),
     }

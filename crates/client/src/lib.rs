@@ -5,13 +5,16 @@
 //!
 //! Code map: `endpoint` (what a URL means), `connect` (bytes to a server), `tls` (certificates from files), `link` (the
 //! connection, replaced when it breaks), `channel` (the retry rules and the token), `stream` (typed streaming calls),
-//! `calls` (etcd's methods by name), `watch` (a watch that outlives connections), `srv` (endpoints found by DNS).
+//! `calls` (etcd's methods by name), `watch` (a watch that outlives connections), `srv` (endpoints found by DNS),
+//! `net` (the TCP connector of all components), `http1` (pooled HTTP/1.1).
 
 mod calls;
 mod channel;
 mod connect;
 mod endpoint;
+pub mod http1;
 mod link;
+pub mod net;
 pub mod srv;
 mod stream;
 #[cfg(feature = "tls")]
@@ -22,8 +25,9 @@ pub use calls::path;
 pub use channel::{Client, FailedTry, Observer, Options, Repeat};
 #[cfg(feature = "tls")]
 pub use connect::TlsConnector;
-pub use connect::{Connector, Ends, Io, PlainConnector, dial, open, resolve};
+pub use connect::{Connector, Ends, Io, PlainConnector, dial, open};
 pub use endpoint::{Endpoint, EndpointError, Target};
 pub use http2::BoxFuture;
+pub use net::resolve;
 pub use stream::{Receiver, Sender};
 pub use watch::Watch;

@@ -1,12 +1,14 @@
 //! Streaming calls whose messages are decoded and encoded on the way.
 
 use std::marker::PhantomData;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use api::{Code, Status};
 use http2::{Encoded, MessageReceiver, MessageSender, SendError};
 use prost::Message;
 
-use crate::channel::status;
+use crate::channel::{is_stale_token, status};
 
 /// Our side of a streaming call; dropping the last clone ends it.
 pub struct Sender<Q> {
@@ -40,6 +42,9 @@ impl<Q> Clone for Sender<Q> {
 /// The server's side of a streaming call; dropping it cancels the call.
 pub struct Receiver<A> {
     inner: MessageReceiver,
+    /// Set when the server rejects the token, so that the client logs in before its next stream.
+    needs_login: Arc<AtomicBool>,
+    peeked: Option<Result<Option<bytes::Bytes>, Status>>,
     message: PhantomData<fn() -> A>,
 }
 
@@ -49,7 +54,7 @@ impl<A: Message + Default> Receiver<A> {
     /// # Errors
     /// The call's status.
     pub async fn message(&mut self) -> Result<Option<A>, Status> {
-        let Some(message) = self.inner.message().await.map_err(status)? else {
+        let Some(message) = self.bytes().await? else {
             return Ok(None);
         };
         let decoded = A::decode(message)
@@ -62,17 +67,43 @@ impl<A: Message + Default> Receiver<A> {
     /// # Errors
     /// The call's status.
     pub async fn bytes(&mut self) -> Result<Option<bytes::Bytes>, Status> {
-        self.inner.message().await.map_err(status)
+        if let Some(peeked) = self.peeked.take() {
+            return peeked;
+        }
+        let next = self.inner.message().await.map_err(status);
+        if next.as_ref().is_err_and(|error| is_stale_token(&error.message)) {
+            self.reject_token();
+        }
+        next
+    }
+
+    pub(crate) fn reject_token(&self) {
+        self.needs_login.store(true, Ordering::Relaxed);
+    }
+
+    /// Waits for the first response without consuming it; returns whether the server rejected the token instead.
+    pub(crate) async fn is_token_rejected(&mut self) -> bool {
+        let first = self.bytes().await;
+        self.peeked
+            .insert(first)
+            .as_ref()
+            .is_err_and(|error| is_stale_token(&error.message))
     }
 }
 
-pub(crate) fn stream<Q, A>(send: MessageSender, receive: MessageReceiver) -> (Sender<Q>, Receiver<A>) {
+pub(crate) fn stream<Q, A>(
+    send: MessageSender,
+    receive: MessageReceiver,
+    needs_login: Arc<AtomicBool>,
+) -> (Sender<Q>, Receiver<A>) {
     let sender = Sender {
         inner: send,
         message: PhantomData,
     };
     let receiver = Receiver {
         inner: receive,
+        needs_login,
+        peeked: None,
         message: PhantomData,
     };
     (sender, receiver)

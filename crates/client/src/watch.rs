@@ -6,6 +6,7 @@ use api::pb::etcdserverpb::watch_request::RequestUnion;
 use api::pb::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
 use api::{Code, Error, Status};
 
+use crate::channel::is_stale_token;
 use crate::{Client, Receiver, Sender};
 
 /// Between tries to begin anew.
@@ -16,6 +17,8 @@ pub struct Watch {
     client: Client,
     request: WatchCreateRequest,
     stream: Option<(Sender<WatchRequest>, Receiver<WatchResponse>)>,
+    /// Token rejections since the last response.
+    rejections: u32,
 }
 
 impl Watch {
@@ -25,6 +28,7 @@ impl Watch {
             client: client.clone(),
             request,
             stream: None,
+            rejections: 0,
         }
     }
 
@@ -42,7 +46,19 @@ impl Watch {
                 }
                 continue;
             };
-            match receiver.message().await {
+            let next = receiver.message().await;
+            let is_rejected = match &next {
+                Ok(Some(answer)) => answer.created && is_stale_token(&answer.cancel_reason),
+                Ok(None) => false,
+                Err(error) => is_stale_token(&error.message),
+            };
+            self.rejections = if is_rejected { self.rejections + 1 } else { 0 };
+            if is_rejected && self.client.may_log_in(self.rejections) {
+                receiver.reject_token();
+                self.stream = None;
+                continue;
+            }
+            match next {
                 Ok(Some(answer)) => {
                     self.remember(&answer);
                     if answer.canceled || !answer.created {

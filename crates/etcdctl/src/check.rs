@@ -9,7 +9,7 @@ use api::pb::etcdserverpb::{CompactionRequest, DefragmentRequest, DeleteRangeReq
 use bytes::Bytes;
 use client::{Client, Connector as _};
 use compat::strconv::quote;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use http_body_util::BodyExt as _;
 
 use crate::exit::{ERROR, Exit, INPUT, UNSUPPORTED, say};
 use crate::kv::prefix_end;
@@ -318,13 +318,11 @@ async fn resident_bytes(settings: &Settings) -> Result<f64, String> {
     let text = settings.endpoints.first().map_or("", String::as_str);
     let endpoint = settings.endpoint(text);
     let dialler = settings.dialler("http/1.1", endpoint.is_tls).map_err(|exit| exit.message)?;
-    let mut io = dialler.connect(&endpoint).await.map_err(|error| error.to_string())?;
-    // Of the old version, in which answers come in one piece.
-    let request = format!("GET /metrics HTTP/1.0\r\nHost: {}\r\n\r\n", endpoint.authority());
-    io.write_all(request.as_bytes()).await.map_err(|error| error.to_string())?;
-    let mut page = Vec::new();
-    // A server that closes without a farewell has sent all there is.
-    let _ = io.read_to_end(&mut page).await;
+    let request = http::Request::get("/metrics").header("host", endpoint.authority());
+    let request = request.body(String::new()).map_err(|error| error.to_string())?;
+    let pool = client::http1::Pool::new(0, move || dialler.connect(&endpoint));
+    let response = pool.send(request).await.map_err(|error| error.to_string())?;
+    let page = response.collect().await.map_err(|error| error.to_string())?.to_bytes();
     let page = String::from_utf8_lossy(&page);
     let value = page.lines().find_map(|line| line.strip_prefix(NAME)).ok_or("no such metric")?;
     value.trim().parse().map_err(|_| format!("{value} is no number"))

@@ -106,6 +106,21 @@ impl Candidate {
         }
     }
 
+    /// Waits until the own key is deleted.
+    ///
+    /// # Errors
+    /// The status of a call that failed.
+    pub async fn deleted(&self, client: &Client) -> Result<(), Status> {
+        loop {
+            let answer = client.range(&self.own_key()).await?;
+            if answer.kvs.is_empty() {
+                return Ok(());
+            }
+            let revision = answer.header.map_or(0, |header| header.revision);
+            wait_for_delete(client, self.key.clone(), revision + 1).await?;
+        }
+    }
+
     pub fn own_key(&self) -> RangeRequest {
         RangeRequest {
             key: self.key.clone(),

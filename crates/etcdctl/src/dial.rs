@@ -113,6 +113,10 @@ fn dial_text(target: &Target, error: &io::Error) -> String {
     match target {
         Target::Unusable(why) => why.clone(),
         Target::Unix(path) => format!("dial unix {}: connect: {}", path.display(), errno::reason(error)),
+        // Names both the proxy's failure and the direct one.
+        Target::Tcp { .. } if error.kind() == io::ErrorKind::HostUnreachable && error.raw_os_error().is_none() => {
+            error.to_string()
+        }
         // The system's resolver has no error number.
         Target::Tcp { host, .. } if error.raw_os_error().is_none() => format!("dial tcp: lookup {host}: no such host"),
         Target::Tcp { host, port } => format!("dial tcp {host}:{port}: connect: {}", errno::reason(error)),

@@ -17,8 +17,7 @@ const CRASHED: i32 = 2;
 pub struct Exit {
     pub status: i32,
     pub message: String,
-    /// The last words of etcdctl where it crashes, on a line before ours: scripts know its text and status, and people
-    /// learn what is wrong.
+    /// The panic message of etcd's etcdctl for the same input. Only its exit status is imitated.
     pub crash: Option<&'static str>,
 }
 

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use api::pb::etcdserverpb::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest,
-    LeaseTimeToLiveRequest,
+    LeaseGrantRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
 };
 use api::{Code, Error, Status};
 use client::Client;
 use compat::strconv::parse_int;
+use tokio::time::Instant;
 
 use crate::exit::{CONNECTION, ERROR, Exit, say};
 use crate::print::{self, Format, lease_id};
@@ -95,7 +95,7 @@ async fn keep_alive(mut context: Context) -> Result<(), Exit> {
         };
     }
     let mut failure = None;
-    keep(&session.client, id, |answer| {
+    let ended = keep(&session.client, id, |answer, _| {
         failure = session.printer().lease_kept(answer).err();
         failure.is_none()
     })
@@ -103,6 +103,7 @@ async fn keep_alive(mut context: Context) -> Result<(), Exit> {
     if let Some(failure) = failure {
         return Err(failure);
     }
+    ended.map_err(unreachable)?;
     if session.printer().format == Format::Simple {
         print::out(format!("lease {} expired or revoked.\n", lease_id(id)).as_bytes());
     }
@@ -114,25 +115,39 @@ async fn keep_alive(mut context: Context) -> Result<(), Exit> {
 /// # Errors
 /// The call's status; also when there is no such lease.
 async fn keep_alive_once(client: &Client, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
-    let (sender, mut receiver) = client.lease_keep_alive().await?;
-    // A stream that ended says why where it is received from.
-    let _ = sender.send(&LeaseKeepAliveRequest { id }).await;
-    match receiver.message().await? {
-        Some(answer) if answer.ttl > 0 => Ok(answer),
-        Some(_) => Err(Error::LeaseNotFound.into()),
-        None => Err(Status::new(Code::Unavailable, "the stream has ended")),
+    let answer = client.lease_keep_alive_once(id).await?;
+    if answer.ttl > 0 {
+        Ok(answer)
+    } else {
+        Err(Error::LeaseNotFound.into())
     }
 }
 
-/// Renews a lease thrice in its time to live, until it is gone or `kept` says that it is enough.
-pub async fn keep(client: &Client, id: i64, mut kept: impl FnMut(&LeaseKeepAliveResponse) -> bool) {
+/// Renews a lease three times per TTL, until it is gone or `kept` returns false. `kept` gets each response and the time
+/// of its request.
+///
+/// # Errors
+/// The server denies the renewal, and a new login does not help.
+pub async fn keep(
+    client: &Client,
+    id: i64,
+    mut kept: impl FnMut(&LeaseKeepAliveResponse, Instant) -> bool,
+) -> Result<(), Status> {
     loop {
-        let answer = tokio::time::timeout(ANSWER_TIMEOUT, keep_alive_once(client, id)).await;
-        let pause = match answer {
-            Ok(Ok(answer)) if kept(&answer) => Duration::from_secs(answer.ttl.unsigned_abs()) / 3,
-            Ok(Err(error)) if error.code == Code::Unavailable => PAUSE,
+        let sent = Instant::now();
+        let pause = match tokio::time::timeout(ANSWER_TIMEOUT, keep_alive_once(client, id)).await {
+            Ok(Ok(answer)) if kept(&answer, sent) => Duration::from_secs(answer.ttl.unsigned_abs()) / 3,
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(error)) => match error.code {
+                Code::NotFound => return Ok(()),
+                Code::InvalidArgument
+                | Code::PermissionDenied
+                | Code::Unauthenticated
+                | Code::FailedPrecondition
+                | Code::Unimplemented => return Err(error),
+                _ => PAUSE,
+            },
             Err(_) => PAUSE,
-            _ => return,
         };
         tokio::time::sleep(pause).await;
     }

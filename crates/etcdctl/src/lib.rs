@@ -95,9 +95,6 @@ fn run(call: Call<Run>) -> i32 {
     match runtime.block_on((call.run)(call.into())) {
         Ok(()) => 0,
         Err(exit) => {
-            if let Some(last_words) = exit.crash {
-                print::complain(&format!("panic: {last_words}\n"));
-            }
             if !exit.message.is_empty() {
                 print::complain(&format!("Error: {}\n", exit.message));
             }

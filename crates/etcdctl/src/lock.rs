@@ -1,16 +1,18 @@
 //! `lock` and `elect`: keys bound to a lease, the oldest of which has it.
 
 use std::process::Command as Process;
+use std::time::Duration;
 
 use api::pb::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, RangeResponse};
 use bytes::Bytes;
 use compat::zap::{Level, field};
+use tokio::time::Instant;
 
 use crate::concurrency::{Candidate, Observer};
-use crate::exit::{ERROR, Exit, INTERRUPTED};
+use crate::exit::{ERROR, Exit, INTERRUPTED, say};
 use crate::settings::Session;
 use crate::signals::{INTERRUPTIONS, any_of};
-use crate::{Context, Run, lease, lines, watch};
+use crate::{Context, Run, lease, lines, print, watch};
 
 /// Seconds that a lease lives without a sign of life.
 const SESSION_TTL: i64 = 60;
@@ -18,20 +20,40 @@ const SESSION_TTL: i64 = 60;
 /// A lease that is kept alive as long as this lives.
 struct Lease {
     id: i64,
-    keeper: tokio::task::JoinHandle<()>,
+    keeper: tokio::task::JoinHandle<Result<(), api::Status>>,
+    /// The earliest time at which the server may expire it.
+    valid_until: tokio::sync::watch::Receiver<Instant>,
 }
 
 impl Lease {
     async fn new(session: &Session, ttl: i64) -> Result<Lease, Exit> {
         let granted = session.client.lease_grant(&LeaseGrantRequest { ttl, id: 0 }).await?;
         let (client, id) = (session.client.clone(), granted.id);
-        let keeper = tokio::spawn(async move { lease::keep(&client, id, |_| true).await });
-        Ok(Lease { id, keeper })
+        let seconds = |ttl: i64| Duration::from_secs(ttl.unsigned_abs());
+        let (extend, valid_until) = tokio::sync::watch::channel(Instant::now() + seconds(granted.ttl));
+        let keeper = tokio::spawn(async move {
+            lease::keep(&client, id, |answer, sent| extend.send(sent + seconds(answer.ttl)).is_ok()).await
+        });
+        Ok(Lease { id, keeper, valid_until })
     }
 
-    /// Waits until the lease is gone although it was kept.
-    async fn lost(&mut self) {
-        let _ = (&mut self.keeper).await;
+    /// Waits until the key is known to be lost, and returns why. While the cluster is unreachable it only warns: a new
+    /// leader extends every lease, so the lease may well survive.
+    async fn lost(&mut self, session: &Session, mine: &Candidate) -> String {
+        let client = session.client.unobserved();
+        let deleted = async {
+            while mine.deleted(&client).await.is_err() {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+        };
+        tokio::select! {
+            ended = &mut self.keeper => match ended {
+                Ok(Err(error)) => format!("the lease cannot be renewed: {}", say(&error)),
+                _ => "the lease expired or was revoked".to_owned(),
+            },
+            () = deleted => "the lease expired or was revoked, or the key was deleted".to_owned(),
+            Some(never) = warn_when_overdue(self.valid_until.clone(), mine) => match never {},
+        }
     }
 
     /// Gives the lease back, and with it the keys that are bound to it.
@@ -39,6 +61,48 @@ impl Lease {
         self.keeper.abort();
         // If the cluster can't be reached the lease ends by itself.
         let _ = session.quick().lease_revoke(&LeaseRevokeRequest { id: self.id }).await;
+    }
+}
+
+async fn warn_when_overdue(
+    mut valid_until: tokio::sync::watch::Receiver<Instant>,
+    mine: &Candidate,
+) -> Option<std::convert::Infallible> {
+    let key = mine.key_text();
+    loop {
+        let deadline = *valid_until.borrow_and_update();
+        match tokio::time::timeout_at(deadline, valid_until.changed()).await {
+            Ok(renewed) => renewed.ok()?,
+            Err(_) => {
+                print::complain(&format!(
+                    "Warning: the lease of {key:?} was not renewed within its TTL and may be lost; retrying\n"
+                ));
+                valid_until.changed().await.ok()?;
+                print::complain(&format!("The lease of {key:?} was renewed; it was not lost\n"));
+            }
+        }
+    }
+}
+
+/// Queues under the name until all earlier candidates are gone. Returns the own key, which may have expired meanwhile
+/// and is therefore read again.
+async fn acquire(
+    session: &Session,
+    name: &[u8],
+    value: Bytes,
+    lease: &mut Lease,
+) -> Result<(Candidate, RangeResponse), Exit> {
+    let expired = || Exit::new(ERROR, "session expired while waiting: the lease expired or was revoked");
+    let mine = Candidate::stand(&session.client, name, lease.id, value).await?;
+    tokio::select! {
+        turn = mine.wait_for_turn(&session.client) => turn?,
+        _ = lease.lost(session, &mine) => return Err(expired()),
+    }
+    let answer = session.client.range(&mine.own_key()).await?;
+    if answer.kvs.is_empty() {
+        Err(expired())
+    } else {
+        Ok((mine, answer))
     }
 }
 
@@ -79,20 +143,11 @@ async fn lock(mut context: Context) -> Result<(), Exit> {
 
 /// Takes the lock, and holds it while the command runs, however often interrupted; without a command until interrupted.
 async fn hold(session: &Session, context: &Context, name: &[u8], lease: &mut Lease) -> Result<(), Exit> {
-    let mine = unless_interrupted(async {
-        let mine = Candidate::stand(&session.client, name, lease.id, Bytes::new()).await?;
-        mine.wait_for_turn(&session.client).await?;
-        Ok(mine)
-    })
-    .await?;
+    let (mine, answer) = unless_interrupted(acquire(session, name, Bytes::new(), lease)).await?;
     let Some((program, arguments)) = context.arguments[1..].split_first() else {
-        let answer = session.client.range(&mine.own_key()).await?;
-        if answer.kvs.is_empty() {
-            return Err(Exit::new(ERROR, "lock lost on init"));
-        }
         session.printer().range(&answer)?;
         return tokio::select! {
-            () = lease.lost() => Err(Exit::new(INTERRUPTED, "session expired")),
+            _ = lease.lost(session, &mine) => Err(Exit::new(INTERRUPTED, "session expired")),
             _ = any_of(INTERRUPTIONS) => Ok(()),
         };
     };
@@ -101,7 +156,16 @@ async fn hold(session: &Session, context: &Context, name: &[u8], lease: &mut Lea
         .args(arguments)
         .env("ETCD_LOCK_KEY", mine.key_text())
         .env("ETCD_LOCK_REV", mine.answer_revision.to_string());
-    watch::run(process).await.map_err(|(why, status)| Exit::new(status, why))
+    let mut running = std::pin::pin!(watch::run(process));
+    let ended = tokio::select! {
+        ended = &mut running => ended,
+        reason = lease.lost(session, &mine) => {
+            let key = mine.key_text();
+            print::complain(&format!("Warning: lost the lock {key:?}: {reason}; the command is still running\n"));
+            running.await
+        }
+    };
+    ended.map_err(|(why, status)| Exit::new(status, why))
 }
 
 pub const ELECT: Run = |context| Box::pin(elect(context));
@@ -145,15 +209,10 @@ async fn observe(session: &Session, name: &[u8]) -> Result<(), Exit> {
 
 /// Leads from the moment that all who stood before are gone, until interrupted.
 async fn lead(session: &Session, name: &[u8], proposal: Bytes, lease: &mut Lease) -> Result<(), Exit> {
-    let mine = unless_interrupted(async {
-        let mine = Candidate::stand(&session.client, name, lease.id, proposal).await?;
-        mine.wait_for_turn(&session.client).await?;
-        Ok(mine)
-    })
-    .await?;
-    session.printer().range(&session.client.range(&mine.own_key()).await?)?;
+    let (mine, answer) = unless_interrupted(acquire(session, name, proposal, lease)).await?;
+    session.printer().range(&answer)?;
     tokio::select! {
-        () = lease.lost() => Err(Exit::new(INTERRUPTED, "elect: session expired")),
+        _ = lease.lost(session, &mine) => Err(Exit::new(INTERRUPTED, "elect: session expired")),
         _ = any_of(INTERRUPTIONS) => Ok(()),
     }
 }

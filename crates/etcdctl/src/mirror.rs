@@ -18,6 +18,9 @@ use crate::{Context, Run};
 /// Keys that are read at once.
 const PAGE: i64 = 1000;
 
+/// One transaction of the initial copy, well below the default `--max-request-bytes`.
+const COPY_BYTES: usize = 512 << 10;
+
 pub const MAKE_MIRROR: Run = |context| Box::pin(make_mirror(context));
 
 async fn make_mirror(mut context: Context) -> Result<(), Exit> {
@@ -117,6 +120,10 @@ impl Mirror {
                 revision = page.header.map_or(0, |header| header.revision);
             }
             for kv in &page.kvs {
+                let queued: usize = self.operations.iter().map(prost::Message::encoded_len).sum();
+                if queued + kv.key.len() + kv.value.len() > COPY_BYTES {
+                    self.send().await?;
+                }
                 self.push(Request::RequestPut(PutRequest {
                     key: self.renamed(&kv.key),
                     value: kv.value.clone(),

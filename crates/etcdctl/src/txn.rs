@@ -99,7 +99,7 @@ fn parse_compare(bytes: &[u8]) -> Result<Compare, Exit> {
         ">" => Ok(CompareResult::Greater),
         "<" => Ok(CompareResult::Less),
         _ => {
-            let text = format!("malformed comparison: {line} (unknown operator {operator})");
+            let text = format!("malformed comparison: {line} (unknown operator {operator}; use =, !=, < or >)");
             Err(Exit::crash("Unknown result op", text))
         }
     };
@@ -152,7 +152,7 @@ mod tests {
             (r#"mod("c") = "x""#, r#"invalid txn compare request: mod("c") = "x""#),
             (
                 r#"mod("c") == "1""#,
-                r#"malformed comparison: mod("c") == "1" (unknown operator ==)"#,
+                r#"malformed comparison: mod("c") == "1" (unknown operator ==; use =, !=, < or >)"#,
             ),
         ] {
             assert_eq!(parse_compare(line.as_bytes()).unwrap_err().message, want);

@@ -9,11 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use http::{HeaderValue, Method, Request, Response, StatusCode};
+use client::http1::Pool;
+pub(crate) use client::http1::SendError as Unanswered;
+use http::{HeaderValue, Method, Request, StatusCode};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
-use tokio::task::JoinHandle;
 
 use crate::body::Body;
 use crate::connect::Deadlines;
@@ -35,16 +36,20 @@ pub(crate) struct Patience {
 type Wire = TokioIo<Deadlines<Box<dyn Io>>>;
 type Driver = http1::Connection<Wire, Body>;
 
-/// Connects and prepares for HTTP. The driver has to be polled for anything to happen.
+async fn dial(connector: &dyn Connect, url: &PeerUrl, patience: Patience) -> io::Result<Deadlines<Box<dyn Io>>> {
+    let dialled = tokio::time::timeout(patience.dial, connector.connect(url)).await;
+    let stream = dialled
+        .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, format!("dial {}: i/o timeout", url.address())))??;
+    Ok(Deadlines::new(stream, patience.read, patience.write))
+}
+
+/// Connects for a Raft stream. The driver has to be polled for anything to happen.
 pub(crate) async fn open(
     connector: &dyn Connect,
     url: &PeerUrl,
     patience: Patience,
 ) -> io::Result<(SendRequest<Body>, Driver)> {
-    let dialled = tokio::time::timeout(patience.dial, connector.connect(url)).await;
-    let stream = dialled
-        .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, format!("dial {}: i/o timeout", url.address())))??;
-    let stream = TokioIo::new(Deadlines::new(stream, patience.read, patience.write));
+    let stream = TokioIo::new(dial(connector, url, patience).await?);
     let mut builder = http1::Builder::new();
     builder.title_case_headers(true);
     builder.handshake(stream).await.map_err(io::Error::other)
@@ -83,37 +88,11 @@ pub(crate) fn request(url: &PeerUrl, method: Method, path: &str) -> http::reques
     Request::builder().method(method).uri(path).header("host", host)
 }
 
-/// Aborts the task that drives a connection.
-struct Driving(JoinHandle<()>);
-
-impl Drop for Driving {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
-/// Why a request has no answer.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Unanswered {
-    /// There was no connection to send it on.
-    #[error(transparent)]
-    Unsent(io::Error),
-    /// It may have arrived.
-    #[error(transparent)]
-    Lost(io::Error),
-}
-
-struct Held {
-    url: PeerUrl,
-    sender: SendRequest<Body>,
-    _driving: Driving,
-}
-
 /// Posts one request after another, keeping its connection between them.
 pub(crate) struct Poster {
     shared: Arc<Shared>,
     patience: Patience,
-    held: Option<Held>,
+    pool: Option<(PeerUrl, Pool<Body>)>,
 }
 
 impl Poster {
@@ -121,54 +100,23 @@ impl Poster {
         Poster {
             shared,
             patience,
-            held: None,
+            pool: None,
         }
     }
 
     /// Sends a request and reads the whole answer.
     pub async fn ask(&mut self, url: &PeerUrl, request: Request<Body>) -> Result<(StatusCode, Bytes), Unanswered> {
-        let response = self.send(url, request).await?;
-        let status = response.status();
-        match read_all(response.into_body(), ANSWER_LIMIT).await {
-            Ok(body) => Ok((status, body)),
-            Err(error) => {
-                self.held = None;
-                Err(Unanswered::Lost(error))
-            }
-        }
-    }
-
-    /// Sends a request; the answer's body is still to be read.
-    pub async fn send(&mut self, url: &PeerUrl, mut request: Request<Body>) -> Result<Response<Incoming>, Unanswered> {
-        if let Some(mut held) = self.held.take().filter(|held| held.url == *url)
-            && held.sender.ready().await.is_ok()
-        {
-            match held.sender.try_send_request(request).await {
-                Ok(response) => {
-                    self.held = Some(held);
-                    return Ok(response);
-                }
-                // The peer had closed the idle connection before the request left.
-                Err(mut error) => match error.take_message() {
-                    Some(unsent) => request = unsent,
-                    None => return Err(Unanswered::Lost(io::Error::other(error.into_error()))),
-                },
-            }
-        }
-        let opened = open(&*self.shared.connector, url, self.patience).await;
-        let (mut sender, driver) = opened.map_err(Unanswered::Unsent)?;
-        let driving = Driving(tokio::spawn(async move {
-            // Its failure is the failure of the request that was under way.
-            let _ = driver.await;
-        }));
-        let answered = sender.send_request(request).await;
-        let response = answered.map_err(|error| Unanswered::Lost(io::Error::other(error)))?;
-        self.held = Some(Held {
-            url: url.clone(),
-            sender,
-            _driving: driving,
+        self.pool.take_if(|(held, _)| held != url);
+        let (_, pool) = self.pool.get_or_insert_with(|| {
+            let (connector, to, patience) = (self.shared.connector.clone(), url.clone(), self.patience);
+            let connect = move || {
+                let (connector, to) = (connector.clone(), to.clone());
+                async move { dial(&*connector, &to, patience).await }
+            };
+            (url.clone(), Pool::new(1, connect))
         });
-        Ok(response)
+        let (head, body) = pool.send(request).await?.into_parts();
+        Ok((head.status, read_all(body, ANSWER_LIMIT).await.map_err(Unanswered::Lost)?))
     }
 }
 

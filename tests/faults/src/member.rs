@@ -34,6 +34,7 @@ pub struct Member {
     /// How often it was started.
     pub starts: Arc<AtomicU64>,
     has_own_disk: bool,
+    fsync_delay: Duration,
 }
 
 /// Everything a cluster's members have in common.
@@ -114,6 +115,11 @@ impl Plan<'_> {
             flags: self.flags(place, &folder.join("data")),
             folder,
             variables,
+            fsync_delay: if self.options.is_production {
+                production::FSYNC
+            } else {
+                Duration::ZERO
+            },
             child: None,
             starts: Arc::default(),
             has_own_disk: self.disk_bytes.is_some(),
@@ -131,15 +137,16 @@ impl Member {
         self.starts.fetch_add(1, Ordering::Relaxed);
         // Beside the member's own folder, which may be a disk that is full.
         let log = File::options().create(true).append(true).open(self.folder.with_extension("log"))?;
-        let child = Command::new("ip")
+        let mut command = Command::new("ip");
+        command
             .args(["netns", "exec", &namespace(self.place)])
             .arg(&self.binary)
             .args(&self.flags)
             .envs(self.variables.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()
+            .stderr(log);
+        let child = production::slow_fsync::spawn(&mut command, self.fsync_delay)
             .with_context(|| format!("m{} can't be started", self.place))?;
         self.child = Some(child);
         Ok(())

@@ -58,11 +58,13 @@ struct Wire {
 #[derive(Clone)]
 pub struct Network {
     wire: Arc<Wire>,
+    /// Between members, when the network is healthy.
+    round_trip: Duration,
 }
 
 impl Network {
     /// Members 1 to `members`, each in a namespace of its own, and the clients in ours.
-    pub fn new(members: u8) -> anyhow::Result<Network> {
+    pub fn new(members: u8, round_trip: Duration) -> anyhow::Result<Network> {
         let places: Vec<u8> = (1..=members).chain([CLIENTS]).collect();
         let devices = places.iter().map(|place| device(*place)).collect::<anyhow::Result<Vec<File>>>()?;
         let links = RwLock::new(vec![Link::default(); places.len() * places.len()]);
@@ -83,7 +85,7 @@ impl Network {
         std::thread::Builder::new()
             .name(String::from("wire-delay"))
             .spawn(move || delays.deliver_late())?;
-        Ok(Network { wire })
+        Ok(Network { wire, round_trip })
     }
 
     /// Sets the directions that the rule picks, by the places of sender and receiver.
@@ -102,6 +104,11 @@ impl Network {
     /// All as new.
     pub fn heal(&self) {
         self.set(Link::default(), |_, _| true);
+        let delayed = Link {
+            delay: self.round_trip / 2,
+            ..Link::default()
+        };
+        self.set(delayed, |from, to| from != CLIENTS && to != CLIENTS);
     }
 }
 

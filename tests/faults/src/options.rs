@@ -19,6 +19,7 @@ saw.
   --go BIN            the binary of members called `go`
   --members LIST      one word a member: ours or go (default ours,ours,ours)
   --tls               mutual TLS at all doors
+  --production        the production profile: mTLS, 2 ms round trip, 2 ms fsync, Kubernetes-shaped load
   --faults LIST       words apart by commas; `all`; `smoke` (each basic one)
   --rounds N          how often each fault is played (default 3)
   --writes N          go on with rounds until so many writes are acknowledged
@@ -49,6 +50,7 @@ pub struct Options {
     pub go: Option<PathBuf>,
     pub members: Vec<Kind>,
     pub is_tls: bool,
+    pub is_production: bool,
     pub faults: Vec<Fault>,
     pub rounds: u32,
     pub writes: u64,
@@ -74,6 +76,7 @@ impl Default for Options {
             go: None,
             members: vec![Kind::Ours; 3],
             is_tls: false,
+            is_production: false,
             faults: Fault::SMOKE.to_vec(),
             rounds: 3,
             writes: 0,
@@ -103,6 +106,7 @@ impl Options {
             match name.as_str() {
                 "-h" | "--help" => return Ok(None),
                 "--tls" => options.is_tls = true,
+                "--production" => (options.is_production, options.is_tls) = (true, true),
                 "--rotate-leader" => options.rotate_leader = true,
                 "--stale-reads" => options.stale_reads = true,
                 "--failpoints" => options.has_failpoints = true,

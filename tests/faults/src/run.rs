@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use production::workload::Workload;
 use sim::checkers::watches::Watch;
 use sim::checkers::{Operation, durable, linearizable, revisions, watches};
 use sim::cluster::Chance;
@@ -41,6 +42,13 @@ pub async fn run(fault: Fault, options: &Options, network: &Network, folder: &Pa
     let mut cluster = Cluster::start(&plan, network.clone())?;
     cluster.settled(0, PATIENCE).await?;
     let record = Arc::new(Record::new(fault.value_bytes(), options.stale_reads));
+    if options.is_production {
+        let mut row = Row::new(fault, options);
+        if let Err(error) = run_production(fault, &plan, &mut cluster, record, &mut row).await {
+            row.violations.push(format!("{error:#}"));
+        }
+        return Ok(row);
+    }
     let history = Arc::<History>::default();
     let watchers = Watchers::of_everything(&plan.doors()?, &record, &history);
     let load = Load::start(&plan.doors()?, record.clone(), options.pace());
@@ -69,6 +77,29 @@ pub async fn run(fault: Fault, options: &Options, network: &Network, folder: &Pa
         std::fs::write(folder.join("history.txt"), lines.concat())?;
     }
     Ok(row)
+}
+
+/// The workload compacts, so the checkers that replay the whole history cannot run; it checks its own watches.
+async fn run_production(
+    fault: Fault,
+    plan: &Plan<'_>,
+    cluster: &mut Cluster,
+    record: Arc<Record>,
+    row: &mut Row,
+) -> anyhow::Result<()> {
+    const UPDATES_PER_SECOND: u32 = 100;
+    let doors = plan.doors()?;
+    let workload = Workload::start(doors.clients(PATIENCE), UPDATES_PER_SECOND).await?;
+    let load = Load::start(&doors, record.clone(), plan.options.pace());
+    let played = play(fault, plan.options, cluster, &load, row).await;
+    load.stop().await;
+    played?;
+    cluster.settled(record.highest_revision(), PATIENCE).await?;
+    row.events = Some(workload.stop().await?.events);
+    let (revision, found) = record.read_all(&doors.client(0, PATIENCE), LAST_READER).await?;
+    compare_hashes(plan, cluster, revision, row).await?;
+    judge_operations(&record.operations(), &found.into_iter().collect(), row);
+    Ok(())
 }
 
 async fn play(
@@ -149,13 +180,7 @@ async fn gather(
     let histories = Watchers::of_everything(&plan.doors()?, record, history);
     let watches = watchers.shown(revision, PATIENCE).await?;
     let histories = histories.shown(revision, PATIENCE).await?;
-    cluster.settled(revision, PATIENCE).await?;
-    let hashes = cluster.hashes(plan, revision).await?;
-    row.revision = revision;
-    row.are_hashes_equal = hashes.windows(2).all(|pair| pair[0] == pair[1]);
-    if !row.are_hashes_equal {
-        row.violations.push(format!("HashKV at revision {revision} differs: {hashes:x?}"));
-    }
+    compare_hashes(plan, cluster, revision, row).await?;
     Ok(Seen {
         watches,
         histories,
@@ -163,30 +188,46 @@ async fn gather(
     })
 }
 
-fn judge(operations: &[Operation], seen: &Seen, row: &mut Row) {
+async fn compare_hashes(plan: &Plan<'_>, cluster: &mut Cluster, revision: i64, row: &mut Row) -> anyhow::Result<()> {
+    cluster.settled(revision, PATIENCE).await?;
+    let hashes = cluster.hashes(plan, revision).await?;
+    row.revision = revision;
+    row.are_hashes_equal = hashes.windows(2).all(|pair| pair[0] == pair[1]);
+    if !row.are_hashes_equal {
+        row.violations.push(format!("HashKV at revision {revision} differs: {hashes:x?}"));
+    }
+    Ok(())
+}
+
+fn judge_operations(operations: &[Operation], last: &HashMap<sim::checkers::Key, sim::checkers::Seen>, row: &mut Row) {
     row.operations = operations.len();
     row.unanswered = operations.iter().filter(|operation| operation.done.is_none()).count();
-    let acknowledged: Vec<i64> = operations.iter().filter_map(Operation::acknowledged).collect();
-    row.acknowledged = acknowledged.len();
-    let lost = durable::lost(operations, &seen.last);
-    let history: HashSet<i64> = seen
-        .histories
-        .iter()
-        .take(1)
-        .flat_map(|watch| watch.events.iter().map(|event| event.revision))
-        .collect();
-    let gone = acknowledged.iter().filter(|revision| !history.contains(revision)).count();
-    row.lost = gone.max(lost.len());
+    row.acknowledged = operations.iter().filter_map(Operation::acknowledged).count();
+    let lost = durable::lost(operations, last);
+    row.lost = lost.len();
     row.violations.extend(lost.iter().take(3).map(ToString::to_string));
-    if gone > 0 {
-        row.violations.push(format!("{gone} acknowledged writes are not in the history"));
-    }
     match linearizable::check(operations) {
         Ok(counts) => row.keys = Some(counts.keys),
         Err(fault) => row.violations.push(fault.to_string()),
     }
     if let Err(fault) = revisions::check(operations) {
         row.violations.push(fault.to_string());
+    }
+}
+
+fn judge(operations: &[Operation], seen: &Seen, row: &mut Row) {
+    judge_operations(operations, &seen.last, row);
+    let history: HashSet<i64> = seen
+        .histories
+        .iter()
+        .take(1)
+        .flat_map(|watch| watch.events.iter().map(|event| event.revision))
+        .collect();
+    let acknowledged = operations.iter().filter_map(Operation::acknowledged);
+    let gone = acknowledged.filter(|revision| !history.contains(revision)).count();
+    row.lost = gone.max(row.lost);
+    if gone > 0 {
+        row.violations.push(format!("{gone} acknowledged writes are not in the history"));
     }
     let all: Vec<Watch> = seen.watches.iter().chain(&seen.histories).cloned().collect();
     match watches::check(operations, &all) {
@@ -197,7 +238,12 @@ fn judge(operations: &[Operation], seen: &Seen, row: &mut Row) {
 
 /// Plays all faults that were asked for, each on a fresh cluster.
 pub async fn run_all(options: &Options, folder: &Path) -> anyhow::Result<Vec<Row>> {
-    let network = Network::new(options.members.len() as u8).context("the network")?;
+    let round_trip = if options.is_production {
+        production::ROUND_TRIP
+    } else {
+        Duration::ZERO
+    };
+    let network = Network::new(options.members.len() as u8, round_trip).context("the network")?;
     let mut rows = Vec::new();
     for fault in &options.faults {
         if let Some(why) = fault.missing(options) {

@@ -1,14 +1,13 @@
 //! HTTP/1.1 for threads that may wait: a request, and its whole answer. Connections are kept for the next one.
 
 use std::io;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::http1::{ForwardProxy, Pool};
 use client::{Connector, Endpoint, TlsConnector};
 use http_body_util::{BodyExt, Full};
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
 use tokio::runtime::{Builder, Runtime};
 use url::Url;
 
@@ -29,7 +28,7 @@ pub struct Http {
     tls: TlsConnector,
     /// Made for the first request.
     runtime: OnceLock<Runtime>,
-    idle: Mutex<Vec<SendRequest<Full<Bytes>>>>,
+    routes: OnceLock<(Pool<Full<Bytes>>, Option<ForwardProxy>)>,
 }
 
 impl Http {
@@ -38,7 +37,7 @@ impl Http {
         Http {
             tls,
             runtime: OnceLock::new(),
-            idle: Mutex::default(),
+            routes: OnceLock::new(),
         }
     }
 
@@ -56,57 +55,40 @@ impl Http {
             }
         };
         let limit = LIMIT + Duration::from_secs(body.len() as u64 / SLOWEST_BYTES);
+        let mut request = http::Request::builder().method(method).uri(url.as_str());
+        for (name, value) in headers {
+            request = request.header(*name, value);
+        }
+        let request = request.body(Full::new(body)).map_err(io::Error::other)?;
         runtime.block_on(async {
-            let answer = tokio::time::timeout(limit, self.exchange(method, url, headers, body)).await;
+            let answer = tokio::time::timeout(limit, self.exchange(url, request, limit)).await;
             answer.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "no answer in time")))
         })
     }
 
-    async fn exchange(&self, method: &str, url: &Url, headers: &[(&str, String)], body: Bytes) -> io::Result<Answer> {
-        let request = || {
-            let path = &url[url::Position::BeforePath..url::Position::AfterQuery];
-            let mut request = http::Request::builder().method(method).uri(path);
-            request = request.header("host", &url[url::Position::BeforeHost..url::Position::AfterPort]);
-            for (name, value) in headers {
-                request = request.header(*name, value);
-            }
-            request.body(Full::new(body.clone())).map_err(io::Error::other)
-        };
-        while let Some(mut kept) = self.take() {
-            match kept.try_send_request(request()?).await {
-                Ok(response) => return self.finish(kept, response).await,
-                Err(mut error) => {
-                    // It may have been closed meanwhile, and this request never seen.
-                    if error.take_message().is_none() {
-                        return Err(io::Error::other(error.into_error()));
-                    }
-                }
-            }
+    fn routes_to(&self, url: &Url) -> (Pool<Full<Bytes>>, Option<ForwardProxy>) {
+        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+        let port = url.port_or_known_default().unwrap_or(443);
+        if url.scheme() == "https" {
+            let (tls, target) = (self.tls.clone(), client::Target::Tcp { host, port });
+            let endpoint = Endpoint { target, is_tls: true };
+            return (Pool::new(KEPT, move || tls.connect(&endpoint)), None);
         }
-        let stream = self.tls.connect(&endpoint(url)).await?;
-        let (mut fresh, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        // Its failures reach whoever waits for an answer.
-        tokio::spawn(async move { drop(connection.await) });
-        let response = fresh.send_request(request()?).await.map_err(io::Error::other)?;
-        self.finish(fresh, response).await
+        let proxy = ForwardProxy::for_server(&host, port, KEPT);
+        let dial = move || {
+            let host = host.clone();
+            async move { client::dial(&host, port).await }
+        };
+        (Pool::new(KEPT, dial), proxy)
     }
 
-    fn take(&self) -> Option<SendRequest<Full<Bytes>>> {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        std::iter::from_fn(|| idle.pop()).find(SendRequest::is_ready)
-    }
-
-    async fn finish(
-        &self,
-        sender: SendRequest<Full<Bytes>>,
-        response: http::Response<hyper::body::Incoming>,
-    ) -> io::Result<Answer> {
+    async fn exchange(&self, url: &Url, request: http::Request<Full<Bytes>>, limit: Duration) -> io::Result<Answer> {
+        let response = match self.routes.get_or_init(|| self.routes_to(url)) {
+            (pool, Some(proxy)) => proxy.send(request, pool, limit / 4).await?,
+            (pool, None) => pool.send(request).await?,
+        };
         let (head, incoming) = response.into_parts();
         let body = incoming.collect().await.map_err(io::Error::other)?.to_bytes();
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        if idle.len() < KEPT {
-            idle.push(sender);
-        }
         Ok(Answer {
             status: head.status.as_u16(),
             headers: head.headers,
@@ -121,16 +103,5 @@ impl Drop for Http {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
-    }
-}
-
-fn endpoint(url: &Url) -> Endpoint {
-    let host = url.host_str().unwrap_or_default();
-    Endpoint {
-        target: client::Target::Tcp {
-            host: host.trim_start_matches('[').trim_end_matches(']').to_owned(),
-            port: url.port_or_known_default().unwrap_or(443),
-        },
-        is_tls: url.scheme() == "https",
     }
 }

@@ -1,8 +1,9 @@
-//! DNS messages as far as questions for SRV records need them (RFC 1035, 2782, 6891).
+//! DNS messages as far as questions for SRV and PTR records need them (RFC 1035, 2782, 6891).
 
 use super::Record;
 
 const SRV: u16 = 33;
+const PTR: u16 = 12;
 const INTERNET: u16 = 1;
 const OPT: u16 = 41;
 /// The longest answer that is taken in one datagram.
@@ -32,7 +33,16 @@ pub struct Answer {
     pub records: Vec<Record>,
 }
 
-/// The question for the SRV records of a name; `None` when no server can know such a name.
+/// Names in the reverse zones are asked for PTR records, all others for SRV records.
+fn record_type(name: &str) -> u16 {
+    if name.ends_with(".in-addr.arpa") || name.ends_with(".ip6.arpa") {
+        PTR
+    } else {
+        SRV
+    }
+}
+
+/// The question for the records of a name; `None` when no server can know such a name.
 pub fn question(id: u16, name: &str) -> Option<Vec<u8>> {
     let mut message = Vec::with_capacity(64);
     message.extend_from_slice(&id.to_be_bytes());
@@ -48,7 +58,7 @@ pub fn question(id: u16, name: &str) -> Option<Vec<u8>> {
     if message.len() - name_from > MAX_NAME {
         return None;
     }
-    for number in [SRV, INTERNET] {
+    for number in [record_type(name), INTERNET] {
         message.extend_from_slice(&number.to_be_bytes());
     }
     // The additional record says how long an answer may be.
@@ -74,7 +84,7 @@ pub fn answer(message: &[u8], id: u16, name: &str) -> Result<Answer, Malformed> 
     }
     let asked = reader.name()?;
     let same = asked.eq_ignore_ascii_case(name.trim_end_matches('.').as_bytes());
-    if !same || reader.number()? != SRV || reader.number()? != INTERNET {
+    if !same || reader.number()? != record_type(name) || reader.number()? != INTERNET {
         return Err(Malformed::Foreign);
     }
     let mut answer = Answer {
@@ -92,8 +102,11 @@ pub fn answer(message: &[u8], id: u16, name: &str) -> Result<Answer, Malformed> 
         let length = usize::from(reader.number()?);
         let end = reader.at + length;
         // Aliases stand before the records that they lead to.
-        if kind == (SRV, INTERNET) {
-            let (priority, weight, port) = (reader.number()?, reader.number()?, reader.number()?);
+        if kind == (record_type(name), INTERNET) {
+            let (priority, weight, port) = match kind.0 {
+                SRV => (reader.number()?, reader.number()?, reader.number()?),
+                _ => (0, 0, 0),
+            };
             let target = host(reader.name()?)?;
             // The root means: there is no such service here.
             if !target.is_empty() {

@@ -139,6 +139,18 @@ impl Resolver {
         Err(LookUpError { name, server, reason })
     }
 
+    /// The PTR records of an address; none if the lookup fails.
+    pub(crate) fn names_of(&self, address: IpAddr) -> Vec<String> {
+        let name = match address {
+            IpAddr::V4(address) => format!("{}.in-addr.arpa", Ipv4Addr::from(address.to_bits().swap_bytes())),
+            IpAddr::V6(address) => {
+                let nibbles = (0..32).map(|at| format!("{:x}.", address.to_bits() >> (4 * at) & 15));
+                nibbles.collect::<String>() + "ip6.arpa"
+            }
+        };
+        self.ask(&name).into_iter().flatten().map(|record| record.target).collect()
+    }
+
     /// The names that a name may mean.
     fn candidates(&self, name: &str) -> Vec<String> {
         let plain = name.trim_end_matches('.').to_owned();

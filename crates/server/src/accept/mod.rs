@@ -190,10 +190,17 @@ impl Admission {
     async fn shake_hands(
         &self,
         tls: &ServerTls,
-        stream: Stream,
+        mut stream: Stream,
         address: Option<SocketAddr>,
     ) -> Result<(Stream, Option<ClientIdentity>), Refusal> {
-        let accepting = tokio_rustls::TlsAcceptor::from(tls.config()).accept(stream);
+        let accepting = async {
+            let config = if stream.filter_hello().await? {
+                tls.config_for_hidden_name()
+            } else {
+                tls.config()
+            };
+            tokio_rustls::TlsAcceptor::from(config).accept(stream).await
+        };
         let stream = match tokio::time::timeout(HANDSHAKE_LIMIT, accepting).await {
             Ok(accepted) => accepted.map_err(Refusal::before)?,
             Err(_) => return Err(Refusal::before(io::Error::other("i/o timeout"))),
@@ -209,10 +216,7 @@ impl Admission {
             .admit(session.peer_certificates())
             .map_err(|error| refused(None, error.to_string()))?;
         if let (Some(identity), Some(address), true) = (&identity, address, self.check_holder) {
-            let asked = identity.clone();
-            // May ask the resolver.
-            let checking = tokio::task::spawn_blocking(move || tls::check_holder(&asked, address.ip()));
-            let checked = checking.await.unwrap_or_else(|error| Err(error.to_string()));
+            let checked = tls::verify_holder(identity, address.ip()).await;
             checked.map_err(|error| refused(Some(identity.clone()), error))?;
         }
         Ok((stream.into(), identity))

@@ -2,11 +2,13 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::server::TlsStream;
+
+use crate::tls::HelloFilter;
 
 /// The first bytes of an HTTP/2 connection; no method of HTTP/1.1 begins so.
 const PREFACE_START: &[u8; 4] = b"PRI ";
@@ -25,6 +27,8 @@ pub struct Stream {
     heard: usize,
     /// How many of them were read.
     read: usize,
+    /// Present during the first records of a TLS handshake.
+    hello: Option<Box<HelloFilter>>,
 }
 
 enum Carrier {
@@ -40,6 +44,7 @@ impl Stream {
             head: [0; 4],
             heard: 0,
             read: 0,
+            hello: None,
         }
     }
 
@@ -86,6 +91,14 @@ impl Stream {
         Ok(is_one)
     }
 
+    /// Waits for the ClientHello. Returns whether its server name is invalid, and so hidden from rustls.
+    pub(super) async fn filter_hello(&mut self) -> io::Result<bool> {
+        let mut filter = Box::<HelloFilter>::default();
+        let is_hidden = std::future::poll_fn(|cx| filter.poll_record(cx, self)).await?;
+        self.hello = Some(filter);
+        Ok(is_hidden)
+    }
+
     /// By what it says, or by what TLS has agreed on.
     pub fn is_http2(&self) -> bool {
         let agreed = match &self.carrier {
@@ -121,6 +134,12 @@ impl From<TlsStream<Stream>> for Stream {
 impl AsyncRead for Stream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
+        if let Some(filter) = &mut this.hello {
+            if ready!(filter.poll_read(cx, &mut this.carrier, buffer))? {
+                this.hello = None;
+            }
+            return Poll::Ready(Ok(()));
+        }
         if this.read < this.heard {
             let count = (this.heard - this.read).min(buffer.remaining());
             buffer.put_slice(&this.head[this.read..this.read + count]);

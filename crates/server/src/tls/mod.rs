@@ -11,11 +11,14 @@ mod clients;
 mod dialling;
 mod names;
 mod reasons;
+mod sni;
 
 pub use clients::ClientIdentity;
 pub use dialling::{ClientTls, Trust};
 pub use names::check_holder;
+pub(crate) use names::verify_holder;
 pub use reasons::reason;
+pub(crate) use sni::HelloFilter;
 
 use crate::config::Config;
 use crate::log::{self, error_field, field};
@@ -192,7 +195,7 @@ pub struct ServerTls {
 /// What new connections begin with, and the authorities' file that it was made from.
 struct Current {
     authorities: Option<Stamp>,
-    config: Arc<ServerConfig>,
+    config: Configs,
 }
 
 impl ServerTls {
@@ -221,7 +224,7 @@ impl ServerTls {
             let file = field("trusted-ca-file", &settings.trusted_ca_file);
             log::warn("the trusted CA file holds no certificate: nobody will be let in", &[file]);
         }
-        let config = Arc::new(server_config(&settings, side, &certificate, trusted)?);
+        let config = server_config(&settings, side, &certificate, trusted)?;
         Ok(ServerTls {
             settings,
             side,
@@ -233,6 +236,15 @@ impl ServerTls {
     /// What a new connection begins with. A changed file of authorities counts at once; one that can't be used changes
     /// nothing.
     pub fn config(&self) -> Arc<ServerConfig> {
+        self.configs().usual
+    }
+
+    /// The same for a connection whose server name a [`HelloFilter`] hides.
+    pub(crate) fn config_for_hidden_name(&self) -> Arc<ServerConfig> {
+        self.configs().for_hidden_name
+    }
+
+    fn configs(&self) -> Configs {
         let mut current = self.current.lock();
         let authorities = Stamp::of(&self.settings.trusted_ca_file);
         if current.authorities != authorities {
@@ -240,11 +252,11 @@ impl ServerTls {
             match changed(&self.settings)
                 .and_then(|trusted| server_config(&self.settings, self.side, &self.certificate, trusted))
             {
-                Ok(config) => current.config = Arc::new(config),
+                Ok(config) => current.config = config,
                 Err(error) => warn_authorities(&self.settings.trusted_ca_file, &error),
             }
         }
-        Arc::clone(&current.config)
+        current.config.clone()
     }
 
     /// Whether the other side of a finished handshake may stay, and who it is; `None` when it showed no certificate.
@@ -282,28 +294,40 @@ fn server_config(
     side: Side,
     certificate: &Arc<ReloadingCertificate>,
     trusted: Authorities,
-) -> Result<ServerConfig, TlsError> {
+) -> Result<Configs, TlsError> {
     let provider = provider(&settings.cipher_suites)?;
     let algorithms = provider.signature_verification_algorithms;
-    let builder = ServerConfig::builder_with_provider(Arc::new(provider))
-        .with_protocol_versions(&versions(settings))
-        .map_err(|error| TlsError::Rustls(error.to_string()))?;
-    let allowed = Allowed::of(settings)?;
+    let verifier = Arc::new(Trusted::new(trusted, algorithms, Allowed::of(settings)?));
     let asks = settings.client_cert_auth || !settings.trusted_ca_file.is_empty();
-    let builder = match asks {
-        true => builder.with_client_cert_verifier(Arc::new(Trusted::new(trusted, algorithms, allowed))),
-        false => builder.with_no_client_auth(),
+    let build = |provider, verifier: Arc<dyn rustls::server::danger::ClientCertVerifier>, resumes: bool| {
+        let builder = ServerConfig::builder_with_provider(Arc::new(provider))
+            .with_protocol_versions(&versions(settings))
+            .map_err(|error| TlsError::Rustls(error.to_string()))?;
+        let builder = match asks {
+            true => builder.with_client_cert_verifier(verifier),
+            false => builder.with_no_client_auth(),
+        };
+        let mut config = builder.with_cert_resolver(Arc::clone(certificate) as _);
+        if !resumes {
+            config.session_storage = Arc::new(NoServerSessionStorage {});
+            config.send_tls13_tickets = 0;
+        }
+        if side == Side::Clients {
+            config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        }
+        Ok::<_, TlsError>(Arc::new(config))
     };
-    let mut config = builder.with_cert_resolver(Arc::clone(certificate) as _);
-    if asks {
-        // Who comes again on a ticket shows no certificate, and the one from before may have run out.
-        config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.send_tls13_tickets = 0;
-    }
-    if side == Side::Clients {
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    }
-    Ok(config)
+    Ok(Configs {
+        // A resumed session presents no certificate, and the earlier one may have expired.
+        usual: build(provider.clone(), verifier.clone(), !asks)?,
+        for_hidden_name: build(sni::restoring(provider), Arc::new(sni::Restoring(verifier)), false)?,
+    })
+}
+
+#[derive(Clone, Debug)]
+struct Configs {
+    usual: Arc<ServerConfig>,
+    for_hidden_name: Arc<ServerConfig>,
 }
 
 fn warn_authorities(file: &str, error: &TlsError) {

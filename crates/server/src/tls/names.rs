@@ -5,8 +5,9 @@ use super::{ClientIdentity, TlsError, TlsSettings};
 use crate::log::{self, error_field};
 use client::tls::Rule;
 use compat::strconv::quote;
+use futures_util::future::{BoxFuture, select_ok};
 use rustls::{CertificateError, Error};
-use std::net::{IpAddr, ToSocketAddrs};
+use std::net::IpAddr;
 use x509::{Certificate, Refusal};
 
 /// Whose certificates are taken, among those that trusted authorities have signed.
@@ -66,6 +67,12 @@ impl Rule for Allowed {
 /// # Errors
 /// In Go's words.
 pub fn check_holder(identity: &ClientIdentity, from: IpAddr) -> Result<(), String> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+    runtime.map_err(|error| error.to_string())?.block_on(verify_holder(identity, from))
+}
+
+/// [`check_holder`] without blocking. The lookups run concurrently, so that one without an answer delays no match.
+pub(crate) async fn verify_holder(identity: &ClientIdentity, from: IpAddr) -> Result<(), String> {
     let from = from.to_canonical();
     if identity.addresses.is_empty() && identity.dns_names.is_empty()
         || identity.addresses.iter().any(|ip| ip.to_canonical() == from)
@@ -77,28 +84,30 @@ pub fn check_holder(identity: &ClientIdentity, from: IpAddr) -> Result<(), Strin
     }
     let (wildcards, names): (Vec<&String>, Vec<&String>) =
         identity.dns_names.iter().partition(|name| name.starts_with("*."));
-    let reverse = dns_lookup::lookup_addr(&from);
-    if let Ok(found) = &reverse {
+    let is_named = |found: &String| {
         let found = found.strip_suffix('.').unwrap_or(found);
-        // Without a name, the resolver gives the address back.
-        let is_name = found.parse::<IpAddr>().is_err();
-        if is_name
-            && (wildcards.iter().any(|name| found.ends_with(&name[1..])) || names.iter().any(|name| *name == found))
-        {
-            return Ok(());
-        }
+        wildcards.iter().any(|name| found.ends_with(&name[1..])) || names.iter().any(|name| *name == found)
+    };
+    let reverse = async {
+        let found = client::net::names_of(from)
+            .await
+            .map_err(|error| Some(format!("lookup {from}: {error}")))?;
+        found.iter().any(is_named).then_some(()).ok_or(None)
+    };
+    let mut lookups: Vec<BoxFuture<'_, Result<(), Option<String>>>> = vec![Box::pin(reverse)];
+    for name in &names {
+        lookups.push(Box::pin(async move {
+            let found = client::resolve(name, 0)
+                .await
+                .map_err(|error| Some(format!("lookup {name}: {error}")))?;
+            found
+                .iter()
+                .any(|address| address.ip().to_canonical() == from)
+                .then_some(())
+                .ok_or(None)
+        }));
     }
-    let mut failure = reverse.err().map(|error| compat::errno::reason(&error));
-    for name in names {
-        match (name.as_str(), 0).to_socket_addrs() {
-            Ok(mut addresses) => {
-                if addresses.any(|address| address.ip().to_canonical() == from) {
-                    return Ok(());
-                }
-            }
-            Err(error) => failure = Some(format!("lookup {name}: {}", compat::errno::reason(&error))),
-        }
-    }
+    let Err(failure) = select_ok(lookups).await else { return Ok(()) };
     let quoted: Vec<String> = identity.dns_names.iter().map(|name| quote(name)).collect();
     let failure = failure.map(|failure| format!(" ({failure})")).unwrap_or_default();
     Err(format!(

@@ -1,0 +1,13 @@
+//! The production profile that `bench`, `tests/faults` and `tests/kubernetes` share: network delay, slow fsyncs and a
+//! Kubernetes-shaped workload. Callers add three members and mTLS.
+
+pub mod delay;
+pub mod slow_fsync;
+pub mod workload;
+
+use std::time::Duration;
+
+/// Between members.
+pub const ROUND_TRIP: Duration = Duration::from_millis(2);
+/// Added to every fsync.
+pub const FSYNC: Duration = Duration::from_millis(2);

@@ -1,0 +1,27 @@
+//! Runs one member under the production profile, for tests that are not written in Rust. SIGTERM is passed on.
+
+use std::process::Command;
+
+use anyhow::{bail, ensure};
+use production::{FSYNC, ROUND_TRIP, delay, slow_fsync};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::signal::unix::{SignalKind, signal};
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> anyhow::Result<()> {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let [advertised, listening, program, flags @ ..] = &arguments[..] else {
+        bail!("usage: production ADVERTISED_PEER_ADDRESS LISTEN_PEER_ADDRESS ETCD [FLAG...]");
+    };
+    let mut terminate = signal(SignalKind::terminate())?;
+    let _proxy = delay::Proxy::start(advertised.parse()?, listening.parse()?, ROUND_TRIP)?;
+    let mut child = slow_fsync::spawn(Command::new(program).args(flags), FSYNC)?;
+    let pid = Pid::from_child(&child);
+    tokio::spawn(async move {
+        terminate.recv().await;
+        kill_process(pid, Signal::TERM)
+    });
+    let status = tokio::task::spawn_blocking(move || child.wait()).await??;
+    ensure!(status.success(), "{program} exited with {status}");
+    Ok(())
+}
