@@ -49,6 +49,8 @@ fn main() {
     let (member, ..) = running.as_ref().expect("the recording begins with a member");
     takes_a_password_from_a_pipe_that_stays_open(member);
     says_that_it_gave_up_a_lock(member);
+    reports_a_lost_lock_and_runs_no_command_without_one(member);
+    explains_a_mistyped_operator(member);
     names_a_permission_as_it_was_given(member);
     keys_alone_come_with_their_lease(member);
     replaces_a_member();
@@ -65,6 +67,33 @@ fn begin(member: &Member, arguments: &[&str]) -> Child {
         .args(arguments);
     let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     pipes.spawn().unwrap()
+}
+
+fn reports_a_lost_lock_and_runs_no_command_without_one(member: &Member) {
+    let run =
+        |arguments: &[&str]| String::from_utf8(begin(member, arguments).wait_with_output().unwrap().stdout).unwrap();
+    let script = format!("echo held; while kill -0 $PPID && kill -0 {}; do sleep 0.1; done", member.pid());
+    let mut holder = begin(member, &["lock", "job", "--", "sh", "-c", &script]);
+    holder.stdout.as_mut().unwrap().read_exact(&mut [0; 5]).unwrap();
+    let waiter = begin(member, &["lock", "job", "echo", "ran"]);
+    while run(&["get", "job/", "--prefix"]).matches("job/").count() < 2 {}
+    run(&["del", "job/", "--prefix"]);
+    let waiter = waiter.wait_with_output().unwrap();
+    assert!(waiter.status.code() == Some(1) && waiter.stdout.is_empty(), "{waiter:?}");
+    let warning = BufReader::new(holder.stderr.take().unwrap()).lines().next().unwrap().unwrap();
+    assert!(warning.contains("lost the lock"), "{warning}");
+    holder.kill().unwrap();
+    holder.wait().unwrap();
+}
+
+fn explains_a_mistyped_operator(member: &Member) {
+    let mut child = begin(member, &["txn"]);
+    child.stdin.take().unwrap().write_all(b"value(\"k\") == \"v\"\n\n\n\n").unwrap();
+    let output = child.wait_with_output().unwrap();
+    assert!(
+        output.status.code() == Some(2) && output.stderr.starts_with(b"Error: malformed comparison"),
+        "{output:?}"
+    );
 }
 
 fn takes_a_password_from_a_pipe_that_stays_open(member: &Member) {

@@ -75,3 +75,22 @@ async fn space_comes_back_however_late_a_compaction_is_committed() {
     let look = async || so(cluster.status(0).await.db_size < full / 10, "the file is as large as ever");
     until(look, || cluster.log(0)).await;
 }
+
+#[tokio::test]
+async fn history_that_fills_a_kubernetes_database_is_compacted_in_part() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let cluster = Cluster::start_with(folder.path(), None, &[("quota-backend-bytes", &QUOTA.to_string())]);
+    cluster.put(0, "compact_rev_key", "0").await;
+    let write = async || cluster.try_ask::<pb::PutResponse>(0, PUT, &put(0)).await;
+    while !write().await.is_err_and(|error| error.contains("database space exceeded")) {}
+    let revision = until(write, || cluster.log(0)).await.header.expect("a header").revision;
+    // Half of the quota's worth of history is still there.
+    let past = pb::RangeRequest {
+        key: put(0).key,
+        revision: revision - QUOTA / 200_000,
+        ..Default::default()
+    };
+    let found: pb::RangeResponse = cluster.try_ask(0, crate::cluster::RANGE, &past).await.expect("recent history");
+    assert_eq!(found.count, 1);
+    assert!((0..3).any(|member| cluster.log(member).contains("compacting the oldest history")));
+}

@@ -25,6 +25,7 @@ struct Reader {
 const SETTINGS: u8 = 4;
 const HEADERS: u8 = 1;
 const DATA: u8 = 0;
+const RST_STREAM: u8 = 3;
 const WINDOW_UPDATE: u8 = 8;
 const INITIAL_WINDOW_SIZE: u16 = 4;
 
@@ -88,6 +89,7 @@ impl Reader {
             let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
             self.socket.read_exact(&mut payload).expect("a whole frame");
             let (kind, flags, stream) = (head[3], head[4], u32::from_be_bytes([head[5], head[6], head[7], head[8]]));
+            assert!(kind != RST_STREAM, "the response was reset");
             if kind == DATA && stream == 1 {
                 data.extend_from_slice(&payload);
             }
@@ -176,6 +178,33 @@ async fn long_answers_are_not_kept_and_not_lost() {
         (Some("10"), Some(10))
     );
     assert!(member.terminate().success());
+}
+
+#[tokio::test]
+async fn a_compaction_does_not_break_responses_in_progress() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let member = Plan::new(folder.path()).start();
+    fill(&member, 10, 1_400_000).await;
+    let begin = |_| {
+        let mut reader = Reader::connect(&member, 30_000);
+        reader.call(RANGE, &everything());
+        (reader.read_until(|kind, _| kind == DATA), reader)
+    };
+    let readers: Vec<_> = (0..12).map(begin).collect();
+    fill(&member, 10, 1).await;
+    let client = connect(&member.endpoint).await.expect("a connection");
+    let compact = pb::CompactionRequest {
+        revision: 21,
+        physical: true,
+    };
+    call::<pb::CompactionResponse>(&client, "/etcdserverpb.KV/Compact", &compact)
+        .await
+        .expect("a compaction");
+    for (mut response, mut reader) in readers {
+        response.extend(reader.read_on());
+        let found = pb::RangeResponse::decode(&response[5..]).expect("a complete response");
+        assert_eq!(found.kvs.iter().map(|kv| kv.value.len()).sum::<usize>(), 14_000_000);
+    }
 }
 
 /// The body of an answer whose length was not announced.

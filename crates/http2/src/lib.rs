@@ -35,5 +35,7 @@ pub use config::Config;
 pub use encoded::{Builder, Encoded};
 pub use server::serve_connection;
 pub use service::{BoxFuture, CallEvent, Connection, Context, Metadata, MethodId, Reply, Route, Service};
-pub use shelf::{Again, SHELF_BYTES, Waiting, is_crowded, shelved_bytes, take_shelved_peak};
+pub use shelf::{
+    Again, SHELF_BYTES, Waiting, is_crowded, set_response_budget, shelved_bytes, sweep_responses, take_shelved_peak,
+};
 pub use status::{Code, Status};

@@ -1,11 +1,12 @@
 //! Messages that wait for peers that do not read. The process keeps them up to a limit; what goes beyond it is made
 //! again when its peer reads on, or, where that can't be done, given up.
 //!
-//! Nobody's place depends on how much others ask for: who reads keeps it, who has not read for a moment loses it first.
+//! Only idle messages are evicted, and no message waits for room: a peer that reads never depends on other peers.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -23,20 +24,59 @@ pub(crate) const SHELVED_FROM: usize = 1 << 10;
 const STALE: Duration = Duration::from_secs(1);
 /// One that can't.
 const GIVEN_UP: Duration = Duration::from_secs(10);
-/// Between two looks for a place.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+
+type Produced = BoxFuture<Result<Encoded, Status>>;
 
 /// Makes a message again, byte for byte.
 #[derive(Clone)]
-pub struct Again(Arc<dyn Fn() -> BoxFuture<Result<Encoded, Status>> + Send + Sync>);
+pub struct Again(Source);
+
+#[derive(Clone)]
+enum Source {
+    Whole(Arc<dyn Fn() -> Produced + Send + Sync>),
+    Chunks(Arc<dyn Fn(usize) -> Produced + Send + Sync>),
+}
 
 impl Again {
-    pub fn new(make: impl Fn() -> BoxFuture<Result<Encoded, Status>> + Send + Sync + 'static) -> Again {
-        Again(Arc::new(make))
+    pub fn new(make: impl Fn() -> Produced + Send + Sync + 'static) -> Again {
+        Again(Source::Whole(Arc::new(make)))
     }
 
-    pub fn make(&self) -> BoxFuture<Result<Encoded, Status>> {
-        (self.0)()
+    /// For a message that is produced as the peer reads: `read` returns some bytes from an offset on, and none at the end.
+    pub fn in_chunks(read: impl Fn(usize) -> Produced + Send + Sync + 'static) -> Again {
+        Again(Source::Chunks(Arc::new(read)))
+    }
+
+    /// The whole message.
+    pub fn make(&self) -> Produced {
+        let read = match &self.0 {
+            Source::Whole(make) => return make(),
+            Source::Chunks(read) => read.clone(),
+        };
+        Box::pin(async move {
+            let mut whole = Encoded::builder();
+            loop {
+                match read(whole.len()).await? {
+                    chunk if chunk.is_empty() => return Ok(whole.finish()),
+                    chunk => whole.share(&chunk.into_bytes()),
+                }
+            }
+        })
+    }
+
+    /// The next bytes of a message of `len` bytes.
+    async fn resume(self, offset: usize, len: usize) -> Result<Encoded, Status> {
+        let next = match &self.0 {
+            Source::Chunks(read) => Some(read(offset).await?).filter(|chunk| (1..=len - offset).contains(&chunk.len())),
+            Source::Whole(make) => {
+                let (mut message, _) = make().await?.into_parts();
+                (message.len() == len).then(|| {
+                    message.advance(offset);
+                    message
+                })
+            }
+        };
+        next.ok_or_else(|| Status::new(Code::INTERNAL, "the response changed while it was being sent"))
     }
 }
 
@@ -67,7 +107,7 @@ struct State {
 
 /// Where messages wait.
 pub(crate) struct Shelf {
-    most: usize,
+    most: AtomicUsize,
     state: Mutex<State>,
 }
 
@@ -76,7 +116,7 @@ static SHELF: Shelf = Shelf::new(SHELF_BYTES);
 impl Shelf {
     const fn new(most: usize) -> Shelf {
         Shelf {
-            most,
+            most: AtomicUsize::new(most),
             state: Mutex::new(State {
                 bytes: 0,
                 peak: 0,
@@ -87,14 +127,13 @@ impl Shelf {
         }
     }
 
-    /// However large a message is, another one must find a place beside it.
-    fn charge(&self, len: usize) -> usize {
-        len.min(self.most / 2)
+    fn most(&self) -> usize {
+        self.most.load(Ordering::Relaxed)
     }
 
     fn lay(&self, message: Encoded, is_renewable: bool) -> u64 {
         let mut state = self.state.lock();
-        state.bytes += self.charge(message.len());
+        state.bytes += message.len();
         let number = state.next;
         state.next += 1;
         let since = Instant::now();
@@ -103,22 +142,16 @@ impl Shelf {
             true => state.renewable.insert(number, item),
             false => state.others.insert(number, item),
         };
-        let gone = self.clear(&mut state, self.most, since);
+        let gone = self.clear(&mut state, self.most(), since);
         state.peak = state.peak.max(state.bytes);
         drop(state);
         drop(gone);
         number
     }
 
-    /// Takes messages away until no more than `most` bytes are here, if it may: those that peers have left lying, else
-    /// the newest.
+    /// Takes messages away until no more than `most` bytes are here, if it may: only idle ones.
     fn clear(&self, state: &mut State, most: usize, now: Instant) -> Vec<Item> {
         let mut gone = self.clear_old(state, |state| &mut state.renewable, most, STALE, now);
-        while state.bytes > most {
-            let Some((_, item)) = state.renewable.pop_last() else { break };
-            state.bytes -= self.charge(item.message.len());
-            gone.push(item);
-        }
         gone.extend(self.clear_old(state, |state| &mut state.others, most, GIVEN_UP, now));
         gone
     }
@@ -138,29 +171,33 @@ impl Shelf {
                 break;
             };
             let item = oldest.remove();
-            state.bytes -= self.charge(item.message.len());
+            state.bytes -= item.message.len();
             gone.push(item);
         }
         gone
     }
 
-    /// Whether a message of this length would keep its place.
-    fn has_room(&self, len: usize) -> bool {
-        let most = self.most - self.charge(len);
-        let mut state = self.state.lock();
-        let gone = self.clear_old(&mut state, |state| &mut state.renewable, most, STALE, Instant::now());
-        let has_room = state.bytes <= most;
-        drop(state);
+    fn sweep(&self) {
+        let gone = self.clear(&mut self.state.lock(), self.most(), Instant::now());
         drop(gone);
-        has_room
     }
 
     fn take(&self, number: u64) -> Option<Encoded> {
         let mut state = self.state.lock();
         let item = state.renewable.remove(&number).or_else(|| state.others.remove(&number))?;
-        state.bytes -= self.charge(item.message.len());
+        state.bytes -= item.message.len();
         Some(item.message)
     }
+}
+
+/// Replaces [`SHELF_BYTES`].
+pub fn set_response_budget(bytes: usize) {
+    SHELF.most.store(bytes, Ordering::Relaxed);
+}
+
+/// Evicts messages that have become idle while the budget is exceeded.
+pub fn sweep_responses() {
+    SHELF.sweep();
 }
 
 /// Bytes that wait for peers at the moment.
@@ -177,13 +214,13 @@ pub fn take_shelved_peak() -> usize {
 
 /// Whether long messages that nobody reads at once would lose their place, so that a beginning does for now.
 pub fn is_crowded() -> bool {
-    shelved_bytes() > SHELF_BYTES / 2
+    shelved_bytes() > SHELF.most() / 2
 }
 
 /// A message that its peer does not take at the moment.
 pub struct Waiting {
     shelf: &'static Shelf,
-    /// `None` where the rest was never made whole.
+    /// `None` if the next bytes are still to be produced.
     number: Option<u64>,
     /// Bytes of the whole message, and those that the peer has taken.
     len: usize,
@@ -199,12 +236,12 @@ impl Waiting {
     }
 
     fn on(shelf: &'static Shelf, message: Encoded) -> Waiting {
-        let (left, is_made) = (message.len(), message.is_made());
+        let (left, has_next) = (message.len(), message.made() > 0 || message.is_empty());
         let (rest, renewal) = message.into_parts();
         let (len, again) = renewal.map_or((left, None), |(len, again)| (len, Some(again)));
         Waiting {
             shelf,
-            number: is_made.then(|| shelf.lay(rest, again.is_some())),
+            number: has_next.then(|| shelf.lay(rest, again.is_some())),
             len,
             taken: len - left,
             again,
@@ -224,32 +261,22 @@ impl Waiting {
             let Some(again) = self.again.clone() else {
                 return Poll::Ready(Err(Status::new(Code::RESOURCE_EXHAUSTED, "the answer was not read for too long")));
             };
-            let (shelf, left) = (self.shelf, self.len - self.taken);
-            self.making = Some(Box::pin(async move {
-                while !shelf.has_room(left) {
-                    tokio::time::sleep(LOOK_INTERVAL).await;
-                }
-                again.make().await
-            }));
+            self.making = Some(Box::pin(again.resume(self.taken, self.len)));
         }
         let made = match self.making.as_mut().map(|making| making.as_mut().poll(cx)) {
             Some(Poll::Ready(made)) => made,
             _ => return Poll::Pending,
         };
         self.making = None;
-        Poll::Ready(made.and_then(|message| {
-            let (mut message, _) = message.into_parts();
-            if message.len() != self.len {
-                return Err(Status::new(Code::INTERNAL, "the answer was made again and is another one"));
-            }
-            message.advance(self.taken);
-            Ok(self.renewable(message))
-        }))
+        Poll::Ready(made.map(|next| self.renewable(next)))
     }
 
     fn renewable(&self, rest: Encoded) -> Encoded {
         match &self.again {
-            Some(again) => rest.renewable(self.len, again.clone()),
+            Some(again) => {
+                let missing = self.len - self.taken - rest.len();
+                rest.begins(missing, self.len, again.clone())
+            }
             None => rest,
         }
     }
@@ -263,8 +290,6 @@ impl Drop for Waiting {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
     use super::*;
 
     fn shelf(most: usize) -> &'static Shelf {
@@ -300,6 +325,9 @@ mod tests {
             message.advance(100);
             waiting.push(Waiting::on(shelf, message));
         }
+        assert_eq!(shelf.state.lock().bytes, 1600, "none is idle yet");
+        tokio::time::advance(STALE).await;
+        shelf.sweep();
         assert!(shelf.state.lock().bytes <= 1000);
         assert!(shelf.state.lock().peak > 700, "the peak outlives what made it");
         // Nobody reads for a while: then the first to read again finds a place.
@@ -320,6 +348,8 @@ mod tests {
         let mut second = Waiting::on(shelf, bytes(400));
         let (message, made) = renewable(400);
         let mut third = Waiting::on(shelf, message);
+        tokio::time::advance(STALE).await;
+        shelf.sweep();
         assert_eq!(shelf.state.lock().bytes, 800, "the one that can be made again has to go");
         tokio::time::advance(GIVEN_UP).await;
         let _fourth = Waiting::on(shelf, bytes(400));
@@ -340,18 +370,19 @@ mod tests {
         assert_eq!(made.load(Ordering::Relaxed), 0);
     }
 
-    /// Only its beginning was made: the rest comes when the peer takes more.
     #[tokio::test(start_paused = true)]
-    async fn a_message_that_only_begins() {
+    async fn chunks_are_produced_on_demand_even_over_budget() {
         let shelf = shelf(1000);
-        let (whole, made) = renewable(300);
-        let (_, renewal) = whole.into_parts();
-        let mut begun = bytes(300);
-        let begun = Encoded::from(begun.split_to(100).to_vec()).begins(200, 300, renewal.unwrap().1);
-        assert_eq!((begun.len(), begun.is_made()), (300, false));
-        let mut waiting = Waiting::on(shelf, begun);
-        assert_eq!(shelf.state.lock().bytes, 0, "half a message is not worth its place");
-        assert_eq!(rest(&mut waiting).await.unwrap().into_bytes(), bytes(300).into_bytes());
-        assert_eq!(made.load(Ordering::Relaxed), 1);
+        let _exports = [(); 2].map(|()| Waiting::on(shelf, bytes(5000)));
+        let again = Again::in_chunks(|offset| {
+            Box::pin(async move { Ok(bytes(300).into_bytes().slice(offset..300.min(offset + 70)).into()) })
+        });
+        let (mut message, mut sent) = (bytes(100).begins(200, 300, again.clone()), Vec::new());
+        while !message.is_empty() {
+            message = rest(&mut Waiting::on(shelf, message)).await.unwrap();
+            sent.extend(message.split_to(message.made().min(40)));
+        }
+        assert_eq!(sent, bytes(300).into_bytes());
+        assert_eq!(again.make().await.unwrap().into_bytes(), sent);
     }
 }

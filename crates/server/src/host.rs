@@ -1,14 +1,17 @@
 //! What the process asks of the machine around it: the service manager's ear, how many files it may open, where a name
 //! listens, and failpoints in builds for tests.
 
+mod sizing;
+
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
+pub use self::sizing::{lease_connections, memory_budget, memory_limit, processors, reserved_files, workers};
 use crate::log::{self, field};
 
-/// Files that are kept back for the log, the database and peers; client connections get the rest.
+/// The minimum of [`reserved_files`]: for the WAL, the database and peers.
 pub const RESERVED_FILES: u64 = 150;
 /// How many of them connections of other members may take, when clients have taken all others.
 pub const FILES_FOR_PEERS: u64 = 50;
@@ -107,9 +110,10 @@ pub fn lock_memory() -> io::Result<()> {
 /// # Errors
 /// The limit itself when nothing would be left for clients.
 pub fn connection_limit() -> Result<u64, u64> {
+    let reserved = reserved_files();
     match file_limit() {
-        limit if limit <= RESERVED_FILES => Err(limit),
-        limit => Ok(limit - RESERVED_FILES),
+        limit if limit <= reserved => Err(limit),
+        limit => Ok(limit - reserved),
     }
 }
 
@@ -139,7 +143,7 @@ mod tests {
         assert!(raise_file_limit() >= file_limit());
         assert_eq!(
             connection_limit().ok(),
-            file_limit().checked_sub(RESERVED_FILES).filter(|left| *left > 0)
+            file_limit().checked_sub(reserved_files()).filter(|left| *left > 0)
         );
     }
 }

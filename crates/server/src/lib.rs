@@ -29,6 +29,13 @@ use member::bootstrap::OpenError;
 /// Runs the server with these arguments (its own name first) and variables; the exit status.
 pub fn main(arguments: &[String], environment: &[(String, String)]) -> u8 {
     abort_on_panic();
+    client::net::set_notice_handler(|notice| log::warn(notice, &[]));
+    let status = run_configured(arguments, environment);
+    log::flush();
+    status
+}
+
+fn run_configured(arguments: &[String], environment: &[(String, String)]) -> u8 {
     if let Err(error) = host::arm_failpoints() {
         log::fatal("failed to arm failpoints", &[log::error_field(&error)]);
     }
@@ -59,6 +66,12 @@ pub fn main(arguments: &[String], environment: &[(String, String)]) -> u8 {
 fn abort_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
+        // A blocked stderr must not keep the process alive.
+        let _ = std::thread::Builder::new().spawn(|| {
+            std::thread::sleep(2 * log::FLUSH_TIMEOUT);
+            std::process::abort();
+        });
+        log::flush();
         print(panic);
         std::process::abort();
     }));

@@ -131,7 +131,7 @@ impl Cluster {
         self.inner.state.read().clone()
     }
 
-    pub(crate) fn read<R>(&self, with: impl FnOnce(&State) -> R) -> R {
+    pub fn read<R>(&self, with: impl FnOnce(&State) -> R) -> R {
         with(&self.inner.state.read())
     }
 

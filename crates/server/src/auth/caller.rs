@@ -1,8 +1,11 @@
 //! A call's surroundings: what came with it beside its message.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
+
+use member::admission::Origin;
 
 use crate::http::{Metadata, Peer};
 use crate::threads::Client;
@@ -40,6 +43,23 @@ impl Caller {
             Caller::Grpc(context) => Client::Connection(Arc::as_ptr(&context.connection).cast::<()>() as usize),
             Caller::Gateway(metadata) => Client::Gateway(metadata.remote()),
             Caller::Itself => Client::Itself,
+        }
+    }
+
+    /// The account for fair queueing: the user, else the certificate's common name, else the IP address.
+    pub(crate) fn origin(&self, user: &str) -> Origin {
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
+        let address = match self {
+            Caller::Gateway(metadata) => metadata.remote(),
+            _ => self.remote(),
+        };
+        let identity = match (user, self.common_name().unwrap_or_default()) {
+            ("", "") => hasher.hash_one(address.map(|address| address.ip())),
+            ("", name) | (name, _) => hasher.hash_one(name),
+        };
+        Origin {
+            identity,
+            connection: hasher.hash_one(self.client()),
         }
     }
 

@@ -73,11 +73,13 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Co
 
 /// Prints to stdout. Whoever closed it (`etcd --help | head`) has read enough.
 pub(crate) fn say(text: &str) {
+    crate::log::flush();
     let _ = std::io::stdout().lock().write_all(text.as_bytes());
 }
 
 /// Prints to stderr, likewise.
 pub(super) fn complain(text: &str) {
+    crate::log::flush();
     let _ = std::io::stderr().lock().write_all(text.as_bytes());
 }
 

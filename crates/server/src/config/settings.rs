@@ -222,6 +222,10 @@ pub struct Config {
     // beyond etcd
     /// Give free space of the database back after compactions.
     pub auto_defrag: bool,
+    /// `--auto-compact-on-nospace`
+    pub auto_compact_on_nospace: bool,
+    /// `--assume-equal-max-learners`
+    pub assume_equal_max_learners: bool,
     /// Time between two snapshots of the continuous backup.
     pub backup_interval: GoDuration,
     /// For how long back the continuous backup can be restored to any moment.

@@ -90,9 +90,6 @@ fn logger(config: &Config) -> Result<Logger, Invalid> {
     } else {
         None
     };
-    if outputs.contains("systemd/journal") {
-        return invalid("--log-outputs=systemd/journal is not supported by this version yet");
-    }
     let level = Level::parse(&config.log_level).ok_or_else(|| Invalid::LogLevel(config.log_level.clone()))?;
     let format = match config.log_format.as_str() {
         "json" | "" => Format::Json,

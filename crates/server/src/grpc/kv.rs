@@ -19,10 +19,16 @@ use super::{Method, decode, later, ready, to_transport};
 use crate::auth::Caller;
 use crate::metrics::RequestType;
 use crate::node::{Node, store_error};
-use crate::threads::Client;
+use crate::threads::{Client, Pool};
 
 /// What is made of a long answer at first where many are not read: as much as a client's first window takes.
 const BEGINNING_BYTES: usize = 64 << 10;
+/// A response up to this size is encoded at once, unless many are unread.
+const WHOLE_BYTES: usize = 8 << 20;
+/// Larger ones are encoded in chunks of this size, as the client reads.
+const CHUNK_BYTES: usize = 1 << 20;
+/// A read that visits more keys runs on the export threads. Kubernetes' largest page has 10,000.
+const EXPORT_KEYS: u64 = 10_001;
 
 /// Answers a Range.
 pub fn range(node: &Arc<Node>, mut watched: Watched, caller: Caller, message: Bytes) -> Reply {
@@ -65,47 +71,47 @@ async fn range_from_here(
     if !long && let Some(answer) = range_at_once(&node, &request, Instant::now())? {
         return Ok(answer);
     }
-    let here = node.clone();
+    let (here, pool) = (node.clone(), pool_for(&node, [&request])?);
     let read = move || {
         let begun = Instant::now();
-        // Where long answers pile up unread, the next one is made when it turns out to be read.
-        let first = if client.reads_frames() && http2::is_crowded() {
-            BEGINNING_BYTES
-        } else {
-            usize::MAX
+        let first = |len| match len {
+            _ if !client.reads_frames() => len,
+            ..=WHOLE_BYTES if !http2::is_crowded() => len,
+            _ => BEGINNING_BYTES,
         };
-        let found = here.store.range_up_to(&request, first);
-        let missing = found.as_ref().map_or(0, mvcc::RangeAnswer::missing);
-        let header = here.header(found.as_ref().map_or(0, |answer| answer.revision));
-        let answer = encode_range(&here, found, header, begun)?;
-        Ok(renewable(&here, client, answer, missing, request, header))
+        let opened = here.store.open_range(request, here.header_without_revision(), first);
+        here.metrics.mvcc_range_total.inc();
+        here.metrics.range_took(opened.is_ok(), begun.elapsed());
+        opened.map_err(store_error)
     };
-    node.pools.reads.run(client, read).await?
+    let mvcc::OpenRange { first, len, cursor } = pool.run(client, read).await??;
+    let (first, cursor) = (Encoded::from_pieces(first), Arc::new(cursor));
+    let (missing, pool) = (len - first.len(), node.pools.reads.clone());
+    let chunks = Again::in_chunks(move |offset| {
+        let (pool, cursor) = (pool.clone(), cursor.clone());
+        Box::pin(async move {
+            let read = move || cursor.read(offset, CHUNK_BYTES).map_err(store_error);
+            pool.run(client, read)
+                .await
+                .flatten()
+                .map(Encoded::from_pieces)
+                .map_err(to_transport)
+        })
+    });
+    Ok(first.begins(missing, len, chunks))
 }
 
-/// A long answer to a client that does not read it need not be kept: the same range as of the same revision is the same
-/// answer.
-fn renewable(
-    node: &Arc<Node>,
-    client: Client,
-    answer: Encoded,
-    missing: usize,
-    mut request: pb::RangeRequest,
-    header: pb::ResponseHeader,
-) -> Encoded {
-    if answer.len() < mvcc::PIECE_BYTES && missing == 0 {
-        return answer;
-    }
-    if request.revision <= 0 {
-        request.revision = header.revision;
-    }
-    let (node, len) = (node.clone(), answer.len() + missing);
-    let read = move |here: &Node| {
-        let mut answer = here.store.range(&request).map_err(store_error)?;
-        answer.revision = header.revision;
-        Ok(encode_answer(&answer, header))
-    };
-    answer.begins(missing, len, again(node, client, read))
+/// Exports have threads of their own, so that pages never wait for them.
+fn pool_for<'n, 'r>(
+    node: &'n Node,
+    ranges: impl IntoIterator<Item = &'r pb::RangeRequest>,
+) -> Result<&'n Pool, Status> {
+    let visits: Result<u64, _> = ranges.into_iter().map(|range| node.store.estimate_visits(range)).sum();
+    Ok(if visits.map_err(store_error)? > EXPORT_KEYS {
+        &node.pools.exports
+    } else {
+        &node.pools.reads
+    })
 }
 
 /// Has a message made anew by a thread that may take its time.
@@ -236,7 +242,7 @@ pub async fn put(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Enco
     let request: pb::PutRequest = decode(message.clone())?;
     mvcc::check::put(&request)?;
     node.check_quota(quota::put_cost(&request)).await?;
-    match node.propose_for(&caller, Body::Put, &message).await? {
+    match node.propose_shared(&caller, Body::Put, message).await? {
         Response::Put(mut answer) => {
             node.complete(&mut answer.header);
             Ok(Encoded::message(&answer))
@@ -249,7 +255,7 @@ pub async fn put(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Enco
 pub async fn delete_range(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::DeleteRangeRequest = decode(message.clone())?;
     mvcc::check::delete(&request)?;
-    match node.propose_for(&caller, Body::DeleteRange, &message).await? {
+    match node.propose_shared(&caller, Body::DeleteRange, message).await? {
         Response::DeleteRange(mut answer) => {
             node.complete(&mut answer.header);
             Ok(Encoded::message(&answer))
@@ -274,7 +280,7 @@ pub fn txn(node: &Arc<Node>, mut watched: Watched, caller: Caller, message: Byte
     }
     later(watched, async move {
         node.check_quota(quota::txn_cost(&request)).await?;
-        match node.propose_for(&caller, Body::Txn, &message).await? {
+        match node.propose_shared(&caller, Body::Txn, message).await? {
             Response::Txn(answer) => Ok(finish_txn(&node, answer)),
             other => Err(unexpected(&other)),
         }
@@ -295,13 +301,18 @@ async fn txn_from_here(node: Arc<Node>, client: Client, request: pb::TxnRequest)
         count_reads(&node, &request, &answer);
         return Ok(finish_txn(&node, answer));
     }
+    let ranges = request.success.iter().chain(&request.failure).filter_map(|op| match &op.request {
+        Some(pb::request_op::Request::RequestRange(range)) => Some(range),
+        _ => None,
+    });
+    let pool = pool_for(&node, ranges)?;
     let here = node.clone();
     let read = move || {
         let answer = here.store.txn(&request).map_err(store_error)?;
         count_reads(&here, &request, &answer);
         Ok(finish_txn(&here, answer))
     };
-    node.pools.reads.run(client, read).await?
+    pool.run(client, read).await?
 }
 
 /// What is compared counts as read.

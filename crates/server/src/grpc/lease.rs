@@ -5,6 +5,7 @@ use std::sync::Arc;
 use api::pb::etcdserverpb as pb;
 use api::{Code, LeaseId, Status};
 use bytes::Bytes;
+use futures_util::stream::{FuturesOrdered, StreamExt};
 use http2::Encoded;
 use member::apply::Response;
 use member::auth::{Asker, Auth};
@@ -16,6 +17,9 @@ use super::streams::{Answers, Requests};
 use super::{Method, decode};
 use crate::auth::Caller;
 use crate::node::{Node, encode};
+
+/// Renewals of one stream that are in flight together.
+const MAX_RENEWALS: usize = 4096;
 
 /// Answers a LeaseGrant; id 0 leaves the choice to the server.
 pub async fn grant(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
@@ -51,41 +55,55 @@ pub async fn revoke(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<E
 }
 
 /// Runs a LeaseKeepAlive stream: one answer a request, in order. A lease that is not there is answered with a time to
-/// live of 0.
+/// live of 0. Renewals run concurrently, so that they share a leadership confirmation or a call to the leader.
 pub async fn keep_alive(
     node: Arc<Node>,
     caller: Caller,
     mut requests: Requests,
     answers: Answers,
 ) -> Result<(), Status> {
+    let mut renewals = FuturesOrdered::new();
+    let mut end = None;
     loop {
-        let message = match requests.next().await {
-            Ok(Some(message)) => message,
-            Ok(None) => return Ok(()),
-            Err(status) => {
-                if status.code != Code::Canceled {
-                    let failures = &node.metrics.network_server_stream_failures_total;
-                    failures.with(&["receive", "lease-keepalive"]).inc();
+        tokio::select! {
+            biased;
+            request = requests.next(), if end.is_none() && renewals.len() < MAX_RENEWALS => match request {
+                Ok(Some(message)) => renewals.push_back(renew(&node, &caller, message)),
+                Ok(None) => end = Some(Ok(())),
+                Err(status) => {
+                    if status.code != Code::Canceled {
+                        let failures = &node.metrics.network_server_stream_failures_total;
+                        failures.with(&["receive", "lease-keepalive"]).inc();
+                    }
+                    end = Some(Err(status));
                 }
-                return Err(status);
+            },
+            Some(answer) = renewals.next() => {
+                // Renewals hold connection slots that other streams need, so they go on while this client is slow.
+                let mut done = vec![answer];
+                while !answers.is_ready() && let Some(answer) = renewals.next().await {
+                    done.push(answer);
+                }
+                for answer in done {
+                    answers.send(answer?).await?;
+                }
             }
-        };
-        if let Some(tracer) = node.tracer.get() {
-            tracer.note(&caller, Method::LeaseKeepAlive, &message);
+            else => return end.unwrap_or(Ok(())),
         }
-        let request: pb::LeaseKeepAliveRequest = decode(message)?;
-        let asker = node.require_user(&caller).await?;
-        node.auth.check_lease_write(&asker, &node.lessor, LeaseId(request.id))?;
-        // The header is as of before the renewal: what is told of the lease is true at that revision.
-        let header = Some(node.header(0));
-        let ttl = node.renew(LeaseId(request.id)).await?;
-        let answer = pb::LeaseKeepAliveResponse {
-            header,
-            id: request.id,
-            ttl,
-        };
-        answers.send(Encoded::message(&answer)).await?;
     }
+}
+
+async fn renew(node: &Node, caller: &Caller, message: Bytes) -> Result<Encoded, Status> {
+    if let Some(tracer) = node.tracer.get() {
+        tracer.note(caller, Method::LeaseKeepAlive, &message);
+    }
+    let pb::LeaseKeepAliveRequest { id } = decode(message)?;
+    let asker = node.require_user(caller).await?;
+    node.auth.check_lease_write(&asker, &node.lessor, LeaseId(id))?;
+    // The header is as of before the renewal: what is told of the lease is true at that revision.
+    let header = Some(node.header(0));
+    let ttl = node.renew(LeaseId(id)).await?;
+    Ok(Encoded::message(&pb::LeaseKeepAliveResponse { header, id, ttl }))
 }
 
 /// Answers a LeaseTimeToLive; a lease that is not there has a time to live of -1.

@@ -88,7 +88,11 @@ fn ranged(answer: &pb::TxnResponse, number: usize) -> Option<&KeyValue> {
 
 impl Session {
     /// A session on this lease, or on a new one for 0.
-    pub async fn open(inner: Inner, lease: i64) -> Result<Session, Status> {
+    pub async fn open(mut inner: Inner, lease: i64) -> Result<Session, Status> {
+        // A session removes its key after the call's deadline, when admission would drop the write.
+        if let crate::auth::Caller::Grpc(context) = &mut inner.caller {
+            context.deadline = None;
+        }
         if lease != 0 {
             return Ok(Session { inner, lease });
         }

@@ -4,11 +4,14 @@
 //! source. A line below the level costs one load. Messages and keys are etcd's own where the same thing happens,
 //! because people alert on them. The form of a line is `compat::zap`'s; nothing here stands in the way of a Put.
 
+mod journal;
+mod queue;
 mod rotate;
 mod sampler;
 mod sink;
 
 pub use compat::zap::{Field, Level, Value, display, error as error_field, field};
+pub use queue::{FLUSH_TIMEOUT, dropped_lines, flush};
 pub use rotate::Rotation;
 pub use sink::{OpenError, Sinks};
 
@@ -126,7 +129,10 @@ impl Logger {
             Format::Json => zap::json_line(&entry, &mut line),
             Format::Console => zap::console_line(&entry, &mut line),
         }
-        self.shared.sinks.write(line.as_bytes());
+        self.shared.sinks.write(level, line.as_bytes());
+        if level > Level::Error {
+            flush();
+        }
     }
 }
 
@@ -198,7 +204,8 @@ pub fn fatal(message: &str, fields: &[Field<'_>]) -> ! {
 #[track_caller]
 pub fn panic(message: &str, fields: &[Field<'_>]) -> ! {
     emit(Location::caller(), Level::Panic, message, fields);
-    Sinks::stderr().write(format!("panic: {message}\n").as_bytes());
+    Sinks::stderr().write(Level::Panic, format!("panic: {message}\n").as_bytes());
+    flush();
     process::exit(2)
 }
 

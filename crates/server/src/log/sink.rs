@@ -1,14 +1,16 @@
-//! Where log lines go: stderr, stdout and files. One write a line, so that lines of several threads do not mix.
+//! Where log lines go: stderr, stdout, files and the systemd journal.
 
 use compat::errno;
 use compat::strconv::quote;
-use std::fs::File;
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use parking_lot::Mutex;
 
+use super::Level;
+use super::journal::{self, Journal};
+use super::queue::Queue;
 use super::rotate::{RotatingFile, Rotation, append_to};
 
 /// A place that can't be written to; the text is zap's.
@@ -23,11 +25,12 @@ pub struct Sinks {
 
 enum Place {
     Stderr,
-    Stdout,
-    File(Mutex<File>),
-    Rotating(Mutex<RotatingFile>),
+    Queued(Queue),
     Memory(Memory),
 }
+
+/// Shared by all loggers, so that their lines stay in order.
+static STDERR: LazyLock<io::Result<Queue>> = LazyLock::new(|| Queue::start(|_, line| io::stderr().write_all(line)));
 
 /// What was written by a logger of a test.
 #[derive(Clone, Default)]
@@ -70,11 +73,10 @@ impl Sinks {
         for output in outputs {
             match output {
                 "default" | "stderr" => places.push(Place::Stderr),
-                "stdout" => places.push(Place::Stdout),
                 // Everything else would be thrown away twice.
                 "/dev/null" => return Ok(Sinks { places: Vec::new() }),
-                path => match open_file(path, rotation) {
-                    Ok(place) => places.push(place),
+                _ => match open_output(output, rotation) {
+                    Ok(queue) => places.push(Place::Queued(queue)),
                     Err(error) => errors.push(format!("open sink {}: {error}", quote(output))),
                 },
             }
@@ -86,31 +88,35 @@ impl Sinks {
         }
     }
 
-    /// Writes a line everywhere. A place that takes no more is no reason to stop serving, so failures are dropped.
-    pub(super) fn write(&self, line: &[u8]) {
+    /// Queues a line for every output.
+    pub(super) fn write(&self, level: Level, line: &[u8]) {
         for place in &self.places {
-            let _ = match place {
-                Place::Stderr => std::io::stderr().lock().write_all(line),
-                Place::Stdout => {
-                    let mut out = std::io::stdout().lock();
-                    out.write_all(line).and_then(|()| out.flush())
-                }
-                Place::File(file) => file.lock().write_all(line),
-                Place::Rotating(file) => file.lock().write(line),
-                Place::Memory(memory) => {
-                    memory.0.lock().extend_from_slice(line);
-                    Ok(())
-                }
-            };
+            match place {
+                Place::Stderr => match &*STDERR {
+                    Ok(queue) => queue.push(level, line),
+                    // A process that cannot start threads is about to exit, and has to say why.
+                    Err(_) => drop(io::stderr().write_all(line)),
+                },
+                Place::Queued(queue) => queue.push(level, line),
+                Place::Memory(memory) => memory.0.lock().extend_from_slice(line),
+            }
         }
     }
 }
 
-fn open_file(output: &str, rotation: Option<Rotation>) -> Result<Place, String> {
+fn open_output(output: &str, rotation: Option<Rotation>) -> Result<Queue, String> {
     let path = Path::new(output.strip_prefix("file://").unwrap_or(output));
-    let opened = match rotation {
-        Some(rotation) => RotatingFile::open(path, rotation).map(|file| Place::Rotating(Mutex::new(file))),
-        None => append_to(path).map(|file| Place::File(Mutex::new(file))),
+    let opened = match (output, rotation) {
+        ("stdout", _) => Queue::start(|_, line| io::stdout().write_all(line)),
+        ("systemd/journal", _) => {
+            let journal = Journal::connect(journal::SOCKET.into())
+                .map_err(|error| format!("can't find journal at {} ({})", journal::SOCKET, errno::reason(&error)))?;
+            Queue::start(move |level, line| journal.write(level, line))
+        }
+        (_, Some(rotation)) => {
+            RotatingFile::open(path, rotation).and_then(|mut file| Queue::start(move |_, line| file.write(line)))
+        }
+        (_, None) => append_to(path).and_then(|mut file| Queue::start(move |_, line| file.write_all(line))),
     };
     opened.map_err(|error| errno::at_path("open", path, &error))
 }
@@ -140,7 +146,7 @@ mod tests {
         let path = dir.path().join("x.log");
         let text = path.to_str().unwrap();
         for _ in 0..2 {
-            Sinks::open([text].into_iter(), None).unwrap().write(b"line\n");
+            Sinks::open([text].into_iter(), None).unwrap().write(Level::Info, b"line\n");
         }
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "line\nline\n");
     }

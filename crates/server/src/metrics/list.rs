@@ -211,6 +211,9 @@ list! {
     backup_failures_total: counter(&["target"]) = "quorate_backup_failures_total", "The total number of failed calls to the backup's target.";
     backup_snapshot_time_seconds: gauge(&["target"]) = "quorate_backup_snapshot_time_seconds", "The unix time of the last snapshot that this member wrote for the backup.";
     backup_written_bytes_total: counter(&["target"]) = "quorate_backup_written_bytes_total", "The total number of bytes of the log that this member wrote for the backup.";
+    log_dropped_lines_total: counter = "quorate_log_dropped_lines_total", "The total number of log lines lost because an output was blocked or failed.";
+    write_queue_bytes: gauge = "quorate_write_queue_bytes", "Bytes of writes that wait for admission to the Raft log.";
+    write_window_bytes: gauge = "quorate_write_window_bytes", "Bytes of writes that the measured drain rate allows between admission and apply.";
     os_fd_limit: gauge = "os_fd_limit", "The file descriptor limit.";
     os_fd_used: gauge = "os_fd_used", "The number of used file descriptors.";
     promhttp_metric_handler_requests_in_flight: gauge = "promhttp_metric_handler_requests_in_flight", "Current number of scrapes being served.";

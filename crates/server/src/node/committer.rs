@@ -1,7 +1,10 @@
 //! What clients may ask of the database file: that all is in it, and that its free space is given back.
 
+use std::time::{Duration, Instant};
+
 use api::{Error, Status};
 use crossbeam_channel::Sender;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::Node;
@@ -10,11 +13,19 @@ use crate::threads::CommitCommand;
 /// Requests that may wait for the committer at a time. What the member itself asks of it is never held up.
 pub const MOST_ASKING: usize = 64;
 
+/// Bytes of applied values that may wait for the database file.
+const MAX_PENDING_BYTES: u64 = 128 << 20;
+/// A write to the database file counts as stalled after this long, plus the time for its bytes on a slow disk.
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+const SLOW_DISK_BYTES_PER_SECOND: f64 = 8e6;
+
 /// The way to the thread that commits.
 pub(crate) struct Committer {
     sender: Sender<CommitCommand>,
     /// For those who may ask it something: [`MOST_ASKING`] of them, the others wait.
     places: Semaphore,
+    /// The start of the write in progress, and the time that it may take.
+    writing: Mutex<Option<(Instant, Duration)>>,
 }
 
 impl Committer {
@@ -22,7 +33,23 @@ impl Committer {
         Committer {
             sender,
             places: Semaphore::new(MOST_ASKING),
+            writing: Mutex::default(),
         }
+    }
+
+    /// Runs a write of about `bytes` to the database's disk under stall detection.
+    pub(crate) fn monitor<T>(&self, bytes: usize, write: impl FnOnce() -> T) -> T {
+        let timeout = STALL_TIMEOUT + Duration::from_secs_f64(bytes as f64 / SLOW_DISK_BYTES_PER_SECOND);
+        *self.writing.lock() = Some((Instant::now(), timeout));
+        let result = write();
+        *self.writing.lock() = None;
+        result
+    }
+
+    /// The age of the write in progress, if it is overdue.
+    pub(crate) fn stalled_for(&self) -> Option<Duration> {
+        let (started, timeout) = (*self.writing.lock())?;
+        Some(started.elapsed()).filter(|age| *age > timeout)
     }
 
     /// Tells it something in the member's own name.
@@ -35,6 +62,11 @@ impl Committer {
 }
 
 impl Node {
+    /// Whether the applier has to wait for the database file.
+    pub(crate) fn is_database_behind(&self) -> bool {
+        self.backend.is_behind() || self.backend.pending_bytes() as u64 >= crate::host::memory_budget(MAX_PENDING_BYTES)
+    }
+
     /// Waits until everything handed over so far is in the database file.
     pub async fn commit(&self) -> Result<(), Status> {
         self.ask_committer(CommitCommand::Commit).await

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use api::pb::etcdserverpb as pb;
-use api::{Code, Error, LeaseId, Status};
+use api::{Error, LeaseId, Status};
 use member::lessor::LeaseError;
 use member::propose::Body;
 use prost::Message;
@@ -30,6 +30,12 @@ impl Node {
         matches!(applied, Ok(Ok(())))
     }
 
+    /// As [`Node::catch_up`], for a request that depends only on these leases.
+    pub(crate) async fn catch_up_on(&self, leases: Vec<LeaseId>) -> bool {
+        let confirmed = tokio::time::timeout(APPLY_LIMIT.max(self.limits.election), self.confirm_leases(leases)).await;
+        matches!(confirmed, Ok(Ok(())))
+    }
+
     /// Renews a lease where this member leads. One that has run out is not there any more once its revocation is
     /// through; that is waited for.
     ///
@@ -47,7 +53,7 @@ impl Node {
             let request = pb::LeaseCheckpointRequest {
                 checkpoints: vec![checkpoint],
             };
-            let reset = self.propose(Body::LeaseCheckpoint, &request.encode_to_vec()).await;
+            let reset = Box::pin(self.propose(Body::LeaseCheckpoint, &request.encode_to_vec())).await;
             reset.map_err(|_| LeaseError::NotPrimary)?;
         }
         loop {
@@ -78,31 +84,12 @@ impl Node {
     /// # Errors
     /// When no leader answers in time.
     pub async fn renew(&self, id: LeaseId) -> Result<i64, Status> {
-        let deadline = Instant::now() + self.limits.request_timeout;
-        while let Some(left) = time_left(deadline) {
-            if self.leads() {
-                if self.read_index().await.is_err() {
-                    return Err(Status::new(Code::Unknown, LeaseError::NotPrimary.to_string()));
-                }
-                match self.renew_here(id).await {
-                    Ok(ttl) => return Ok(ttl),
-                    Err(LeaseError::NotFound) => return Ok(0),
-                    // Not the leader any more, or not yet aware of it.
-                    Err(_) => {}
-                }
-            } else {
-                let leader = self.wait_leader(deadline).await?;
-                for url in &leader.peer_urls {
-                    match self.while_led_by(leader.id(), self.peers.renew(url, id, left)).await {
-                        Forwarded::Done(ttl) => return Ok(ttl),
-                        Forwarded::NotFound => return Ok(0),
-                        Forwarded::Failed(_) => {}
-                    }
-                }
-            }
-            tokio::time::sleep(FORWARD_PAUSE).await;
-        }
-        Err(Error::Timeout.into())
+        let here = || async move {
+            self.confirm_leases(vec![id]).await.map_err(|_| LeaseError::NotPrimary)?;
+            self.renew_here(id).await
+        };
+        let forward = |url: String, left| async move { self.peers.renew(&url, id, left).await };
+        Ok(self.ask_leader(here, forward).await?.unwrap_or(0))
     }
 
     /// How long a lease has to live, where this member leads.
@@ -128,29 +115,55 @@ impl Node {
     /// # Errors
     /// When no leader answers in time.
     pub async fn time_to_live(&self, id: LeaseId, keys: bool) -> Result<Option<pb::LeaseTimeToLiveResponse>, Status> {
+        let here = || async move {
+            self.read_index().await.map_err(|_| LeaseError::NotPrimary)?;
+            failpoint("beforeLookupWhenLeaseTimeToLive").await;
+            self.time_to_live_here(id, keys)
+        };
+        let forward = |url: String, left| async move { self.peers.time_to_live(&url, id, keys, left).await };
+        self.ask_leader(here, forward).await
+    }
+
+    /// Runs a repeatable lease request on the leader, and again when leadership moves. `None` if the lease does not
+    /// exist. Every error is `Unavailable`, which clients retry.
+    async fn ask_leader<T, H, F>(
+        &self,
+        here: impl Fn() -> H,
+        forward: impl Fn(String, Duration) -> F,
+    ) -> Result<Option<T>, Status>
+    where
+        H: Future<Output = Result<T, LeaseError>>,
+        F: Future<Output = Forwarded<T>>,
+    {
         let deadline = Instant::now() + self.limits.request_timeout;
         while let Some(left) = time_left(deadline) {
-            if self.leads() {
-                if self.read_index().await.is_err() {
-                    return Err(Error::TimeoutWaitAppliedIndex.into());
-                }
-                failpoint("beforeLookupWhenLeaseTimeToLive").await;
-                match self.time_to_live_here(id, keys) {
-                    Ok(found) => return Ok(Some(found)),
-                    Err(LeaseError::NotFound) => return Ok(None),
-                    Err(_) => {}
-                }
+            let remote = if self.leads() {
+                None
             } else {
-                let leader = self.wait_leader(deadline).await?;
-                for url in &leader.peer_urls {
-                    match self.while_led_by(leader.id(), self.peers.time_to_live(url, id, keys, left)).await {
-                        Forwarded::Done(found) => return Ok(Some(found)),
-                        Forwarded::NotFound => return Ok(None),
+                Some(self.wait_leader(deadline).await?)
+            };
+            let leader = remote.as_ref().map_or(self.member_id, |leader| leader.id());
+            let attempt = async {
+                let Some(remote) = remote.filter(|_| leader != self.member_id) else {
+                    return match here().await {
+                        Ok(done) => Forwarded::Done(done),
+                        Err(LeaseError::NotFound) => Forwarded::NotFound,
+                        Err(error) => Forwarded::Failed(error.to_string()),
+                    };
+                };
+                for url in remote.peer_urls {
+                    match forward(url, left).await {
                         Forwarded::Failed(_) => {}
+                        settled => return settled,
                     }
                 }
+                Forwarded::Failed(Error::Timeout.to_string())
+            };
+            match self.while_led_by(leader, Box::pin(attempt)).await {
+                Forwarded::Done(done) => return Ok(Some(done)),
+                Forwarded::NotFound => return Ok(None),
+                Forwarded::Failed(_) => tokio::time::sleep(FORWARD_PAUSE).await,
             }
-            tokio::time::sleep(FORWARD_PAUSE).await;
         }
         Err(Error::Timeout.into())
     }

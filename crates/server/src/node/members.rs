@@ -111,8 +111,14 @@ impl Node {
         }
         if !member.is_learner {
             self.warn_of_lost_quorum(&member);
+            return self.change_members(MemberChange::Add(member)).await;
         }
-        self.change_members(MemberChange::Add(member)).await
+        let _adding = self.learner_limit.adding.lock().await;
+        let add = MemberChange::Add(member.clone());
+        match self.check_learner_limits(&add).await {
+            Ok(limit) => self.propose_change(add, limit).await,
+            Err(status) => Err(self.refuse_change("rejecting learner add request", &member, status)),
+        }
     }
 
     /// Refuses an address at which another member answers, of this cluster or another, under whatever name: whoever is
@@ -236,8 +242,12 @@ impl Node {
     /// Has the change put in order and applied; the members after it. Raft has taken note of it by then, so that the
     /// next change may follow.
     async fn change_members(&self, change: MemberChange) -> Result<Vec<Member>, Status> {
+        self.propose_change(change, None).await
+    }
+
+    async fn propose_change(&self, change: MemberChange, max_learners: Option<usize>) -> Result<Vec<Member>, Status> {
         let id = self.ids.next();
-        let data = change.to_entry(id);
+        let data = change.to_entry_with_limit(id, max_learners);
         match self.submit(id, EntryKind::ConfChange, data).await? {
             Response::Members(members) => {
                 log::info(

@@ -4,6 +4,7 @@
 
 mod committer;
 mod leadership;
+mod learners;
 mod leases;
 mod members;
 mod propose;
@@ -28,6 +29,7 @@ use crate::tracing::Tracer;
 
 pub(crate) use committer::Committer;
 pub(crate) use leadership::{Leadership, watch_for_loss};
+pub(crate) use learners::LearnerLimit;
 pub(crate) use members::to_pb;
 pub(crate) use propose::Proposals;
 pub(crate) use read::Reads;
@@ -82,6 +84,7 @@ pub struct Node {
     pub(crate) tracer: OnceLock<Tracer>,
 
     pub(crate) leadership: Leadership,
+    pub(crate) learner_limit: LearnerLimit,
     pub(crate) proposals: Proposals,
     pub(crate) reads: Reads,
     /// Compactions that are scheduled and not finished.

@@ -1,30 +1,26 @@
 //! A request on its way through the log, seen by whoever waits for its answer: it is wrapped, proposed, and answered
 //! once it is applied.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use api::pb::etcdserverpb::{AlarmType, RequestHeader};
 use api::{Code, Error, MemberId, Status};
 use bytes::Bytes;
+use member::admission::{Content, Submission};
 use member::apply::Response;
 use member::limits::{MAX_UNAPPLIED, MAX_UNAPPLIED_URGENT};
-use member::propose::{Body, Waiters, wrap};
-use member::replicate::{EntryKind, Proposal, ProposalId};
+use member::propose::{Body, Waiters, wrapped_len};
+use member::replicate::{EntryKind, Input, Proposal, ProposalId};
 
 use super::{Node, Registered};
 use crate::auth::Caller;
 use crate::metrics::Metrics;
 use crate::threads::{ApplyCommand, RaftCommand, Waiter};
 
-/// Bytes of proposals that may be under way; more are refused.
-pub const MOST_PROPOSED_BYTES: usize = 256 << 20;
-
 /// The proposals that wait for their answers.
 #[derive(Default)]
 pub(crate) struct Proposals {
     waiters: Waiters<Waiter<Result<Response, Status>>>,
-    bytes: AtomicUsize,
 }
 
 impl Proposals {
@@ -53,22 +49,18 @@ impl Drop for Timed<'_> {
     }
 }
 
-/// A proposal's part of [`MOST_PROPOSED_BYTES`].
-struct Room<'a> {
-    proposed: &'a AtomicUsize,
-    bytes: usize,
+/// Takes a write out of the admission queue when its caller gives up.
+struct Pending<'a> {
+    node: &'a Node,
+    id: u64,
 }
 
-impl Room<'_> {
-    fn take(proposed: &AtomicUsize, bytes: usize) -> Option<Room<'_>> {
-        let room = Room { proposed, bytes };
-        (proposed.fetch_add(bytes, Ordering::Relaxed) + bytes <= MOST_PROPOSED_BYTES).then_some(room)
-    }
-}
-
-impl Drop for Room<'_> {
+impl Drop for Pending<'_> {
     fn drop(&mut self) {
-        self.proposed.fetch_sub(self.bytes, Ordering::Relaxed);
+        if self.node.proposals.take(self.id).is_some() {
+            self.node.metrics.server_proposals_failed_total.inc();
+            self.node.raft.leave(RaftCommand::Input(Input::Cancel(ProposalId(self.id))));
+        }
     }
 }
 
@@ -80,6 +72,11 @@ impl Node {
 
     /// Has a client's request put in order and applied on every member. `raw` is the request as the client encoded it.
     pub async fn propose_for(&self, caller: &Caller, body: Body, raw: &[u8]) -> Result<Response, Status> {
+        self.propose_shared(caller, body, Bytes::copy_from_slice(raw)).await
+    }
+
+    /// As [`Node::propose_for`], without a copy of the request while it is queued.
+    pub(crate) async fn propose_shared(&self, caller: &Caller, body: Body, raw: Bytes) -> Result<Response, Status> {
         let mut timed = Timed {
             metrics: &self.metrics,
             body,
@@ -91,52 +88,60 @@ impl Node {
         result
     }
 
-    async fn put_in_order(&self, caller: &Caller, body: Body, raw: &[u8]) -> Result<Response, Status> {
+    async fn put_in_order(&self, caller: &Caller, body: Body, raw: Bytes) -> Result<Response, Status> {
         let most = match body {
             // The sooner a lease ends, the sooner its keys are gone.
             Body::LeaseRevoke if self.limits.lease_revokes_first => MAX_UNAPPLIED_URGENT,
+            Body::Compaction | Body::Alarm | Body::LeaseCheckpoint => u64::MAX,
             _ => MAX_UNAPPLIED,
         };
-        if self.progress.unapplied() > most {
+        // etcd always rejects here. Delay is better, unless the disk cannot keep up or the operator has asked for
+        // etcd's load shedding.
+        if self.progress.unapplied() > most && (self.limits.lease_revokes_first || self.is_database_behind()) {
             self.metrics.server_proposals_failed_total.inc();
             return Err(Error::RequestTooManyRequests.into());
         }
         let asker = self.identify(caller).await?;
         let id = self.ids.next();
+        let origin = caller.origin(&asker.username);
         let header = RequestHeader {
             id,
             username: asker.username,
             auth_revision: asker.revision,
         };
-        let data = wrap(&header, body, raw);
-        if data.len() > self.limits.max_request_bytes {
+        if wrapped_len(&header, body, raw.len()) > self.limits.max_request_bytes {
             return Err(Error::RequestTooLarge.into());
         }
-        let Some(_room) = Room::take(&self.proposals.bytes, data.len()) else {
-            self.metrics.server_proposals_failed_total.inc();
-            return Err(Error::RequestTooManyRequests.into());
+        let timeout = self.limits.request_timeout;
+        let left = caller
+            .deadline()
+            .map_or(timeout, |deadline| deadline.saturating_duration_since(Instant::now()));
+        let write = Submission {
+            origin,
+            deadline: self.now() + left.min(timeout),
+            content: Content::Request(header, body, raw),
         };
-        self.submit(id, EntryKind::Normal, data).await
+        self.await_applied(id, RaftCommand::Submit(write)).await
     }
 
-    /// Proposes an entry and waits for what its application is answered.
+    /// Proposes an entry that skips admission, and waits for its result.
     pub(crate) async fn submit(&self, id: u64, kind: EntryKind, data: Bytes) -> Result<Response, Status> {
-        let started = Instant::now();
-        let leaderless = self.progress.leader() == 0;
-        let (waiter, mut receiver) = Waiter::new();
-        self.proposals.waiters.register(id, waiter);
-        let registered = Registered {
-            waiters: &self.proposals.waiters,
-            id,
-            given_up: &[&self.metrics.server_proposals_failed_total],
-        };
         let proposal = Proposal {
             id: ProposalId(id),
             kind,
             data,
             of_leader: false,
         };
-        self.raft.bring_with_others(RaftCommand::Propose(proposal));
+        self.await_applied(id, RaftCommand::Propose(proposal)).await
+    }
+
+    async fn await_applied(&self, id: u64, command: RaftCommand) -> Result<Response, Status> {
+        let started = Instant::now();
+        let leaderless = self.progress.leader() == 0;
+        let (waiter, mut receiver) = Waiter::new();
+        self.proposals.waiters.register(id, waiter);
+        let pending = Pending { node: self, id };
+        self.raft.bring_with_others(command);
         let limit = started + self.limits.request_timeout;
         let (answer, lost) = loop {
             let look = limit.min(Instant::now() + self.limits.election / 4);
@@ -146,7 +151,7 @@ impl Node {
                 break (answer, lost);
             }
         };
-        drop(registered);
+        drop(pending);
         match answer {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(Error::Stopped.into()),
@@ -166,6 +171,8 @@ impl Node {
         let elected = self.leadership.elected();
         elected.is_some_and(|at| started < at && at.elapsed() >= self.limits.election)
             && self.progress.leader() != 0
+// A queued write has not gone to any leader.
+&& self.progress.queued_write_bytes() == 0
             && self.progress.applied_term() == self.progress.term()
     }
 

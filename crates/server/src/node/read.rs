@@ -2,14 +2,14 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use api::{Error, Status};
+use api::{Error, LeaseId, Status};
 use member::propose::Waiters;
-use member::replicate::ReadContext;
+use member::replicate::{Input, ReadContext};
 use tokio::sync::oneshot;
 
 use super::{Node, Registered};
 use crate::log::{self, field};
-use crate::threads::{LogCommand, RaftCommand, Waiter};
+use crate::threads::{LogCommand, Post, RaftCommand, Waiter};
 
 /// The reads that wait for their read index.
 #[derive(Default)]
@@ -19,6 +19,14 @@ pub(crate) struct Reads {
 }
 
 impl Reads {
+    pub(crate) fn release(&self, contexts: Vec<ReadContext>, post: &mut Post) {
+        contexts
+            .into_iter()
+            .filter_map(|ReadContext(id)| self.take(id))
+            .for_each(|waiter| post.read(waiter));
+        post.ring();
+    }
+
     /// Who waits with this context, if somebody still does.
     pub(crate) fn take(&self, id: u64) -> Option<Waiter<()>> {
         self.waiters.take(id)
@@ -33,6 +41,15 @@ impl Node {
 
     /// Waits until everything that was acknowledged anywhere before this call is applied here.
     pub async fn read_index(&self) -> Result<(), Status> {
+        self.await_read(RaftCommand::Read).await
+    }
+
+    /// As [`Node::read_index`], but the leader waits only for entries that grant or revoke these leases.
+    pub(crate) async fn confirm_leases(&self, leases: Vec<LeaseId>) -> Result<(), Status> {
+        self.await_read(|context| RaftCommand::Input(Input::Confirm(context, leases))).await
+    }
+
+    async fn await_read(&self, command: impl FnOnce(ReadContext) -> RaftCommand) -> Result<(), Status> {
         if self.reads_are_local() {
             return Ok(());
         }
@@ -47,7 +64,7 @@ impl Node {
                 &self.metrics.server_slow_read_indexes_total,
             ],
         };
-        self.raft.bring_with_others(RaftCommand::Read(ReadContext(id)));
+        self.raft.bring_with_others(command(ReadContext(id)));
         let answer = self.in_time(receiver).await;
         if answer.as_ref().is_err_and(|status| status.is(Error::Timeout)) {
             log::warn(

@@ -13,6 +13,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use member::cluster::{Member, Version};
 use prost::Message;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
 
 use super::CLUSTER_ID;
 use super::client::{Answer, Call, CallError, Client};
@@ -103,6 +104,8 @@ pub struct Peers {
     client: Arc<Client>,
     dialler: Arc<Dialler>,
     pub(super) renewals: Arc<Renewals>,
+    /// Each single lease call needs a connection, and so a file descriptor.
+    lease_calls: Arc<Semaphore>,
 }
 
 impl Peers {
@@ -112,6 +115,7 @@ impl Peers {
             client: Arc::new(Client::new(dialler.clone())),
             dialler,
             renewals: Arc::default(),
+            lease_calls: Arc::new(Semaphore::new(crate::host::lease_connections())),
         }
     }
 
@@ -187,11 +191,17 @@ impl Peers {
         }
     }
 
+    /// A member's `--max-learners`. `None` if it is unreachable or does not report it, as etcd does not.
+    pub(crate) async fn max_learners(&self, url: &str, limit: Duration) -> Option<usize> {
+        let answer = self.ask(url, &Call::get("/members/max-learners"), limit).await.ok()?;
+        answer.text().parse().ok().filter(|_| answer.status == StatusCode::OK)
+    }
+
     /// Has the leader renew a lease; its time to live in seconds.
     pub async fn renew(&self, url: &str, id: LeaseId, limit: Duration) -> Forwarded<i64> {
         let begun = Instant::now();
-        if let Some(ttl) = self.renew_together(url, id, limit).await {
-            return Forwarded::Done(ttl);
+        if let Some(result) = self.renew_together(url, id, limit).await {
+            return result;
         }
         let limit = limit.saturating_sub(begun.elapsed());
         let request = pb::LeaseKeepAliveRequest { id: id.0 };
@@ -227,7 +237,11 @@ impl Peers {
     }
 
     async fn lease_answer<A: Message + Default>(&self, url: &str, call: &Call, limit: Duration) -> Forwarded<A> {
-        let answer = match self.ask(url, call, limit).await {
+        let asking = Box::pin(async {
+            let _slot = self.lease_calls.acquire().await;
+            self.ask(url, call, limit).await
+        });
+        let answer = match tokio::time::timeout(limit, asking).await.unwrap_or(Err(CallError::TimedOut)) {
             Ok(answer) => answer,
             Err(error) => return Forwarded::Failed(error.to_string()),
         };

@@ -9,13 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::http1::Pool;
 use compat::url::Url;
 use http::header::{self, HeaderValue};
 use http::{HeaderMap, Method, Request, StatusCode};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 
 use super::dial::Dialler;
@@ -24,9 +23,8 @@ use crate::http::Body;
 /// The longest answer that is read: the keys of a lease can be many.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
 
-/// Connections kept for each member: one for each keep-alive of a client that is on its way to a leader of etcd's, as
-/// long as those are not very many.
-const KEPT: usize = 128;
+/// The pool finishes a dial in the background if another connection becomes free first.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why there is no answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -87,14 +85,14 @@ impl Call {
 /// Asks members.
 pub struct Client {
     dialler: Arc<Dialler>,
-    idle: Mutex<HashMap<String, Vec<SendRequest<Body>>>>,
+    pools: Mutex<HashMap<String, Arc<Pool<Body>>>>,
 }
 
 impl Client {
     pub fn new(dialler: Arc<Dialler>) -> Client {
         Client {
             dialler,
-            idle: Mutex::default(),
+            pools: Mutex::default(),
         }
     }
 
@@ -108,65 +106,39 @@ impl Client {
             .unwrap_or(Err(CallError::TimedOut))
     }
 
-    /// Sends one request and reads the head of its answer alone, all within `limit`. The connection is not used again.
+    /// Sends one request and reads the head of its answer alone, all within `limit`.
     ///
     /// # Errors
     /// As those of `call`.
     pub async fn head(&self, url: &Url, call: &Call, limit: Duration) -> Result<(StatusCode, HeaderMap), CallError> {
         let sent = tokio::time::timeout(limit, self.send(url, call)).await;
-        let (_, response) = sent.unwrap_or(Err(CallError::TimedOut))?;
+        let response = sent.unwrap_or(Err(CallError::TimedOut))?;
         let (head, _) = response.into_parts();
         Ok((head.status, head.headers))
     }
 
-    async fn exchange(&self, url: &Url, call: &Call) -> Result<Answer, CallError> {
-        let (sender, response) = self.send(url, call).await?;
-        self.finish(&url.to_string(), sender, response).await
-    }
-
-    /// Sends a request over a connection that was kept, or a new one.
-    async fn send(&self, url: &Url, call: &Call) -> Result<(SendRequest<Body>, http::Response<Incoming>), CallError> {
-        while let Some(mut kept) = self.take(&url.to_string()) {
-            match kept.try_send_request(request(url, call)?).await {
-                Ok(response) => return Ok((kept, response)),
-                // The member has closed the connection meanwhile, and never saw this request: another one.
-                Err(mut error) => {
-                    if error.take_message().is_none() {
-                        return Err(broken(url, error.error()));
-                    }
-                }
-            }
-        }
-        let stream = self.dialler.dial(url).await.map_err(|error| broken(url, &error))?;
-        let (mut fresh, connection) = http1::Builder::new()
-            .title_case_headers(true)
-            .handshake(TokioIo::new(stream))
+    async fn send(&self, url: &Url, call: &Call) -> Result<http::Response<Incoming>, CallError> {
+        let pool = self
+            .pools
+            .lock()
+            .entry(url.to_string())
+            .or_insert_with(|| self.new_pool(url))
+            .clone();
+        pool.send(request(url, call)?)
             .await
-            .map_err(|error| broken(url, &error))?;
-        // Its failures reach whoever waits for an answer.
-        tokio::spawn(async move { drop(connection.await) });
-        let response = fresh.send_request(request(url, call)?).await.map_err(|error| broken(url, &error))?;
-        Ok((fresh, response))
+            .map_err(|error| broken(url, &io::Error::from(error)))
     }
 
-    fn take(&self, key: &str) -> Option<SendRequest<Body>> {
-        let mut idle = self.idle.lock();
-        let kept = idle.get_mut(key)?;
-        while let Some(sender) = kept.pop() {
-            if sender.is_ready() {
-                return Some(sender);
-            }
-        }
-        None
+    fn new_pool(&self, url: &Url) -> Arc<Pool<Body>> {
+        let (dialler, url) = (self.dialler.clone(), url.clone());
+        Arc::new(Pool::new(crate::host::lease_connections(), move || {
+            let (dialler, url) = (dialler.clone(), url.clone());
+            async move { dialler.dial_within(&url, DIAL_TIMEOUT).await }
+        }))
     }
 
-    async fn finish(
-        &self,
-        key: &str,
-        sender: SendRequest<Body>,
-        response: http::Response<Incoming>,
-    ) -> Result<Answer, CallError> {
-        let (head, incoming) = response.into_parts();
+    async fn exchange(&self, url: &Url, call: &Call) -> Result<Answer, CallError> {
+        let (head, incoming) = self.send(url, call).await?.into_parts();
         let body = Limited::new(incoming, MAX_ANSWER_BYTES).collect().await.map_err(|error| {
             if error.is::<LengthLimitError>() {
                 CallError::Answer(format!("an answer of more than {MAX_ANSWER_BYTES} bytes"))
@@ -174,12 +146,6 @@ impl Client {
                 CallError::Connection(explain(&*error))
             }
         })?;
-        let mut idle = self.idle.lock();
-        let kept = idle.entry(key.to_owned()).or_default();
-        kept.retain(|sender| !sender.is_closed());
-        if kept.len() < KEPT {
-            kept.push(sender);
-        }
         Ok(Answer {
             status: head.status,
             headers: head.headers,

@@ -1,14 +1,15 @@
 //! Connections to other members: from a peer URL to a stream, plain or TLS.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use client::net::{self, ProxyUse};
 use compat::url::Url;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpSocket, TcpStream, UnixStream};
+use tokio::net::UnixStream;
 
 use crate::tls::{ClientTls, TlsError, TlsSettings, Trust};
 
@@ -67,12 +68,13 @@ impl Dialler {
         }
         let wrong = || io::Error::new(io::ErrorKind::InvalidInput, format!("{url} has no port"));
         let (host, port) = url.host_port().ok_or_else(wrong)?;
-        let found = client::resolve(&host, port.parse().map_err(|_| wrong())?).await?;
-        let socket = match self.local {
-            Some(local) => connect_from(local, &found).await?,
-            None => TcpStream::connect(&found[..]).await?,
+        let proxy = match url.is_secure() {
+            // The peer checks our certificate against the source address, which a proxy replaces.
+            true if !self.settings.cert_file.is_empty() => ProxyUse::HttpsAsFallback,
+            true => ProxyUse::Https,
+            false => ProxyUse::Http,
         };
-        socket.set_nodelay(true)?;
+        let socket = net::connect(&host, port.parse().map_err(|_| wrong())?, self.local, proxy).await?;
         self.secure(url, socket).await
     }
 
@@ -99,22 +101,4 @@ impl Dialler {
         let stream = tokio_rustls::TlsConnector::from(tls.config()).connect(name, socket).await?;
         Ok(Box::new(stream))
     }
-}
-
-/// Connects to the first address of the same kind that answers.
-async fn connect_from(local: IpAddr, found: &[SocketAddr]) -> io::Result<TcpStream> {
-    let mut failed = io::ErrorKind::AddrNotAvailable.into();
-    for address in found.iter().filter(|to| to.is_ipv4() == local.is_ipv4()) {
-        let socket = if local.is_ipv4() {
-            TcpSocket::new_v4()?
-        } else {
-            TcpSocket::new_v6()?
-        };
-        socket.bind((local, 0).into())?;
-        match socket.connect(*address).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => failed = error,
-        }
-    }
-    Err(failed)
 }

@@ -112,9 +112,13 @@ async fn check_versions(peers: &Peers, others: &[&Member], limit: Duration) -> R
     let quick = limit.min(DOWNGRADE_LIMIT);
     for member in others.iter().filter(|_| can_answer) {
         // While a downgrade goes on, only a member of the version to come may join.
-        if first_answer(member, |url| async move { peers.downgrade_enabled(&url, quick).await }).await == Some(true) {
-            let next = Version::new(own.major, own.minor + 1, 0);
-            allowed = next..=next;
+        if let Some(is_enabled) =
+            first_answer(member, |url| async move { peers.downgrade_enabled(&url, quick).await }).await
+        {
+            if is_enabled {
+                let next = Version::new(own.major, own.minor + 1, 0);
+                allowed = next..=next;
+            }
             break;
         }
     }

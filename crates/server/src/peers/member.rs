@@ -86,13 +86,26 @@ impl PeerMember for NodeMember {
         Box::pin(async move { node.catch_up().await })
     }
 
+    fn catch_up_on(&self, leases: Vec<LeaseId>) -> BoxFuture<bool> {
+        let node = self.node.clone();
+        Box::pin(async move { node.catch_up_on(leases).await })
+    }
+
+    fn max_learners(&self) -> usize {
+        self.node.learner_limit.own
+    }
+
     fn renew(&self, id: LeaseId) -> BoxFuture<Result<i64, LeaseError>> {
         let node = self.node.clone();
         Box::pin(async move { node.renew_here(id).await })
     }
 
     fn renew_at_once(&self, id: LeaseId) -> Option<i64> {
-        self.node.renew_at_once(id)
+        if self.node.progress.is_lease_changing(id) {
+            return None;
+        }
+        let is_missing = || self.node.time_to_live_here(id, false) == Err(LeaseError::NotFound);
+        self.node.renew_at_once(id).or_else(|| is_missing().then_some(0))
     }
 
     fn time_to_live(&self, id: LeaseId, keys: bool) -> Result<pb::LeaseTimeToLiveResponse, LeaseError> {

@@ -39,6 +39,14 @@ pub trait PeerMember: Send + Sync {
     fn downgrade_enabled(&self) -> BoxFuture<Result<bool, String>>;
     /// Waits about a second for what is committed now to be applied; whether it is.
     fn catch_up(&self) -> BoxFuture<bool>;
+    /// The same for a request that depends only on these leases.
+    fn catch_up_on(&self, _leases: Vec<LeaseId>) -> BoxFuture<bool> {
+        self.catch_up()
+    }
+    /// `--max-learners`
+    fn max_learners(&self) -> usize {
+        member::limits::MAX_LEARNERS
+    }
     fn renew(&self, id: LeaseId) -> BoxFuture<Result<i64, LeaseError>>;
     /// Renews a lease if that takes no waiting.
     fn renew_at_once(&self, id: LeaseId) -> Option<i64>;
@@ -67,6 +75,10 @@ impl PeerPages {
                 Ok(()) => answer::ok("application/json", Body::full(version_json(&self.member.versions()))),
             },
             "/downgrade/enabled" => self.downgrade(&method).await,
+            "/members/max-learners" => match only(&method, Method::GET, "GET") {
+                Err(refused) => *refused,
+                Ok(()) => answer::ok("text/plain", Body::full(self.member.max_learners().to_string())),
+            },
             "/members/hashkv" => self.hash_kv(request).await,
             "/leases" => self.renew(request).await,
             renewals::PATH => self.renew_many(request).await,
@@ -161,7 +173,11 @@ impl PeerPages {
 
     async fn renew(&self, request: Request<Body>) -> Response<Body> {
         let wanted = match self
-            .lease_request(request, |body| pb::LeaseKeepAliveRequest::decode(body).ok())
+            .lease_request(
+                request,
+                |body| pb::LeaseKeepAliveRequest::decode(body).ok(),
+                |wanted| self.member.catch_up_on(vec![LeaseId(wanted.id)]),
+            )
             .await
         {
             Ok(wanted) => wanted,
@@ -180,7 +196,9 @@ impl PeerPages {
     }
 
     async fn renew_many(&self, request: Request<Body>) -> Response<Body> {
-        let ids = match self.lease_request(request, renewals::decode).await {
+        // A lease that has to wait for the applier is sent again alone, so that it delays no other.
+        let catch_up = |_: &Vec<i64>| self.member.catch_up_on(Vec::new());
+        let ids = match self.lease_request(request, renewals::decode, catch_up).await {
             Ok(ids) => ids,
             Err(refused) => return refused,
         };
@@ -191,7 +209,11 @@ impl PeerPages {
 
     async fn time_to_live(&self, request: Request<Body>) -> Response<Body> {
         let wanted = match self
-            .lease_request(request, |body| leasepb::LeaseInternalRequest::decode(body).ok())
+            .lease_request(
+                request,
+                |body| leasepb::LeaseInternalRequest::decode(body).ok(),
+                |_| self.member.catch_up(),
+            )
             .await
         {
             Ok(wanted) => wanted,
@@ -215,6 +237,7 @@ impl PeerPages {
         &self,
         request: Request<Body>,
         decode: fn(&[u8]) -> Option<M>,
+        catch_up: impl FnOnce(&M) -> BoxFuture<bool>,
     ) -> Result<M, Response<Body>> {
         if request.method() != Method::POST {
             return Err(answer::error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed"));
@@ -222,7 +245,7 @@ impl PeerPages {
         let body = read(request.into_body(), MAX_LEASE_BYTES).await?;
         let wanted =
             decode(&body).ok_or_else(|| answer::error(StatusCode::BAD_REQUEST, "error unmarshalling request"))?;
-        if self.member.catch_up().await {
+        if catch_up(&wanted).await {
             return Ok(wanted);
         }
         Err(answer::error(

@@ -6,11 +6,12 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use api::LeaseId;
+use http::StatusCode;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::Peers;
 use super::client::Call;
+use super::{Forwarded, Peers};
 use crate::log::{self, field};
 
 pub(super) const PATH: &str = "/leases/batch";
@@ -20,17 +21,19 @@ pub(super) const ASK_ALONE: i64 = -1;
 
 /// Keep-alives in one call.
 const MOST_RENEWALS: usize = 4096;
-/// All wait behind a call that hangs, so it is given up after one part in so many of a request's time.
-const CALL_SHARE: u32 = 10;
-/// For how long each asks alone where a call has failed: the leader is an etcd, far away, or in trouble.
+/// All renewals wait for a call that hangs, so it times out after one part in so many of a request's time.
+const CALL_SHARE: u32 = 4;
+/// The first caller may have little time left, and the others must not inherit that.
+const MIN_CALL_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long renewals are sent singly to a leader that lacks the batch endpoint, such as etcd.
 const ALONE_FOR: Duration = Duration::from_secs(10);
 
-type Renewal = (LeaseId, oneshot::Sender<i64>);
+type Renewal = (LeaseId, oneshot::Sender<Forwarded<i64>>);
 
 enum Line {
     /// A call is under way, and these wait for the next.
     Busy(Vec<Renewal>),
-    Failed(Instant),
+    Unsupported(Instant),
 }
 
 /// By the leader's URL.
@@ -55,49 +58,56 @@ impl Renewals {
 
 impl Peers {
     /// Has the leader renew a lease along with others; its time to live, or `None` if it has to be asked alone.
-    pub(super) async fn renew_together(&self, url: &str, id: LeaseId, limit: Duration) -> Option<i64> {
+    pub(super) async fn renew_together(&self, url: &str, id: LeaseId, limit: Duration) -> Option<Forwarded<i64>> {
         let (sender, ttl) = oneshot::channel();
         {
             let mut lines = self.renewals.0.lock();
             match lines.get_mut(url) {
                 Some(Line::Busy(waiting)) => waiting.push((id, sender)),
-                Some(Line::Failed(at)) if at.elapsed() < ALONE_FOR => return None,
+                Some(Line::Unsupported(at)) if at.elapsed() < ALONE_FOR => return None,
                 _ => {
                     lines.insert(url.to_owned(), Line::Busy(vec![(id, sender)]));
                     // A task of its own: the client of the first may go while the others wait.
-                    tokio::spawn(self.clone().carry_renewals(url.to_owned(), limit / CALL_SHARE));
+                    tokio::spawn(
+                        self.clone()
+                            .carry_renewals(url.to_owned(), MIN_CALL_TIMEOUT.max(limit / CALL_SHARE)),
+                    );
                 }
             }
         }
-        ttl.await.ok().filter(|ttl| *ttl != ASK_ALONE)
+        ttl.await.ok().filter(|ttl| *ttl != Forwarded::Done(ASK_ALONE))
     }
 
     async fn carry_renewals(self, url: String, limit: Duration) {
         while let Some(renewals) = self.renewals.next(&url) {
-            let ttls = match self.ask_renewals(&url, &renewals, limit).await {
-                Ok(ttls) => ttls,
-                Err(reason) => {
-                    log::info(
-                        "keep-alives go to the leader one by one for a while",
-                        &[field("leader-url", url.clone()), field("reason", reason)],
-                    );
-                    self.renewals.0.lock().insert(url, Line::Failed(Instant::now()));
-                    return;
-                }
+            let call = Call::post(PATH, CONTENT_TYPE, encode(renewals.iter().map(|(id, _)| id.0)));
+            let failed = |reason: String| vec![Forwarded::Failed(reason); renewals.len()];
+            let results = match self.ask(&url, &call, limit).await {
+                Err(error) => failed(error.to_string()),
+                Ok(answer) if answer.status == StatusCode::REQUEST_TIMEOUT => failed(answer.text()),
+                Ok(answer) => match decode(&answer.body) {
+                    Some(ttls) if answer.status.is_success() && ttls.len() == renewals.len() => {
+                        ttls.into_iter().map(Forwarded::Done).collect()
+                    }
+                    _ => return self.renew_singly(url, answer.status),
+                },
             };
-            for ((_, sender), ttl) in renewals.into_iter().zip(ttls) {
+            for ((_, sender), result) in renewals.into_iter().zip(results) {
                 // Its client may have gone.
-                let _ = sender.send(ttl);
+                let _ = sender.send(result);
             }
         }
     }
 
-    async fn ask_renewals(&self, url: &str, renewals: &[Renewal], limit: Duration) -> Result<Vec<i64>, String> {
-        let call = Call::post(PATH, CONTENT_TYPE, encode(renewals.iter().map(|(id, _)| id.0)));
-        let answer = self.ask(url, &call, limit).await.map_err(|error| error.to_string())?;
-        decode(&answer.body)
-            .filter(|ttls| answer.status.is_success() && ttls.len() == renewals.len())
-            .ok_or_else(|| format!("{PATH} answered {} with {} bytes", answer.status, answer.body.len()))
+    fn renew_singly(&self, url: String, status: StatusCode) {
+        log::info(
+            "keep-alives go to the leader one by one for a while",
+            &[
+                field("leader-url", url.clone()),
+                field("reason", format!("{PATH} answered {status}")),
+            ],
+        );
+        self.renewals.0.lock().insert(url, Line::Unsupported(Instant::now()));
     }
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use compat::strconv::quote;
 use compat::url::split_host_port;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
@@ -208,9 +209,12 @@ impl Gateway {
     async fn look_after_the_lost(self: Arc<Gateway>) {
         loop {
             tokio::time::sleep(self.retry_delay).await;
-            for member in self.members.iter().filter(|member| member.lost.load(Ordering::Relaxed)) {
+            let lost = self.members.iter().filter(|member| member.lost.load(Ordering::Relaxed));
+            let mut dials: FuturesUnordered<_> =
+                lost.map(|member| async move { (member, member.dial().await) }).collect();
+            while let Some((member, dialled)) = dials.next().await {
                 let mut fields = vec![field("address", member.address())];
-                match member.dial().await {
+                match dialled {
                     Ok(_) => {
                         member.lost.store(false, Ordering::Relaxed);
                         log::info("activated", &fields);

@@ -44,6 +44,7 @@ pub fn start(values: &Values) -> Exit {
     match run() {
         Ok(()) => Exit::OK,
         Err(refusal) => {
+            log::flush();
             eprintln!("{refusal}");
             Exit::REFUSED
         }
@@ -95,7 +96,7 @@ async fn serve(values: &Values) -> Result<(), String> {
         .map(Places::new)
         .map_err(|limit| format!("file descriptor limit of {limit} is too low"))?;
     let (stop, shutdown) = watch::channel(false);
-    let threads = std::thread::available_parallelism().map_or(2, usize::from);
+    let threads = crate::host::workers();
     let workers = Workers::start(threads, shutdown).map_err(|error| error.to_string())?;
     let door = Door {
         services: Services::new(cluster.upstream, options, metrics),

@@ -23,6 +23,7 @@ use api::pb::mvccpb::event::EventType;
 use api::{Code, Error};
 use bytes::Bytes;
 use client::{Client, Watch};
+use futures_util::future::try_join_all;
 use http2::{Context, Status};
 use parking_lot::Mutex;
 use prost::Message;
@@ -35,6 +36,8 @@ use super::upstream::{Upstream, malformed};
 use crate::grpc::{METHODS, Method};
 use crate::log::{self, error_field};
 
+/// Owner keys that are revoked or released concurrently, so that they share Raft round trips.
+const CONCURRENT_RELEASES: usize = 256;
 /// How long the keys of a proxy that has died stay its own, in seconds.
 const TTL: i64 = 60;
 /// Before a lost lease is asked for anew.
@@ -229,8 +232,9 @@ impl Leasing {
             }
             for answer in answer.responses {
                 if let Some(Response::ResponseRange(owners)) = answer.response {
-                    for owner in owners.kvs.iter().filter(|owner| owner.value != REVOKE) {
-                        self.txn(cx, &revocation(owner)).await?;
+                    for batch in owners.kvs.chunks(CONCURRENT_RELEASES) {
+                        let held = batch.iter().filter(|owner| owner.value != REVOKE);
+                        try_join_all(held.map(|owner| async { self.txn(cx, &revocation(owner)).await })).await?;
                     }
                 }
             }
@@ -320,9 +324,12 @@ impl Leasing {
                     if changes.canceled {
                         return Err(api::Status::new(Code::Unavailable, changes.cancel_reason));
                     }
-                    for event in changes.events {
-                        let deleted = event.r#type == EventType::Delete as i32;
-                        self.hear(client, deleted, event.kv.unwrap_or_default()).await?;
+                    for batch in changes.events.chunks(CONCURRENT_RELEASES) {
+                        let heard = batch.iter().map(|event| {
+                            let deleted = event.r#type == EventType::Delete as i32;
+                            self.hear(client, deleted, event.kv.clone().unwrap_or_default())
+                        });
+                        try_join_all(heard).await?;
                     }
                 }
             }

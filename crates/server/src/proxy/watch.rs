@@ -18,6 +18,7 @@ use api::pb::etcdserverpb::{
 };
 use bytes::Bytes;
 use client::path;
+use futures_util::stream::{FuturesOrdered, StreamExt};
 use http2::{Code, Context, Encoded, MessageReceiver, MessageSender, Metadata, Status};
 use parking_lot::Mutex;
 use prost::Message;
@@ -77,6 +78,15 @@ struct Watcher {
     progress: bool,
 }
 
+/// Requests of one stream that wait for the cluster together.
+const MAX_PREPARED: usize = 256;
+
+enum Prepared {
+    /// With its range inside the namespace, and the cluster's position or the reason to refuse it.
+    Create(WatchCreateRequest, Result<ResponseHeader, Status>),
+    Other(Option<RequestUnion>),
+}
+
 impl Watches {
     pub fn new(upstream: Upstream, metrics: Arc<Metrics>) -> Arc<Watches> {
         Arc::new(Watches {
@@ -99,26 +109,47 @@ impl Watches {
             stream: &stream,
         };
         let mut more = true;
+        // Lookups for new watches overlap; the requests take effect in order.
+        let mut prepared = FuturesOrdered::new();
         loop {
             tokio::select! {
-                request = requests.message(), if more => match request? {
-                    Some(message) => self.handle(&cx, &stream, message).await?,
-                    // The client has said all it wants to say and goes on listening.
-                    None => more = false,
-                },
-                () = stream.failed.notified() => {
-                    return Err(stream.failure.get().cloned().unwrap_or_else(Status::canceled));
-                }
-                () = stream.answers.closed() => return Err(Status::canceled()),
-            }
+                            request = requests.message(), if more && prepared.len() < MAX_PREPARED => match request? {
+                                Some(message) => prepared.push_back(self.prepare(&cx, message)),
+                                // The client has said all it wants to say and goes on listening.
+                                None => more = false,
+                            },
+            Some(request) = prepared.next() => self.handle(&cx, &stream, request?).await?,
+                            () = stream.failed.notified() => {
+                                return Err(stream.failure.get().cloned().unwrap_or_else(Status::canceled));
+                            }
+                            () = stream.answers.closed() => return Err(Status::canceled()),
+                        }
         }
     }
 
-    async fn handle(self: &Arc<Watches>, cx: &Context, stream: &Arc<Stream>, message: Bytes) -> Result<(), Status> {
-        let request = WatchRequest::decode(message).map_err(malformed)?;
-        match request.request_union {
-            Some(RequestUnion::CreateRequest(request)) => self.create(cx, stream, request).await,
-            Some(RequestUnion::CancelRequest(request)) => {
+    async fn prepare(&self, cx: &Context, message: Bytes) -> Result<Prepared, Status> {
+        let mut request = match WatchRequest::decode(message).map_err(malformed)?.request_union {
+            Some(RequestUnion::CreateRequest(request)) => request,
+            other => return Ok(Prepared::Other(other)),
+        };
+        let WatchCreateRequest { key, range_end, .. } = &mut request;
+        if key.is_empty() {
+            *key = Bytes::from_static(&[0]);
+        }
+        if !range_end.is_empty() && range_end[..] != [0] && range_end <= key {
+            return Ok(Prepared::Create(request, Err(Status::new(Code::UNKNOWN, EMPTY_RANGE))));
+        }
+        if let Some(namespace) = &self.upstream.namespace {
+            namespace.enclose(key, range_end);
+        }
+        let header = self.now(cx, key, range_end).await;
+        Ok(Prepared::Create(request, header))
+    }
+
+    async fn handle(self: &Arc<Watches>, cx: &Context, stream: &Arc<Stream>, request: Prepared) -> Result<(), Status> {
+        match request {
+            Prepared::Create(request, header) => self.create(cx, stream, request, header),
+            Prepared::Other(Some(RequestUnion::CancelRequest(request))) => {
                 if let Some(shared) = self.leave(stream, request.watch_id) {
                     stream.tell(&WatchResponse {
                         header: Some(shared.state.lock().header),
@@ -128,13 +159,19 @@ impl Watches {
                     });
                 }
             }
-            Some(RequestUnion::ProgressRequest(_)) => self.progress(cx, stream).await?,
-            None => {}
+            Prepared::Other(Some(RequestUnion::ProgressRequest(_))) => self.progress(cx, stream).await?,
+            Prepared::Other(_) => {}
         }
         Ok(())
     }
 
-    async fn create(self: &Arc<Watches>, cx: &Context, stream: &Arc<Stream>, request: WatchCreateRequest) {
+    fn create(
+        self: &Arc<Watches>,
+        cx: &Context,
+        stream: &Arc<Stream>,
+        request: WatchCreateRequest,
+        header: Result<ResponseHeader, Status>,
+    ) {
         let refuse = |reason: &str| {
             stream.tell(&WatchResponse {
                 header: Some(ResponseHeader::default()),
@@ -145,22 +182,13 @@ impl Watches {
                 ..WatchResponse::default()
             });
         };
-        let (mut key, mut range_end) = (request.key, request.range_end);
-        if key.is_empty() {
-            key = Bytes::from_static(&[0]);
-        }
-        if !range_end.is_empty() && range_end[..] != [0] && range_end <= key {
-            return refuse(EMPTY_RANGE);
-        }
+        let (key, range_end) = (request.key, request.range_end);
         let id = match request.watch_id {
             0 => stream.free_id(),
             id if stream.watches.lock().contains_key(&id) => return refuse(DUPLICATE_ID),
             id => id,
         };
-        if let Some(namespace) = &self.upstream.namespace {
-            namespace.enclose(&mut key, &mut range_end);
-        }
-        let header = match self.now(cx, &key, &range_end).await {
+        let header = match header {
             Ok(header) => header,
             Err(error) => return refuse(&error.message),
         };

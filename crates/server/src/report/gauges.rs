@@ -48,6 +48,9 @@ fn refresh(metrics: &Metrics, node: &Node) {
     node.cluster.members().iter().for_each(|member| known(member.id(), 1));
     node.cluster.removed().into_iter().for_each(|id| known(id, 0));
     let progress = &node.progress;
+    metrics.write_queue_bytes.set(progress.queued_write_bytes() as i64);
+    metrics.write_window_bytes.set(progress.write_window_bytes() as i64);
+    raise(&metrics.log_dropped_lines_total, crate::log::dropped_lines());
     let leader = progress.leader();
     metrics.server_has_leader.set(i64::from(leader != 0));
     metrics.server_is_leader.set(i64::from(leader == node.member_id.0));

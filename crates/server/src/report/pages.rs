@@ -58,6 +58,12 @@ impl Pages for MemberPages {
         let node = self.node.clone();
         Box::pin(async move {
             if !serializable {
+                if let Some(age) = node.committer.stalled_for() {
+                    return Err(format!(
+                        "database disk is stalled: a write has been pending for {} s",
+                        age.as_secs()
+                    ));
+                }
                 let reason = |status: Status| status.message.into_owned();
                 node.log_moves().await.map_err(reason)?;
                 node.read_index().await.map_err(reason)?;

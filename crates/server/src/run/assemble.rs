@@ -17,9 +17,10 @@ use super::open::Opened;
 use crate::auth::Proofs;
 use crate::config::Config;
 use crate::config::startup::Prepared;
+use crate::host;
 use crate::log::{self, field};
 use crate::metrics::Metrics;
-use crate::node::{Committer, Leadership, Limits, Node, Proposals, Reads};
+use crate::node::{Committer, Leadership, LearnerLimit, Limits, Node, Proposals, Reads};
 use crate::peers::Peers;
 use crate::peers::lookout::Lookout;
 use crate::report::{self, facts};
@@ -98,7 +99,9 @@ fn take_apart(
     queues: &Queues,
 ) -> Result<(Arc<Node>, Machines), RunError> {
     let proofs = Proofs::new(config)?;
-    let replicator = Replicator::new(opened.start, opened.progress.clone()).map_err(OpenError::from)?;
+    let mut replicator = Replicator::new(opened.start, opened.progress.clone()).map_err(OpenError::from)?;
+    replicator.set_write_budget(host::memory_budget(member::limits::WRITE_BUDGET_BYTES));
+    http2::set_response_budget(host::memory_budget(http2::SHELF_BYTES as u64) as usize);
     tell(&opened.notes);
     tell_start(opened.member_id, &opened.cluster);
     let machines = Machines {
@@ -129,6 +132,11 @@ fn take_apart(
         transport: OnceLock::new(),
         tracer: OnceLock::new(),
         leadership: Leadership::default(),
+        learner_limit: LearnerLimit {
+            own: config.max_learners as usize,
+            assume_equal: config.assume_equal_max_learners,
+            adding: tokio::sync::Mutex::default(),
+        },
         proposals: Proposals::default(),
         reads: Reads::default(),
         compactions: watch::Sender::default(),

@@ -60,7 +60,15 @@ fn listeners(urls: &[Url], config: &Config) -> Result<Listeners, RunError> {
 
 /// How many connections there may be. Ends the process where there can be none.
 pub fn places_for_connections() -> Places {
-    host::raise_file_limit();
+    log::info(
+        "sized for this host",
+        &[
+            field("workers", host::workers()),
+            field("reserved-file-descriptors", host::reserved_files()),
+            field("cgroup-memory-limit-bytes", host::memory_limit().unwrap_or(0)),
+            field("write-queue-bytes", host::memory_budget(member::limits::WRITE_BUDGET_BYTES)),
+        ],
+    );
     host::connection_limit().map(Places::new).unwrap_or_else(|limit| {
         log::fatal(
             "file descriptor limit of etcd process is too low; please set higher",
@@ -176,7 +184,7 @@ fn member_config(prepared: &Prepared, existing: Option<ExistingCluster>) -> boot
         catch_up_entries: config.catchup_entries(),
         raft_log: bootstrap::RaftLog(Arc::new(log::RaftLines)),
         snapshot_count: config.entries_per_snapshot(),
-        snapshot_bytes: member::limits::SNAPSHOT_BYTES,
+        snapshot_bytes: host::memory_budget(member::limits::SNAPSHOT_BYTES),
         max_snapshots: config.max_snapshots as usize,
         max_wals: config.max_wals as usize,
         quota_backend_bytes: config.quota_backend_bytes,

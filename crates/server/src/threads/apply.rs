@@ -59,7 +59,7 @@ fn all_short(commands: &[ApplyCommand]) -> bool {
 /// and to wake another would cost more.
 pub(crate) fn apply_at_once(node: &Node, step: impl FnOnce()) {
     // The applier may have to wait for the committer then: not here.
-    let applier = if node.backend.is_behind() { None } else { node.apply.claim() };
+    let applier = if node.is_database_behind() { None } else { node.apply.claim() };
     step();
     if let Some(applier) = applier {
         applier.drive_if(all_short);
@@ -90,14 +90,7 @@ impl Machine for ApplyMachine {
         for command in commands.drain(..) {
             match command {
                 ApplyCommand::Entries(entries) => self.apply(&entries),
-                ApplyCommand::Reads(contexts) => {
-                    for ReadContext(id) in contexts {
-                        if let Some(waiter) = self.node.reads.take(id) {
-                            self.post.read(waiter);
-                        }
-                    }
-                    self.post.ring();
-                }
+                ApplyCommand::Reads(contexts) => self.node.reads.release(contexts, &mut self.post),
                 ApplyCommand::Install(snapshot) => self.install(snapshot),
                 ApplyCommand::Full(waiter) => {
                     self.applier.refuse_for_space(waiter, self.node.clock.now(), &mut self.outcome);
@@ -120,7 +113,7 @@ impl ApplyMachine {
     /// Waits while more is on its way to the file than memory should hold. Behind a stalled disk committed entries then
     /// pile up before the applier, and from `MAX_UNAPPLIED` of them on proposals are refused.
     fn keep_pace(&self) {
-        while self.node.backend.is_behind() {
+        while self.node.is_database_behind() {
             let (done, committed) = oneshot::channel();
             if self.commit.send(CommitCommand::Commit(done)).is_err() || committed.blocking_recv().is_err() {
                 return;
@@ -246,6 +239,7 @@ impl ApplyMachine {
         }
         // Not left to the next entry, which may never come.
         self.hand_out();
+        self.duties.follow_leadership(now);
         // While old entries are still being gone through, proposals are refused, and each would be made again only
         // after its time-out: a start behind a long log would be late by that.
         if !self.node.progress.is_overloaded() {

@@ -46,9 +46,8 @@ pub(crate) use self::baton::Baton;
 pub use self::commit::CommitCommand;
 pub(crate) use self::log::{LogCommand, LogMachine};
 pub use self::pool::{Client, Pool};
-use self::post::Post;
-pub(crate) use self::post::Waiter;
 pub use self::post::hand_out;
+pub(crate) use self::post::{Post, Waiter};
 pub use self::raft::RaftCommand;
 pub(crate) use self::raft::RaftMachine;
 
@@ -98,6 +97,8 @@ impl Default for Queues {
 pub struct Pools {
     /// Reads that visit or bring much, piece by piece.
     pub reads: Pool,
+    /// Reads that visit more keys than a page has.
+    pub exports: Pool,
     /// What goes through all data at once.
     pub scans: Pool,
     /// Passwords, which take long to hash on purpose.
@@ -106,9 +107,10 @@ pub struct Pools {
 
 impl Pools {
     pub fn start() -> Pools {
-        let cores = std::thread::available_parallelism().map_or(2, usize::from);
+        let cores = crate::host::workers();
         Pools {
             reads: Pool::start("read", cores.max(2), true),
+            exports: Pool::start("export", cores.div_ceil(2).max(2), true),
             scans: Pool::start("scan", 1, true),
             // Half of the cores at most is all the care that others need.
             passwords: Pool::start("password", cores.div_ceil(2), false),
@@ -206,6 +208,7 @@ pub fn start(node: Arc<Node>, machines: Machines, queues: Queues, settings: Sett
         chores: chore_sender.clone(),
         commit: commit.clone(),
         effects: Effects::new(),
+        post: Post::default(),
         heartbeats: Heartbeats::new(settings.tick),
         leader: MemberId(0),
     };

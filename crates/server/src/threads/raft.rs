@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use api::{MemberId, Term};
 use crossbeam_channel::Sender;
+use member::admission::Submission;
 use member::limits::READ_RETRY;
 use member::replicate::{Effect, Effects, Input, Proposal, ProposalId, ReadContext, ReplicationStatus, Replicator};
 use tokio::sync::oneshot;
@@ -18,12 +19,14 @@ use super::commit::CommitCommand;
 use super::fatal;
 use super::heartbeats::Heartbeats;
 use super::log::{LogCommand, LogMachine};
+use super::post::Post;
 use crate::log::{self, field};
 use crate::node::Node;
 
 /// To the thread that owns the replicator.
 pub enum RaftCommand {
     Propose(Proposal),
+    Submit(Submission),
     Read(ReadContext),
     Input(Input),
     /// Says what consensus knows of all members.
@@ -39,6 +42,7 @@ pub(crate) struct RaftMachine {
     pub(super) chores: Sender<Chore>,
     pub(super) commit: Sender<CommitCommand>,
     pub(super) effects: Effects,
+    pub(super) post: Post,
     pub(super) heartbeats: Heartbeats,
     /// As its changes were told.
     pub(super) leader: MemberId,
@@ -49,11 +53,16 @@ impl Machine for RaftMachine {
 
     /// Proposals that follow each other become one batch.
     fn take(&mut self, commands: &mut Vec<RaftCommand>) {
-        let mut proposals = Vec::new();
+        self.replicator.set_time(self.node.now());
+        let (mut proposals, mut writes) = (Vec::new(), Vec::new());
         for command in commands.drain(..) {
             let input = match command {
                 RaftCommand::Propose(proposal) => {
                     proposals.push(proposal);
+                    continue;
+                }
+                RaftCommand::Submit(write) => {
+                    writes.push(write);
                     continue;
                 }
                 RaftCommand::Read(context) => Input::Read(context),
@@ -63,20 +72,24 @@ impl Machine for RaftMachine {
                     continue;
                 }
             };
-            if !proposals.is_empty() {
-                let proposals = std::mem::take(&mut proposals);
-                self.replicator.step(Input::Propose(proposals), &mut self.effects);
-            }
+            self.step_batches(&mut proposals, &mut writes);
             self.replicator.step(input, &mut self.effects);
         }
-        if !proposals.is_empty() {
-            self.replicator.step(Input::Propose(proposals), &mut self.effects);
-        }
+        self.step_batches(&mut proposals, &mut writes);
         self.carry_out();
     }
 }
 
 impl RaftMachine {
+    fn step_batches(&mut self, proposals: &mut Vec<Proposal>, writes: &mut Vec<Submission>) {
+        if !proposals.is_empty() {
+            self.replicator.step(Input::Propose(std::mem::take(proposals)), &mut self.effects);
+        }
+        if !writes.is_empty() {
+            self.replicator.step(Input::Submit(std::mem::take(writes)), &mut self.effects);
+        }
+    }
+
     fn carry_out(&mut self) {
         let leads = self.node.leads();
         if leads && !self.effects.is_empty() {
@@ -88,6 +101,9 @@ impl RaftMachine {
                 Effect::Append(batch) => self.log.leave(LogCommand::Append(batch)),
                 Effect::RecordSnapshot(record) => self.log.leave(LogCommand::RecordSnapshot(record)),
                 Effect::Apply(entries) => self.apply.leave(ApplyCommand::Entries(entries)),
+                Effect::ReadAt(index, contexts) if index <= self.node.progress.applied() => {
+                    self.node.reads.release(contexts, &mut self.post)
+                }
                 // Behind the entries it waits for: commands are taken in order.
                 Effect::ReadAt(_, contexts) => self.apply.leave(ApplyCommand::Reads(contexts)),
                 Effect::Refuse(ProposalId(id), refusal) => {

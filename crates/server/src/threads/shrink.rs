@@ -82,7 +82,7 @@ impl CommitThread {
             self.shrinking.next = Some(step_begun + LOOK_INTERVAL);
             return;
         };
-        let step = match self.committer.reclaim(STEP_PAGES) {
+        let step = match self.node.committer.monitor(0, || self.committer.reclaim(STEP_PAGES)) {
             Ok(step) => step,
             Err(error) => fatal("failed to give space of the database back", &error),
         };

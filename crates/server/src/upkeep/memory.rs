@@ -23,6 +23,8 @@ const SETTLED: u64 = 2 * SETTLED_INTERVAL.as_secs() / INTERVAL.as_secs() + 3;
 const STREAM_BYTES: usize = 16 << 10;
 const WATCHER_BYTES: usize = 256;
 const KEY_BYTES: usize = 100;
+/// The budget for the key lists of large range responses.
+const CURSOR_BYTES: u64 = 128 << 20;
 /// Less than this is not worth the walk.
 const WORTH_BYTES: usize = 32 << 20;
 
@@ -33,6 +35,8 @@ pub async fn give_back(node: Arc<Node>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         node.store.watch_hub().tidy();
+        node.store.sweep_cursors(crate::host::memory_budget(CURSOR_BYTES) as usize);
+        http2::sweep_responses();
         let watching = node.store.watch_hub().metrics();
         let counted = watching.streams as usize * STREAM_BYTES
             + watching.watchers as usize * WATCHER_BYTES

@@ -4,6 +4,8 @@
 mod compactor;
 pub mod corruption;
 mod memory;
+mod nospace;
+mod stall;
 mod versions;
 
 use std::sync::Arc;
@@ -17,6 +19,10 @@ pub fn start(node: &Arc<Node>, prepared: &Prepared) {
     let config = &prepared.config;
     tokio::spawn(node::watch_for_loss(node.clone(), config.election()));
     tokio::spawn(memory::give_back(node.clone()));
+    tokio::spawn(stall::monitor(node.clone(), config.snap_dir().join("db")));
+    if config.auto_compact_on_nospace {
+        tokio::spawn(nospace::recover(node.clone(), config.auto_defrag));
+    }
     tokio::spawn(host::warn_of_open_files());
     tokio::spawn(versions::monitor(node.clone()));
     tokio::spawn(versions::end_downgrades(node.clone(), config.downgrade_check_time.to_std()));

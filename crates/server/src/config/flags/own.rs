@@ -5,6 +5,20 @@ use super::{Flag, flag};
 
 pub(super) const OWN: &[Flag] = &[
     flag(
+        "assume-equal-max-learners",
+        Bool(|c| &mut c.assume_equal_max_learners),
+        "false",
+        "When adding a learner, assume that members which do not report their --max-learners (etcd, or unreachable) \
+         have this member's value instead of 1.",
+    ),
+    flag(
+        "auto-compact-on-nospace",
+        Bool(|c| &mut c.auto_compact_on_nospace),
+        "true",
+        "Under a NOSPACE alarm, compact just enough history to accept writes again. Applies only if Kubernetes' \
+         compact_rev_key exists.",
+    ),
+    flag(
         "auto-defrag",
         Bool(|c| &mut c.auto_defrag),
         "true",

@@ -1,0 +1,44 @@
+//! Members whose `--max-learners` differ.
+
+use api::pb::etcdserverpb as pb;
+
+use crate::cluster::{Cluster, MEMBER_ADD, MEMBER_LIST};
+use crate::harness::free_port;
+
+async fn add_learner(cluster: &Cluster) -> Result<pb::MemberAddResponse, String> {
+    cluster.leader().await;
+    let request = pb::MemberAddRequest {
+        peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_port())],
+        is_learner: true,
+    };
+    cluster.try_ask(0, MEMBER_ADD, &request).await
+}
+
+fn restart_with(cluster: &mut Cluster, place: usize, flag: &str) {
+    drop(cluster.members[place].take());
+    cluster.plans[place].arguments.as_mut().unwrap().push(flag.to_owned());
+    cluster.restart(place);
+}
+
+#[tokio::test]
+async fn a_learner_is_added_everywhere_or_nowhere() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start_with(folder.path(), None, &[("max-learners", "3")]);
+    cluster.leader().await;
+    restart_with(&mut cluster, 0, "--strict-reconfig-check=false");
+    restart_with(&mut cluster, 1, "--max-learners=1");
+    add_learner(&cluster).await.unwrap();
+    assert!(add_learner(&cluster).await.unwrap_err().contains("runs with --max-learners=1"));
+    restart_with(&mut cluster, 1, "--max-learners=3");
+    add_learner(&cluster).await.unwrap();
+    cluster.kill(2);
+    assert!(add_learner(&cluster).await.unwrap_err().contains("did not report"));
+    restart_with(&mut cluster, 0, "--assume-equal-max-learners");
+    add_learner(&cluster).await.unwrap();
+    cluster.restart(2);
+    for place in 0..3 {
+        let list: pb::MemberListResponse =
+            cluster.ask(place, MEMBER_LIST, &pb::MemberListRequest { linearizable: true }).await;
+        assert_eq!(list.members.len(), 6);
+    }
+}

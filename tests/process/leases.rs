@@ -1,0 +1,100 @@
+//! Keep-alives in bulk, without a quorum, and with a token that the server has forgotten.
+
+use api::Code;
+use api::pb::etcdserverpb as pb;
+use client::{Client, Options, Watch};
+
+use crate::cluster::Cluster;
+use crate::harness::{Plan, http};
+
+fn client(plan: &Plan) -> Client {
+    Client::new(Options {
+        endpoints: vec![format!("http://127.0.0.1:{}", plan.client_port).parse().unwrap()],
+        ..Options::default()
+    })
+}
+
+fn raft_bytes_sent(plan: &Plan) -> f64 {
+    let metrics = http(&format!("127.0.0.1:{}", plan.client_port), "GET /metrics HTTP/1.0").unwrap();
+    let lines = metrics
+        .lines()
+        .filter(|line| line.starts_with("etcd_network_peer_sent_bytes_total"));
+    lines.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
+}
+
+#[tokio::test]
+async fn renewals_of_one_stream_share_confirmations_and_fail_as_unavailable() {
+    const RENEWALS: i64 = 5000;
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(folder.path(), None);
+    let leader = cluster.leader().await;
+    let at_leader = client(&cluster.plans[leader]);
+    at_leader.lease_grant(&pb::LeaseGrantRequest { id: 1, ttl: 600 }).await.unwrap();
+    for plan in &cluster.plans {
+        let before = raft_bytes_sent(&cluster.plans[leader]);
+        let (sender, mut responses) = client(plan).lease_keep_alive().await.unwrap();
+        for n in 0..RENEWALS {
+            sender.send(&pb::LeaseKeepAliveRequest { id: n % 2 }).await.unwrap();
+        }
+        drop(sender);
+        for n in 0..RENEWALS {
+            let response = responses.message().await.unwrap().unwrap();
+            assert_eq!((response.id, response.ttl), (n % 2, n % 2 * 600));
+        }
+        assert_eq!(responses.message().await, Ok(None));
+        // A confirmation is two heartbeats of about 40 bytes.
+        let each = (raft_bytes_sent(&cluster.plans[leader]) - before) / RENEWALS as f64;
+        assert!(each > 0.0 && each < 20.0, "{each} bytes per renewal");
+    }
+    [1, 2].into_iter().for_each(|offset| cluster.kill((leader + offset) % 3));
+    assert_eq!(at_leader.lease_keep_alive_once(1).await.unwrap_err().code, Code::Unavailable);
+}
+
+#[tokio::test]
+async fn every_kind_of_stream_logs_in_again() {
+    let folder = tempfile::tempdir().unwrap();
+    let plan = Plan::new(folder.path()).with(&["--bcrypt-cost=4"]);
+    let (_member, client) = (plan.start(), client(&plan));
+    client.lease_grant(&pb::LeaseGrantRequest { id: 1, ttl: 600 }).await.unwrap();
+    client
+        .put(&pb::PutRequest {
+            key: "k".into(),
+            ..Default::default()
+        })
+        .await
+        .unwrap();
+    client
+        .user_add(&pb::AuthUserAddRequest {
+            name: "root".into(),
+            password: "word".into(),
+            ..Default::default()
+        })
+        .await
+        .unwrap();
+    client
+        .user_grant_role(&pb::AuthUserGrantRoleRequest {
+            user: "root".into(),
+            role: "root".into(),
+        })
+        .await
+        .unwrap();
+    client.auth_enable(&pb::AuthEnableRequest {}).await.unwrap();
+    client.login("root", "word").await.unwrap();
+    let stale = || {
+        client.set_token(Some("forgotten.1"));
+        &client
+    };
+    assert_eq!(stale().lease_keep_alive_once(1).await.unwrap().ttl, 600);
+    assert!(stale().snapshot().await.unwrap().message().await.unwrap().is_some());
+    let range = pb::RangeRequest {
+        key: "k".into(),
+        ..Default::default()
+    };
+    assert!(stale().range_stream(&range).await.unwrap().message().await.unwrap().is_some());
+    let watch = pb::WatchCreateRequest {
+        key: "k".into(),
+        start_revision: 1,
+        ..Default::default()
+    };
+    assert_eq!(Watch::new(stale(), watch).next().await.unwrap().events.len(), 1);
+}
