@@ -15,7 +15,7 @@ use world::os::OsDisk;
 use crate::print::{self, Format};
 use crate::recover::{Recover, recover};
 use crate::restore::{Restore, Until, restore};
-use crate::{Failure, backup, defrag, hashkv, log, migrate, status};
+use crate::{Failure, backup, defrag, files, hashkv, log, migrate, status};
 
 /// Carries out a command; gives what is to be printed.
 pub type Run = fn(&[OsString], &Values) -> Result<String, Failure>;
@@ -104,7 +104,12 @@ const BUMP: u64 = 1_000_000_000;
 pub static ETCDUTL: Command<Run> = Command {
     persistent: &[
         Flag::new("write-out", Kind::Text, "simple", "Output format: fields, json, simple, table").letter('w'),
-        Flag::new("timeout", Kind::Duration, "10s", "Accepted, and of no effect: nothing here waits"),
+        Flag::new(
+            "timeout",
+            Kind::Duration,
+            "10s",
+            "How long defrag, migrate and hashkv wait for the database lock; 0 waits forever",
+        ),
     ],
     commands: &[
         Command {
@@ -326,19 +331,34 @@ pub fn run_status(arguments: &[OsString], flags: &Values) -> Result<String, Fail
     Ok(print::status(&status, format))
 }
 
+fn wait_for_lock(database: &Path, flags: &Values) {
+    let timeout = flags.duration("timeout").to_std();
+    files::wait_until_free(&disk(), database, timeout, || {
+        log::line(
+            Level::Info,
+            "waiting for the database lock",
+            &[field("path", database.display().to_string()), field("timeout", timeout)],
+        )
+    });
+}
+
 fn run_hashkv(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
     let format = Format::parse(flags.text("write-out"))?;
+    wait_for_lock(Path::new(&arguments[0]), flags);
     let hash = hashkv::hashkv(&disk(), Path::new(&arguments[0]), flags.int("rev"))?;
     Ok(print::hashkv(&hash, format))
 }
 
 fn run_defrag(_: &[OsString], flags: &Values) -> Result<String, Failure> {
-    defrag::defrag(&disk(), Path::new(flags.text("data-dir")), log::line)?;
+    let data_dir = Path::new(flags.text("data-dir"));
+    wait_for_lock(&files::database_of(data_dir), flags);
+    defrag::defrag(&disk(), data_dir, log::line)?;
     Ok(String::new())
 }
 
 fn run_migrate(_: &[OsString], flags: &Values) -> Result<String, Failure> {
     let data_dir = Path::new(flags.text("data-dir"));
+    wait_for_lock(&files::database_of(data_dir), flags);
     migrate::migrate(&disk(), data_dir, flags.text("target-version"), flags.flag("force"), log::line)?;
     Ok(String::new())
 }

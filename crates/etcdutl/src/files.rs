@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use backend::BackendError;
 use bolt::{Db, OpenError, Options};
@@ -61,6 +62,19 @@ pub fn check_free(disk: &DynDisk, path: &Path) -> Result<(), Failure> {
     }
 }
 
+/// Waits while a member holds the database, as one that is shutting down does. A zero timeout waits forever, as in
+/// bbolt. The command's own open reports a lock that remains.
+pub fn wait_until_free(disk: &DynDisk, path: &Path, timeout: Duration, waiting: impl FnOnce()) {
+    const POLL_INTERVAL: Duration = Duration::from_millis(50);
+    let (started, mut waiting) = (Instant::now(), Some(waiting));
+    while check_free(disk, path).is_err() && (timeout.is_zero() || started.elapsed() < timeout) {
+        if let Some(report) = waiting.take() {
+            report();
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
 /// Why a database does not open.
 pub fn refused(error: &OpenError, path: &Path) -> Failure {
     let file = path.display();
@@ -97,10 +111,25 @@ pub fn refused_backend(error: &BackendError, path: &Path) -> Failure {
     }
 }
 
-/// Go's tools wait for ever here, and say nothing.
 fn in_use(path: &Path) -> Failure {
     let holder = world::os::holder(path).unwrap_or_else(|| "another process".to_owned());
     Failure::new(format!("{} is in use by {holder}", path.display())).advise(
         "Stop that member first; or ask it while it runs: etcdctl has defrag, endpoint hashkv and snapshot save",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waiting_ends_with_the_lock_or_with_the_timeout() {
+        let folder = tempfile::tempdir().unwrap();
+        let (disk, path): (DynDisk, _) = (std::sync::Arc::new(world::os::OsDisk::default()), folder.path().join("db"));
+        let member = backend::Backend::open(&disk, &path, backend::Options::default()).unwrap();
+        wait_until_free(&disk, &path, Duration::from_millis(1), || {});
+        assert!(check_free(&disk, &path).is_err());
+        wait_until_free(&disk, &path, Duration::ZERO, || drop(std::thread::spawn(|| drop(member))));
+        assert!(check_free(&disk, &path).is_ok());
+    }
 }
