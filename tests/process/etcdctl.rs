@@ -54,6 +54,7 @@ fn main() {
     names_a_permission_as_it_was_given(member);
     keys_alone_come_with_their_lease(member);
     replaces_a_member();
+    renews_at_the_next_endpoint_when_a_member_is_paused();
     println!("{played} steps played, {} differences", different.len());
     assert!(different.is_empty(), "{}", different.join("\n"));
 }
@@ -84,6 +85,26 @@ fn reports_a_lost_lock_and_runs_no_command_without_one(member: &Member) {
     assert!(warning.contains("lost the lock"), "{warning}");
     holder.kill().unwrap();
     holder.wait().unwrap();
+}
+
+/// Two separate members with the same lease ID and different TTLs show which one renews.
+fn renews_at_the_next_endpoint_when_a_member_is_paused() {
+    let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let [first, second] = folders.each_ref().map(|folder| Plan::new(folder.path()).start());
+    for (member, ttl) in [(&second, 600), (&first, 9)] {
+        harness::http_post(&member.endpoint, "/v3/lease/grant", &format!(r#"{{"ID":7,"TTL":{ttl}}}"#)).unwrap();
+    }
+    // The transport must not be what notices the pause.
+    let mut keeper = begin(
+        &first,
+        &["--endpoints", &second.endpoint, "--keepalive-time=1h", "lease", "keep-alive", "7"],
+    );
+    let mut lines = BufReader::new(keeper.stdout.take().unwrap()).lines().map(Result::unwrap).peekable();
+    lines.peek().expect("a renewal");
+    first.signal("-STOP");
+    assert!(lines.any(|line| line.contains("TTL(600)")));
+    keeper.kill().unwrap();
+    keeper.wait().unwrap();
 }
 
 fn explains_a_mistyped_operator(member: &Member) {

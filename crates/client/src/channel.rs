@@ -260,6 +260,11 @@ impl Client {
         self.inner.links.get(None).await.map(drop)
     }
 
+    /// Makes further calls use a new connection, starting at the next endpoint. Calls in flight go on.
+    pub fn switch_endpoint(&self) {
+        self.inner.links.forget();
+    }
+
     /// The connection itself, for calls that carry somebody else's metadata; made if there is none.
     ///
     /// # Errors

@@ -73,6 +73,10 @@ impl Links {
         })
     }
 
+    pub(crate) fn forget(&self) {
+        *self.current.lock() = None;
+    }
+
     fn open(&self) -> Option<Arc<Link>> {
         self.current.lock().clone().filter(|link| !link.connection.is_closed())
     }

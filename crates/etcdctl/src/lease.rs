@@ -14,8 +14,9 @@ use crate::exit::{CONNECTION, ERROR, Exit, say};
 use crate::print::{self, Format, lease_id};
 use crate::{Context, Run};
 
-/// How long an answer to a keep-alive is waited for before another connection is tried.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// A renewal may take a quarter of the TTL, within these bounds, before the next endpoint is tried.
+const MIN_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(500);
 
 fn id(text: &str) -> Result<i64, Exit> {
@@ -133,10 +134,15 @@ pub async fn keep(
     id: i64,
     mut kept: impl FnMut(&LeaseKeepAliveResponse, Instant) -> bool,
 ) -> Result<(), Status> {
+    let mut timeout = MAX_TIMEOUT / 2;
     loop {
         let sent = Instant::now();
-        let pause = match tokio::time::timeout(ANSWER_TIMEOUT, keep_alive_once(client, id)).await {
-            Ok(Ok(answer)) if kept(&answer, sent) => Duration::from_secs(answer.ttl.unsigned_abs()) / 3,
+        match tokio::time::timeout(timeout, keep_alive_once(client, id)).await {
+            Ok(Ok(answer)) if kept(&answer, sent) => {
+                let ttl = Duration::from_secs(answer.ttl.unsigned_abs());
+                timeout = (ttl / 4).clamp(MIN_TIMEOUT, MAX_TIMEOUT);
+                tokio::time::sleep(ttl / 3).await;
+            }
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(error)) => match error.code {
                 Code::NotFound => return Ok(()),
@@ -145,10 +151,13 @@ pub async fn keep(
                 | Code::Unauthenticated
                 | Code::FailedPrecondition
                 | Code::Unimplemented => return Err(error),
-                _ => PAUSE,
+                _ => tokio::time::sleep(PAUSE).await,
             },
-            Err(_) => PAUSE,
-        };
-        tokio::time::sleep(pause).await;
+            // A paused or partitioned member keeps its connection for longer than a lease lives.
+            Err(_) => {
+                timeout = (2 * timeout).min(MAX_TIMEOUT);
+                client.switch_endpoint();
+            }
+        }
     }
 }

@@ -48,7 +48,7 @@ impl Lease {
         };
         tokio::select! {
             ended = &mut self.keeper => match ended {
-                Ok(Err(error)) => format!("the lease cannot be renewed: {}", say(&error)),
+                Ok(Err(error)) => { print::complain(&format!("Warning: failed to renew the lease: {}\n", say(&error))); "the lease cannot be renewed".to_owned() }
                 _ => "the lease expired or was revoked".to_owned(),
             },
             () = deleted => "the lease expired or was revoked, or the key was deleted".to_owned(),

@@ -98,7 +98,10 @@ impl Route {
             return Err(io::Error::other("only http:// proxies are supported"));
         }
         let address: http::uri::Authority = self.parts().1.parse().map_err(io::Error::other)?;
-        connect_directly(address.host().trim_matches(['[', ']']), address.port_u16().unwrap_or(80), local).await
+        let port = address.port_u16().or((address.as_str() == address.host()).then_some(80));
+        let port = port.ok_or_else(|| io::Error::other("the proxy's port is invalid"))?;
+        let connected = connect_directly(address.host().trim_matches(['[', ']']), port, local).await;
+        connected.map_err(|error| io::Error::other(format!("no connection to the proxy: {error}")))
     }
 
     pub(super) async fn tunnel(&self, local: Option<IpAddr>) -> io::Result<TcpStream> {
@@ -148,7 +151,7 @@ impl Route {
             true => first_success(direct, proxied, head_start).await,
             false => first_success(proxied, direct, head_start).await,
         };
-        let failure = format!("the proxy in {variable} cannot reach {target} ({reason})");
+        let failure = format!("cannot reach {target} through {variable} ({reason})");
         let Ok((done, is_direct)) = outcome else {
             let text = format!("{failure}, and the direct connection failed ({direct_reason})");
             return Err(io::Error::new(io::ErrorKind::HostUnreachable, text));
