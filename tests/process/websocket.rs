@@ -254,3 +254,17 @@ async fn what_opens_no_socket() {
     }
     assert!(member.terminate().success());
 }
+
+#[tokio::test]
+async fn a_long_message_is_one_frame() {
+    const FINAL_TEXT_FRAME: u8 = 0x81;
+    let folder = tempfile::tempdir().expect("a folder");
+    let member = Plan::new(folder.path()).start();
+    let put = json!({"key": "aw==", "value": "A".repeat(200_000)}).to_string();
+    crate::harness::http_post(&member.endpoint, "/v3/kv/put", &put).expect("a put");
+    let mut socket = open(tcp(&member).await, "/v3/kv/range", "").await;
+    say(&mut socket, json!({"key": "aw=="})).await;
+    let raw = socket.get_mut();
+    assert_eq!(raw.read_u16().await.expect("a frame").to_be_bytes(), [FINAL_TEXT_FRAME, 127]);
+    assert!(raw.read_u64().await.expect("its length") > 200_000);
+}

@@ -219,19 +219,19 @@ async fn listen(
     }
 }
 
-/// Sends each line of an answer as a message. A long one comes piece by piece and goes out so, in several frames:
-/// none of it has to be kept for a client that does not read.
+/// Sends each line of an answer as a message. Each is one frame, because minimal clients do not reassemble fragments.
 async fn answer_with(response: Response<Body>, to_client: &mut SplitSink<Socket, Message>) -> Option<CloseCode> {
     let mut body = response.into_body();
-    let mut kind = Data::Text;
+    let mut text = Vec::new();
     while let Some(piece) = body.chunk().await {
         let Ok(piece) = piece else { return Some(CloseCode::Error) };
         let line = piece.strip_suffix(b"\n");
         let is_last = line.is_some() || http_body::Body::is_end_stream(&body);
-        let text = piece.slice(..line.map_or(piece.len(), <[u8]>::len));
-        let frame = Frame::message(text, OpCode::Data(kind), is_last);
-        to_client.send(Message::Frame(frame)).await.ok()?;
-        kind = if is_last { Data::Text } else { Data::Continue };
+        text.extend_from_slice(line.unwrap_or(&piece));
+        if is_last {
+            let frame = Frame::message(std::mem::take(&mut text), OpCode::Data(Data::Text), true);
+            to_client.send(Message::Frame(frame)).await.ok()?;
+        }
     }
     Some(CloseCode::Normal)
 }

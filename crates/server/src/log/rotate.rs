@@ -61,6 +61,7 @@ pub(super) struct RotatingFile {
 
 impl RotatingFile {
     pub fn open(path: &Path, rotation: Rotation) -> io::Result<RotatingFile> {
+        path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
         let file = append_to(path)?;
         Ok(RotatingFile {
             path: path.to_owned(),
@@ -182,6 +183,14 @@ fn pack(file: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
     use std::io::Read;
+
+    #[test]
+    fn a_missing_directory_is_created() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("var/etcd/x.log");
+        RotatingFile::open(&path, Rotation::default()).unwrap();
+        assert!(path.exists());
+    }
 
     #[test]
     fn a_full_file_makes_place() {
