@@ -22,11 +22,12 @@ pub enum Recovery {
     TooMuchLiveData,
 }
 
-/// The next step for a member whose NOSPACE alarm is raised. May scan all data.
+/// The next step for a member whose NOSPACE alarm is raised. `is_defragmented`: the file was just shrunk as far as it
+/// can be, so its remaining free pages count as used. May scan all data.
 ///
 /// # Errors
 /// The database cannot be read.
-pub fn recovery(store: &Store, quota: Quota) -> Result<Recovery, MvccError> {
+pub fn recovery(store: &Store, quota: Quota, is_defragmented: bool) -> Result<Recovery, MvccError> {
     let marker = RangeRequest {
         key: "compact_rev_key".into(),
         count_only: true,
@@ -35,7 +36,13 @@ pub fn recovery(store: &Store, quota: Quota) -> Result<Recovery, MvccError> {
     if store.range(&marker)?.count == 0 {
         return Ok(Recovery::NotKubernetes);
     }
-    let used = store.backend().size_in_use();
+    let backend = store.backend();
+    // Pages that an open view holds become free without another compaction.
+    let used = if is_defragmented && backend.open_reads() == 1 {
+        backend.size()
+    } else {
+        backend.size_in_use()
+    };
     if quota.has_room(used) {
         return Ok(Recovery::Defragment);
     }

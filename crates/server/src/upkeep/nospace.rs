@@ -17,22 +17,21 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const BACKOFF: Duration = Duration::from_secs(10);
 
 pub async fn recover(node: Arc<Node>, auto_defrag: bool) {
-    // The revision at which there was too much live data. Only a deletion changes that.
-    let mut hopeless_at = None;
+    // The last step, and the revision at which it was decided.
+    let mut last = None;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let is_full =
-            node.alarms.is_raised(node.member_id, AlarmType::Nospace) && !node.quota.has_room(node.backend.size());
-        if is_full
-            && hopeless_at != Some(node.store.revision())
-            && let Err(error) = step(&node, auto_defrag, &mut hopeless_at).await
+        if !node.alarms.is_raised(node.member_id, AlarmType::Nospace) || node.quota.has_room(node.backend.size()) {
+            last = None;
+        } else if last != Some((Recovery::TooMuchLiveData, node.store.revision()))
+            && let Err(error) = step(&node, auto_defrag, &mut last).await
         {
             log::warn("failed to compact the full database; retrying", &[error_field(&error.message)]);
         }
     }
 }
 
-async fn step(node: &Node, auto_defrag: bool, hopeless_at: &mut Option<i64>) -> Result<(), Status> {
+async fn step(node: &Node, auto_defrag: bool, last: &mut Option<(Recovery, i64)>) -> Result<(), Status> {
     // Another member may have proposed a compaction already: the size has to show its effect.
     node.read_index().await?;
     let compacted = node.store.compact_revision();
@@ -40,8 +39,19 @@ async fn step(node: &Node, auto_defrag: bool, hopeless_at: &mut Option<i64>) -> 
         node.compacted(compacted).await?;
     }
     let current = node.store.revision();
+    let is_defragmented = auto_defrag && matches!(last.take(), Some((Recovery::Defragment, _)));
+    if is_defragmented {
+        node.defragment().await?;
+        if node.quota.has_room(node.backend.size()) {
+            return Ok(());
+        }
+    }
     let (store, quota) = (node.store.clone(), node.quota);
-    let decided = node.pools.scans.run(Client::Itself, move || recovery(&store, quota)).await?;
+    let decided = node
+        .pools
+        .scans
+        .run(Client::Itself, move || recovery(&store, quota, is_defragmented))
+        .await?;
     if node.store.compact_revision() != compacted {
         return Ok(());
     }
@@ -49,7 +59,9 @@ async fn step(node: &Node, auto_defrag: bool, hopeless_at: &mut Option<i64>) -> 
         field("current-db-size-in-use-bytes", node.backend.size_in_use()),
         field("quota-size-bytes", quota.bytes()),
     ];
-    match decided.map_err(store_error)? {
+    let decided = decided.map_err(store_error)?;
+    *last = Some((decided, current));
+    match decided {
         Recovery::Compact(revision) => {
             let revisions = [field("compact-revision", revision), field("current-revision", current)];
             log::warn(
@@ -64,10 +76,11 @@ async fn step(node: &Node, auto_defrag: bool, hopeless_at: &mut Option<i64>) -> 
             };
         }
         Recovery::NotKubernetes => {}
-        Recovery::Defragment if auto_defrag => node.defragment().await?,
+        // The next step begins with it.
+        Recovery::Defragment if auto_defrag && !is_defragmented => return Ok(()),
+        Recovery::Defragment if auto_defrag => {}
         Recovery::Defragment => log::warn("database is full but has free pages; run etcdctl defrag", &sizes),
         Recovery::TooMuchLiveData => {
-            *hopeless_at = Some(current);
             log::warn(
                 "database is full of live data; delete objects or raise --quota-backend-bytes",
                 &sizes,
