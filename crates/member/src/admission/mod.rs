@@ -9,6 +9,7 @@
 //!
 //! The replicator owns this state machine and supplies the time.
 
+mod estimator;
 mod queue;
 mod schedule;
 #[cfg(test)]
@@ -89,7 +90,7 @@ pub(crate) fn cost(len: usize) -> u64 {
 }
 
 /// Whether a request skips admission, because it keeps the cluster or a session alive or reduces the load.
-pub(crate) fn is_exempt(body: Body, len: usize) -> bool {
+pub(crate) fn is_exempt(body: Body, cost: u64) -> bool {
     let is_load = matches!(body, Body::Put | Body::DeleteRange | Body::Txn | Body::LeaseGrant);
-    !is_load && cost(len) <= SMALL_BYTES
+    !is_load && cost <= SMALL_BYTES
 }

@@ -55,7 +55,7 @@ fn eviction_takes_from_the_heaviest_client_and_cancellation_frees_bytes() {
     assert_eq!((rest, queue.bytes()), (vec![2, 4, 5], 0));
 }
 
-/// Members that always have a 100 KB write to admit, in front of one bottleneck of 100 MB/s.
+/// Members that always have a 100 KB write to admit, in front of one bottleneck of 100 MB/s. Another client sends small writes.
 #[derive(Default)]
 struct Model {
     windows: Vec<Window>,
@@ -66,19 +66,19 @@ struct Model {
 }
 
 impl Model {
-    /// Runs for 20 simulated seconds. Returns MB/s and the highest latency in ms of the last 10.
+    /// Runs for 30 simulated seconds. Returns MB/s and the highest latency in ms of the last 10.
     fn run(&mut self, delay: u64) -> (u64, u64) {
         let (mut done, mut slowest) = (0, 0);
-        for step in 0..20_000 {
+        for step in 0..30_000 {
             self.millis += 1;
             let now = Duration::from_millis(self.millis);
             let passed = self.bottleneck.pop_front();
             self.returning.extend(passed.map(|(id, since)| (id, since, self.millis + delay)));
             while let Some((id, since, _)) = self.returning.pop_front_if(|(.., due)| *due <= self.millis) {
-                self.windows
-                    .iter_mut()
-                    .for_each(|window| window.applied(ProposalId(id), 100_000, now));
-                if step >= 10_000 {
+                self.windows.iter_mut().for_each(|window| {
+                    window.applied([(ProposalId(id), 100_000), (ProposalId(0), 300)].into_iter(), now)
+                });
+                if step >= 20_000 {
                     (done, slowest) = (done + 1, slowest.max(self.millis - since));
                 }
             }

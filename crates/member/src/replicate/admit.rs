@@ -8,7 +8,7 @@ use raft::Role;
 use super::backlog::summary_of;
 use super::entries::proposal_of;
 use super::{Effects, EntryKind, Proposal, Refusal, Replicator};
-use crate::admission::{Content, Origin, Submission, is_exempt};
+use crate::admission::{Content, Origin, Submission, cost, is_exempt};
 use crate::limits::{MAX_ADMITTED_WRITES, MAX_UNAPPLIED};
 
 impl Replicator {
@@ -30,7 +30,7 @@ impl Replicator {
                 self.refuse_one(write.id(), Refusal::Stopped, effects);
             } else if write.deadline <= self.now {
                 // The caller's own timer reports it.
-            } else if matches!(&write.content, Content::Request(_, body, raw) if is_exempt(*body, raw.len())) {
+            } else if matches!(&write.content, Content::Request(_, body, _) if is_exempt(*body, write.cost())) {
                 exempt.push(write.into_proposal());
             } else if is_open && self.queue.bytes() == 0 && self.fits(write.cost()) {
                 admitted.push(self.admit(write));
@@ -48,7 +48,7 @@ impl Replicator {
             return;
         }
         // Under sustained overload the oldest write is always about to expire: admitting it would waste the work.
-        let completion = self.now + self.backlog.window.target().min(self.every.tick);
+        let completion = self.now + self.backlog.window.latency().min(self.every.tick);
         let mut admitted = Vec::new();
         while self.queue.next_cost().is_some_and(|cost| self.fits(cost)) {
             let write = self.queue.pop().filter(|write| write.deadline > completion);
@@ -67,8 +67,11 @@ impl Replicator {
         if self.role != Role::Leader || !is_congested {
             return;
         }
-        let is_load =
-            |entry: &mut Entry| summary_of(entry).body.is_some_and(|body| !is_exempt(body, entry.data().len()));
+        let is_load = |entry: &mut Entry| {
+            summary_of(entry)
+                .body
+                .is_some_and(|body| !is_exempt(body, cost(entry.data().len())))
+        };
         for entry in message.entries.extract_if(.., is_load) {
             let write = Submission {
                 origin: Origin {
@@ -88,7 +91,7 @@ impl Replicator {
     }
 
     pub(super) fn release_lost_writes(&mut self) {
-        let timeout = (self.every.tick * self.every.election).max(2 * self.backlog.window.target());
+        let timeout = (self.every.tick * self.every.election).max(2 * self.backlog.window.latency());
         if let Some(admitted_by) = self.now.checked_sub(timeout) {
             self.backlog.window.release_lost(admitted_by);
         }

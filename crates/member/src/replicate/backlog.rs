@@ -7,7 +7,7 @@ use std::time::Duration;
 use api::pb::raftpb::{Entry, EntryType};
 
 use super::ProposalId;
-use crate::admission::{Window, cost};
+use crate::admission::{Window, cost, is_exempt};
 use crate::request::{Summary, summarize};
 use crate::stats::Progress;
 
@@ -66,9 +66,12 @@ impl Backlog {
     }
 
     pub fn applied(&mut self, index: u64, now: Duration) {
+        let applied = self.entries.iter().take_while(|entry| entry.index <= index);
+        let writes = applied.filter(|entry| entry.summary.body.is_some_and(|body| !is_exempt(body, entry.cost)));
+        self.window
+            .applied(writes.map(|entry| (ProposalId(entry.summary.id), entry.cost)), now);
         while let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= index) {
             self.forget(&entry);
-            self.window.applied(ProposalId(entry.summary.id), entry.cost, now);
         }
     }
 

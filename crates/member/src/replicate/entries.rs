@@ -32,7 +32,7 @@ pub(super) fn entry_of(proposal: &Proposal) -> raftpb::Entry {
 pub(super) fn proposal_of(entry: &raftpb::Entry, kind: EntryKind) -> Proposal {
     let data = entry.data.clone().unwrap_or_default();
     let id = match kind {
-        EntryKind::Normal => crate::request::decode(data.clone()).map_or(0, |request| request.id),
+        EntryKind::Normal => crate::request::summarize(data.clone()).map_or(0, |request| request.id),
         EntryKind::ConfChange => raftpb::ConfChange::decode(data.clone()).map_or(0, |change| change.id()),
     };
     Proposal {

@@ -14,7 +14,7 @@ use crate::threads::CommitCommand;
 pub const MOST_ASKING: usize = 64;
 
 /// Bytes of applied values that may wait for the database file.
-const MAX_PENDING_BYTES: u64 = 128 << 20;
+const MAX_PENDING_BYTES: u64 = 64 << 20;
 /// A write to the database file counts as stalled after this long, plus the time for its bytes on a slow disk.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 const SLOW_DISK_BYTES_PER_SECOND: f64 = 8e6;
