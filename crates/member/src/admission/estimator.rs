@@ -7,8 +7,8 @@ use std::time::Duration;
 
 const MIN_WINDOW: u64 = 384 << 10;
 const INITIAL_WINDOW: u64 = 4 << 20;
-/// The target is twice the uncongested latency (a write may wait for the fsync before its own) plus a queueing delay.
-/// Large batches use a disk best, so the delay is short only while small writes compete with bulk writes.
+/// The target latency is 1.5 times the uncongested one (on average, a write waits for half of another fsync) plus a
+/// queueing delay. Large batches use a disk best, so the delay is short only while small writes compete with bulk.
 const SHORT_DELAY: Duration = Duration::from_millis(8);
 const LONG_DELAY: Duration = Duration::from_millis(200);
 /// Small writes compete if there was one this recently, and they are less than one part in so many of the bytes.
@@ -113,11 +113,14 @@ impl Estimator {
         self.update_base((self.size == MIN_WINDOW || own <= minimal) && total <= MIN_SHARE * minimal);
         let is_contended = self.last_small_write.is_some_and(|at| now < at + SMALL_WRITE_MEMORY)
             && round.small_bytes < round.total_bytes / SMALL_SHARE;
-        let target = 2 * self.base.unwrap_or_default() + if is_contended { SHORT_DELAY } else { LONG_DELAY };
+        let target = self.base.unwrap_or_default() * 3 / 2 + if is_contended { SHORT_DELAY } else { LONG_DELAY };
         let ideal = drained_in(target, round.own_bytes.max(round.total_bytes / MIN_SHARE));
+        // Small writes pay for every overshoot, so under contention the window grows by at most its size per second.
+        let growth = if is_contended { elapsed.as_secs_f64().min(1.0) } else { 1.0 };
+        let max = self.size + (self.size as f64 * growth) as u64;
         // Below the target, a low drain rate only means that clients send little.
         if ideal > self.size || latency > target {
-            self.size = self.size.midpoint(ideal.min(3 * self.size)).max(MIN_WINDOW);
+            self.size = self.size.midpoint(ideal).clamp(MIN_WINDOW, max);
         }
     }
 
