@@ -67,7 +67,9 @@ impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut gaps = self.gaps.clone();
         gaps.sort_unstable();
-        let said = |is_so: bool| if is_so { "yes" } else { "NO" };
+        // A check that fails records a violation; the production profile skips one check.
+        let otherwise = if self.violations.is_empty() { "not checked" } else { "NO" };
+        let said = |is_so: bool| if is_so { "yes" } else { otherwise };
         let count = |count: Option<usize>| count.unwrap_or_default();
         writeln!(
             f,
