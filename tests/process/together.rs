@@ -373,11 +373,22 @@ async fn a_write_after_the_death_of_the_leader_goes_to_the_next_one() {
     cluster.put(0, "before", "1").await;
     let leader = cluster.leader().await;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
-    let lost =
-        |cluster: &Cluster| others.map(|place| cluster.log(place).matches("lost TCP streaming connection").count());
+    // Only this stream carries proposals. One that is sent before it closes may have arrived, and is not sent again.
+    let count = |cluster: &Cluster, event: &str| {
+        let is_match = |line: &&str| line.contains(event) && line.contains(r#""stream-writer-type":"stream Message""#);
+        others.map(|place| cluster.log(place).lines().filter(is_match).count())
+    };
+    let begun = Instant::now();
+    while count(&cluster, "established TCP streaming connection")
+        .iter()
+        .any(|streams| *streams < 2)
+    {
+        assert!(begun.elapsed() < LIMIT, "not connected:\n{}", cluster.log(others[0]));
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    let lost = |cluster: &Cluster| count(cluster, "lost TCP streaming connection");
     let before = lost(&cluster);
     cluster.kill(leader);
-    let begun = Instant::now();
     while std::iter::zip(lost(&cluster), before).any(|(now, before)| now == before) {
         assert!(begun.elapsed() < LIMIT, "nobody notices:\n{}", cluster.log(others[0]));
         tokio::time::sleep(Duration::from_millis(1)).await;
