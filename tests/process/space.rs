@@ -82,15 +82,18 @@ async fn history_that_fills_a_kubernetes_database_is_compacted_in_part() {
     let cluster = Cluster::start_with(folder.path(), None, &[("quota-backend-bytes", &QUOTA.to_string())]);
     cluster.put(0, "compact_rev_key", "0").await;
     let write = async || cluster.try_ask::<pb::PutResponse>(0, PUT, &put(0)).await;
-    while !write().await.is_err_and(|error| error.contains("database space exceeded")) {}
-    let revision = until(write, || cluster.log(0)).await.header.expect("a header").revision;
-    // Half of the quota's worth of history is still there.
+    let mut revision = 0;
+    // If the full file has many free pages, defragmentation alone clears the first alarm.
+    while !(0..3).any(|member| cluster.log(member).contains("compacting the oldest history")) {
+        while !write().await.is_err_and(|error| error.contains("database space exceeded")) {}
+        revision = until(write, || cluster.log(0)).await.header.expect("a header").revision;
+    }
+    // Two thirds of the quota's worth of history are still there.
     let past = pb::RangeRequest {
         key: put(0).key,
-        revision: revision - QUOTA / 200_000,
+        revision: revision - QUOTA / 150_000,
         ..Default::default()
     };
     let found: pb::RangeResponse = cluster.try_ask(0, crate::cluster::RANGE, &past).await.expect("recent history");
     assert_eq!(found.count, 1);
-    assert!((0..3).any(|member| cluster.log(member).contains("compacting the oldest history")));
 }

@@ -150,6 +150,11 @@ impl Backend {
         shared.db.size().saturating_sub(shared.db.free_bytes())
     }
 
+    /// What [`Backend::size_in_use`] falls to once open views have closed and freed pages are released.
+    pub fn live_size(&self) -> u64 {
+        self.slot.load().db.live_bytes()
+    }
+
     /// Committed states of the file that somebody reads, the newest one included.
     pub fn open_reads(&self) -> usize {
         self.slot.load().db.open_reads()

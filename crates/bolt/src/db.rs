@@ -60,6 +60,7 @@ pub struct Db {
     current: Mutex<Arc<Version>>,
     pub(crate) writer: Mutex<Writer>,
     free_pages: AtomicU64,
+    live_pages: AtomicU64,
     /// Earlier commits that somebody reads.
     older_reads: AtomicU64,
     pub(crate) options: Options,
@@ -94,6 +95,7 @@ impl Db {
         Db {
             handle: Arc::clone(&version.handle),
             free_pages: AtomicU64::new(freelist.free_pages() + freelist.resting_pages()),
+            live_pages: AtomicU64::new(freelist.live_pages(version.meta.mark)),
             older_reads: AtomicU64::new(0),
             current: Mutex::new(version),
             writer: Mutex::new(Writer {
@@ -148,6 +150,11 @@ impl Db {
         self.free_pages.load(Ordering::Relaxed) * self.handle.page_size as u64
     }
 
+    /// Bytes of the pages that the last commit needs. Pages that only earlier commits or their readers need do not count.
+    pub fn live_bytes(&self) -> u64 {
+        self.live_pages.load(Ordering::Relaxed) * self.handle.page_size as u64
+    }
+
     /// Committed states that somebody reads, the newest one included (bbolt: open read transactions). While a commit is
     /// under way, as of the last time that nobody wrote.
     pub fn open_reads(&self) -> usize {
@@ -176,6 +183,8 @@ impl Db {
     pub(crate) fn note_free_pages(&self, writer: &Writer) {
         let pages = writer.freelist.free_pages() + writer.freelist.resting_pages();
         self.free_pages.store(pages, Ordering::Relaxed);
+        let mark = self.current.lock().meta.mark;
+        self.live_pages.store(writer.freelist.live_pages(mark), Ordering::Relaxed);
     }
 }
 

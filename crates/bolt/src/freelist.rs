@@ -83,6 +83,11 @@ impl Freelist {
         self.pending_pages.len() as u64
     }
 
+    /// Pages below the high-water mark that are neither free nor pending.
+    pub fn live_pages(&self, mark: u64) -> u64 {
+        mark.saturating_sub(self.free_pages + self.pending_pages())
+    }
+
     /// Makes a run free, joined with its neighbours.
     ///
     /// # Panics

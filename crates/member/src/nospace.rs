@@ -37,11 +37,11 @@ pub fn recovery(store: &Store, quota: Quota, is_defragmented: bool) -> Result<Re
         return Ok(Recovery::NotKubernetes);
     }
     let backend = store.backend();
-    // Pages that an open view holds become free without another compaction.
+    // Pages that an open view holds, or that the last commit freed, become free without another compaction.
     let used = if is_defragmented && backend.open_reads() == 1 {
         backend.size()
     } else {
-        backend.size_in_use()
+        backend.live_size()
     };
     if quota.has_room(used) {
         return Ok(Recovery::Defragment);

@@ -96,3 +96,18 @@ fn the_estimated_compaction_keeps_as_much_history_as_it_can() {
     assert_eq!(estimate(0.2495), Some((201, 25.0)));
     assert_eq!(estimate(0.9), Some((401, 75.0)));
 }
+
+#[test]
+fn the_live_size_shows_a_compaction_while_a_view_holds_its_pages() {
+    let mut member = Member::new();
+    (0..4).for_each(|_| write_all(&mut member));
+    member.committer.commit().unwrap();
+    let before = member.backend.live_size();
+    let _cursor = member.store.open_range(everything(), Default::default(), |_| 0).unwrap().cursor;
+    let job = member.writer.compact(member.writer.revision()).unwrap();
+    member.finish();
+    member.run(job);
+    member.committer.commit().unwrap();
+    assert!(member.backend.size_in_use() >= before);
+    assert!((before / 5..before / 3).contains(&member.backend.live_size()));
+}
