@@ -109,6 +109,7 @@ impl Cluster {
     }
 
     pub fn log(&self, place: usize) -> String {
+        self.members.iter().flatten().for_each(Member::await_log);
         std::fs::read_to_string(&self.plans[place].log).unwrap_or_default()
     }
 

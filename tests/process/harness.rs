@@ -135,7 +135,26 @@ impl Member {
         assert!(sent.expect("kill runs").success());
     }
 
+    /// Waits until the threads that write the log are idle: a response can overtake the line logged before it.
+    pub fn await_log(&self) {
+        let is_writing = |task: std::fs::DirEntry| {
+            let stat = std::fs::read_to_string(task.path().join("stat")).unwrap_or_default();
+            stat.contains("(log-output) R") || stat.contains("(log-output) D")
+        };
+        let tasks = || {
+            std::fs::read_dir(format!("/proc/{}/task", self.pid()))
+                .into_iter()
+                .flatten()
+                .flatten()
+        };
+        let begun = Instant::now();
+        while tasks().any(is_writing) && begun.elapsed() < Duration::from_secs(5) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
     pub fn log_text(&self) -> String {
+        self.await_log();
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
@@ -175,6 +194,7 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
+        self.await_log();
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
