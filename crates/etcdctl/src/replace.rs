@@ -180,6 +180,14 @@ impl Replacement {
                     up if begun.elapsed() < HEALTH_LIMIT => *old = up,
                     _ => return Err(error.into()),
                 },
+                // Raft ignores a change that reaches the leader before it has applied the removal. Retrying is safe:
+                // a peer URL cannot be added twice.
+                Err(error) if passes(&error) && begun.elapsed() < HEALTH_LIMIT => {
+                    let members = self.members().await?;
+                    if let Ok(Pair { new: Some(new), .. }) = Pair::find(&members, &self.wanted, &self.urls) {
+                        return Ok(Some(new.clone()));
+                    }
+                }
                 Err(error) => return Err(error.into()),
             }
             tokio::time::sleep(PAUSE).await;
