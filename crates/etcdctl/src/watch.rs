@@ -122,9 +122,6 @@ async fn follow(client: &Client, printer: Printer, wanted: Wanted, mut asked: mp
         });
         if answer.canceled {
             print::complain(&format!("watch was canceled ({})\n", reason(&answer)));
-        } else if answer.events.is_empty() {
-            let revision = answer.header.as_ref().map_or(0, |header| header.revision);
-            print::out(format!("progress notify: {revision}\n").as_bytes());
         }
         printer.watch(&answer)?;
         if !wanted.command.is_empty() {

@@ -146,7 +146,12 @@ impl Printer {
     /// # Errors
     /// For a format that watches don't have.
     pub fn watch(&self, answer: &WatchResponse) -> Result<(), Exit> {
+        // One write: a script that stops the watch at the progress line must not lose the response after it.
         let mut text = Vec::new();
+        if !answer.canceled && answer.events.is_empty() {
+            let revision = answer.header.as_ref().map_or(0, |header| header.revision);
+            text.extend(format!("progress notify: {revision}\n").as_bytes());
+        }
         match self.format {
             Format::Simple => {
                 for event in &answer.events {
@@ -154,13 +159,13 @@ impl Printer {
                     event.prev_kv.iter().chain(&event.kv).for_each(|kv| push_kv(self, kv, &mut text));
                 }
             }
-            Format::Json => text = watch_json(answer),
+            Format::Json => text.extend(watch_json(answer)),
             Format::Protobuf => {
-                text = WatchResponse {
+                let answer = WatchResponse {
                     watch_id: 0,
                     ..answer.clone()
-                }
-                .encode_to_vec()
+                };
+                text.extend(answer.encode_to_vec());
             }
             Format::Fields => {
                 let mut fields = Fields::new(self.hex);
@@ -170,9 +175,12 @@ impl Printer {
                     event.prev_kv.iter().for_each(|kv| fields.kv("Prev", kv));
                     event.kv.iter().for_each(|kv| fields.kv("", kv));
                 }
-                text = fields.text.into_bytes();
+                text.extend(fields.text.as_bytes());
             }
-            Format::Table => return Err(self.unsupported()),
+            Format::Table => {
+                out(&text);
+                return Err(self.unsupported());
+            }
         }
         out(&text);
         Ok(())
