@@ -115,8 +115,21 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "What {{ $labels.job }} wrote within the last {{ $value | printf \"%.0f\" }} s is not in its backup at {{ $labels.target }}"
-          action: "See whether the target is there, has room and takes writes; the members' logs say why they fail (\"backup\")."
+          summary: "The writes of {{ $labels.job }} in the last {{ $value | printf \"%.0f\" }} s may not be restorable from {{ $labels.target }}"
+          action: "Run etcdctl backup status --cluster: it shows each member's error. Check that the target is reachable, has room and accepts uploads."
+      - alert: EtcdBackupSnapshotOverdue
+        expr: min by (job, target) (quorate_backup_snapshot_overdue_seconds) > 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup of {{ $labels.job }} at {{ $labels.target }} has lacked a due snapshot for over an hour"
+          action: "Run etcdctl backup now to see the error. Check permissions for multipart uploads, and the target's free space."
+      - alert: EtcdBackupFailing
+        expr: sum by (job, target) (increase(quorate_backup_failures_total[15m])) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Backup operations of {{ $labels.job }} at {{ $labels.target }} have been failing for 30 minutes"
+          action: "Run etcdctl backup status --cluster, and search the members' logs for \"backup\"."
       - alert: EtcdWalSyncSlow
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.5
         for: 10m

@@ -39,6 +39,8 @@ tests:
       # One member writes it, and the others know of that a little later.
       - {series: 'quorate_backup_behind_seconds{job="etcd", instance="a", target="s3://b"}', values: "0x240"}
       - {series: 'quorate_backup_behind_seconds{job="etcd", instance="b", target="s3://b"}', values: "90x240"}
+      - {series: 'quorate_backup_snapshot_overdue_seconds{job="etcd", instance="a", target="s3://b"}', values: "600x240"}
+      - {series: 'quorate_backup_failures_total{job="etcd", instance="a", target="s3://b"}', values: "0x100 1x139"}
       - {series: 'os_fd_used{job="etcd", instance="a"}', values: "100x240"}
       - {series: 'os_fd_limit{job="etcd", instance="a"}', values: "1024x240"}
     promql_expr_test:
@@ -77,6 +79,8 @@ tests:
       - {series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="etcd", instance="a", To="2", le="+Inf"}', values: "0+12x240"}
       - {series: 'etcd_server_heartbeat_send_failures_total{job="etcd", instance="a"}', values: "0+1x240"}
       - {series: 'quorate_backup_behind_seconds{job="etcd", instance="a", target="s3://b"}', values: "0+60x240"}
+      - {series: 'quorate_backup_snapshot_overdue_seconds{job="etcd", instance="a", target="s3://b"}', values: "0+60x240"}
+      - {series: 'quorate_backup_failures_total{job="etcd", instance="a", target="s3://b"}', values: "0+1x240"}
       - {series: 'os_fd_used{job="etcd", instance="a"}', values: "900x240"}
       - {series: 'os_fd_limit{job="etcd", instance="a"}', values: "1024x240"}
     promql_expr_test:
@@ -86,6 +90,8 @@ tests:
           - {labels: '{alertname="EtcdAlarmRaised"}', value: 1}
           - {labels: '{alertname="EtcdAppliesSlow"}', value: 1}
           - {labels: '{alertname="EtcdBackupBehind"}', value: 1}
+          - {labels: '{alertname="EtcdBackupFailing"}', value: 1}
+          - {labels: '{alertname="EtcdBackupSnapshotOverdue"}', value: 1}
           - {labels: '{alertname="EtcdCommitSlow"}', value: 1}
           - {labels: '{alertname="EtcdFilesNearlyUsed"}', value: 1}
           - {labels: '{alertname="EtcdHeartbeatsLate"}', value: 1}

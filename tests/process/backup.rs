@@ -3,20 +3,20 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
-use ::backup::{Chain, Target};
+use ::backup::object::Relation;
+use ::backup::{History, Target};
 use api::pb::etcdserverpb as pb;
+use api::pb::quorate::{BackupSnapshotRequest, BackupStatusRequest, BackupStatusResponse};
 use etcdutl::restore::{Restore, Until, restore};
 use etcdutl::{backup, hashkv::hashkv, log, print::Format};
 use mvcc::HashKv;
 
 use crate::cluster::{Cluster, PUT};
-use crate::harness::{Plan, call, connect};
-use crate::wait::{so, until};
+use crate::harness::{Member, Plan, call, connect};
+use crate::wait::{logged, so, until};
 
-/// Long for a busy machine, and shorter than what a member waits for others to show whose a chain is.
-const AT_ONCE: Duration = Duration::from_secs(20);
+const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
 const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
 const HASH_KV: &str = "/etcdserverpb.Maintenance/HashKV";
 
@@ -45,8 +45,7 @@ impl Story {
         let wanted = self.cluster.status(member).await.raft_applied_index;
         let target = Target::open(&self.url).unwrap();
         let is_written = async || {
-            let newest = Chain::names(&target).unwrap().pop().map(|name| Chain::list(&target, name).unwrap());
-            let reach = newest.and_then(|chain| Some(chain.reach(chain.snapshots.first()?.index)));
+            let reach = History::list_all(&target).unwrap().pop().and_then(|history| history.restorable());
             so(reach.is_some_and(|reach| reach >= wanted), "the backup is behind")
         };
         until(is_written, || (0..3).map(|place| self.cluster.log(place)).collect()).await;
@@ -54,22 +53,7 @@ impl Story {
 
     /// Restores a member of a cluster of one; the hash of its keys.
     fn restore(&self, name: &str, until: Until) -> Result<HashKv, String> {
-        let data_dir = self.folder.join(name);
-        let asked = Restore {
-            snapshot: self.url.clone().into(),
-            until,
-            name: "m".to_owned(),
-            data_dir: Some(data_dir.clone()),
-            wal_dir: None,
-            initial_cluster: "m=http://127.0.0.1:1".to_owned(),
-            initial_cluster_token: "restored".to_owned(),
-            initial_advertise_peer_urls: "http://127.0.0.1:1".to_owned(),
-            skip_hash_check: false,
-            bump_revision: 0,
-            mark_compacted: false,
-        };
-        restore(&disk(), &asked, log::nowhere).map_err(|failure| failure.text)?;
-        Ok(hashkv(&disk(), &data_dir.join("member/snap/db"), 0).unwrap())
+        restored(&self.url, &self.folder.join(name), until)
     }
 
     fn leases(&self, name: &str) -> Vec<i64> {
@@ -95,6 +79,27 @@ impl Story {
 
 fn disk() -> world::DynDisk {
     std::sync::Arc::new(world::os::OsDisk::without_sync())
+}
+
+fn order(url: &str, data_dir: &Path, until: Until) -> Restore {
+    Restore {
+        snapshot: url.into(),
+        until,
+        name: "default".to_owned(),
+        data_dir: Some(data_dir.to_owned()),
+        wal_dir: None,
+        initial_cluster: "default=http://127.0.0.1:1".to_owned(),
+        initial_cluster_token: "restored".to_owned(),
+        initial_advertise_peer_urls: "http://127.0.0.1:1".to_owned(),
+        skip_hash_check: false,
+        bump_revision: 0,
+        mark_compacted: false,
+    }
+}
+
+fn restored(url: &str, data_dir: &Path, until: Until) -> Result<HashKv, String> {
+    restore(&disk(), &order(url, data_dir, until), log::nowhere).map_err(|failure| failure.text)?;
+    Ok(hashkv(&disk(), &data_dir.join("member/snap/db"), 0).unwrap())
 }
 
 #[tokio::test]
@@ -172,6 +177,9 @@ fn damaged(story: &Story, whole: &HashKv) {
     backup::verify(&story.url).unwrap();
     let chain = fs::read_dir(&story.place).unwrap().next().unwrap().unwrap().path();
     let mut pieces: Vec<PathBuf> = fs::read_dir(&chain).unwrap().map(|piece| piece.unwrap().path()).collect();
+    pieces.retain(|piece| {
+        !piece.to_string_lossy().contains("/meta-") && !piece.to_string_lossy().ends_with(".unfinished")
+    });
     pieces.sort();
     let mut refused = 0;
     for (at, piece) in pieces.iter().enumerate() {
@@ -195,73 +203,202 @@ fn damaged(story: &Story, whole: &HashKv) {
         fs::write(piece, content).unwrap();
     }
     assert!(refused >= 6, "the snapshot and a piece behind it at least");
-    for snapshot in pieces.iter().filter(|piece| piece.extension().is_some()) {
+    for snapshot in pieces
+        .iter()
+        .filter(|piece| piece.extension().is_some_and(|extension| extension == "db"))
+    {
         fs::remove_file(snapshot).unwrap();
     }
     let found = backup::verify(&story.url).unwrap_err().text;
     assert!(found.contains("has no snapshot"), "{found}");
 }
 
-/// A cluster that was restored with the ids of the old one, and has the same target: its log begins anew, and so does
-/// its backup. What is older than `--backup-keep` goes.
-#[tokio::test]
-async fn a_restored_cluster_has_a_backup_of_its_own() {
-    let folder = tempfile::tempdir().unwrap();
-    let place = folder.path().join("backups");
-    let url = format!("file://{}", place.display());
-    let flags = [&format!("--backup-to={url}")[..], "--backup-interval=1s", "--backup-keep=1s"];
-    let target = Target::open(&url).unwrap();
-    let mut plan = Plan::new(folder.path()).with(&flags);
-    let mut chains = Vec::new();
-    for life in 0..2 {
-        let member = plan.start();
-        let client = connect(&member.endpoint).await.unwrap();
-        let put = |number: usize| pb::PutRequest {
-            key: "key".into(),
-            value: format!("{life} {number}").into(),
-            ..Default::default()
-        };
-        // The chain of the life before is longer than this log: nobody waits to find out whose it is.
-        let begun = Instant::now();
-        let _: pb::PutResponse = call(&client, PUT, &put(0)).await.unwrap();
-        let is_new = async || so(Chain::names(&target).unwrap().iter().any(|name| !chains.contains(name)), "no chain");
-        until(is_new, || member.log_text()).await;
-        assert!(begun.elapsed() < AT_ONCE, "{:?}", begun.elapsed());
-        for number in 0..200 {
-            let _: pb::PutResponse = call(&client, PUT, &put(number)).await.unwrap();
-        }
-        // What came first is needed no more once there are snapshots that are older than a second; of the chain before,
-        // nothing is.
-        let is_tidy = async || {
-            let _: pb::PutResponse = call(&client, PUT, &put(0)).await.unwrap();
-            let now = Chain::names(&target).unwrap();
-            let [only] = now[..] else { return Err("old chains stay") };
-            let chain = Chain::list(&target, only).unwrap();
-            let first = chain.snapshots.first().map_or(0, |first| first.index);
-            so(!chains.contains(&only) && first > 220, "old snapshots stay")
-        };
-        until(is_tidy, || member.log_text()).await;
-        assert!(member.terminate().success());
-        backup::verify(&url).unwrap();
-        chains = Chain::names(&target).unwrap();
+/// One member that backs up to a directory.
+struct Single {
+    folder: tempfile::TempDir,
+    url: String,
+    plan: Plan,
+}
 
-        let peer = format!("http://127.0.0.1:{}", plan.peer_port);
-        let asked = Restore {
-            snapshot: url.clone().into(),
-            until: Until::Newest,
-            name: "default".to_owned(),
-            data_dir: Some(folder.path().join("again")),
-            wal_dir: None,
-            initial_cluster: format!("default={peer}"),
-            initial_cluster_token: "etcd-cluster".to_owned(),
-            initial_advertise_peer_urls: peer,
-            skip_hash_check: false,
-            bump_revision: 0,
-            mark_compacted: false,
-        };
-        if life == 0 {
-            restore(&disk(), &asked, log::nowhere).unwrap();
-            plan.data = folder.path().join("again");
-        }
+impl Single {
+    fn new(flags: &[&str]) -> Single {
+        let folder = tempfile::tempdir().unwrap();
+        let url = format!("file://{}/target", folder.path().display());
+        let plan = Plan::new(folder.path()).with(&[&[&*format!("--backup-to={url}")], flags].concat());
+        Single { folder, url, plan }
     }
+
+    fn histories(&self) -> Vec<History> {
+        History::list_all(&Target::open(&self.url).unwrap()).unwrap()
+    }
+
+    fn restored_revision(&self, url: &str) -> Result<i64, String> {
+        let data_dir = tempfile::tempdir_in(self.folder.path()).unwrap();
+        restored(url, data_dir.path(), Until::Newest).map(|hash| hash.revision)
+    }
+}
+
+async fn put(member: &Member, value: Vec<u8>) -> i64 {
+    let request = pb::PutRequest {
+        key: "key".into(),
+        value: value.into(),
+        ..Default::default()
+    };
+    let response: pb::PutResponse = call(&connect(&member.endpoint).await.unwrap(), PUT, &request).await.unwrap();
+    response.header.unwrap().revision
+}
+
+async fn status(member: &Member) -> BackupStatusResponse {
+    let client = connect(&member.endpoint).await.unwrap();
+    call(&client, "/quorate.v1.Backup/Status", &BackupStatusRequest {}).await.unwrap()
+}
+
+/// Writes, and waits until the member calls that write restorable.
+async fn back_up(member: &Member) -> i64 {
+    let revision = put(member, b"value".to_vec()).await;
+    until(
+        async || so(status(member).await.restorable_revision >= revision, "behind"),
+        || member.log_text(),
+    )
+    .await;
+    revision
+}
+
+#[tokio::test]
+async fn a_restored_cluster_names_its_parent_and_expires_it() {
+    let mut single = Single::new(&["--backup-interval=1s", "--backup-keep=1s"]);
+    let member = single.plan.start();
+    let revision = back_up(&member).await;
+    assert!(member.terminate().success());
+    let parent = single.histories()[0].name;
+
+    single.plan.data = single.folder.path().join("again");
+    let bumped = |data_dir: &Path| Restore {
+        bump_revision: 1000,
+        mark_compacted: true,
+        ..order(&single.url, data_dir, Until::Newest)
+    };
+    assert_eq!(
+        restore(&disk(), &bumped(&single.plan.data), log::nowhere).unwrap().revision,
+        revision + 1000
+    );
+    let member = single.plan.start();
+    let parent_is_gone = async || {
+        back_up(&member).await;
+        so(single.histories().iter().all(|history| history.name != parent), "the parent stays")
+    };
+    until(parent_is_gone, || member.log_text()).await;
+    let last = put(&member, Vec::new()).await;
+    assert!(member.terminate().success());
+    let link = single.histories()[0].parent().map(|link| (link.parent, link.relation));
+    assert_eq!(link, Some((parent, Relation::Restored)));
+    assert_eq!(single.restored_revision(&single.url), Ok(last), "a clean shutdown flushes");
+}
+
+#[tokio::test]
+async fn a_member_on_an_empty_disk_begins_an_unrelated_history() {
+    let single = Single::new(&["--backup-interval=1s", "--backup-keep=1s"]);
+    let member = single.plan.start();
+    put(&member, Vec::new()).await;
+    let revision = back_up(&member).await;
+    member.kill();
+    let real = single.histories().remove(0);
+    fs::remove_dir_all(&single.plan.data).unwrap();
+
+    let member = single.plan.start();
+    let has_expired_its_own = async || {
+        back_up(&member).await;
+        so(single.histories()[1].snapshots[0].revision > 3, "retention has not acted")
+    };
+    until(has_expired_its_own, || member.log_text()).await;
+    assert_eq!(single.histories()[0], real);
+    assert!(
+        single
+            .restored_revision(&single.url)
+            .is_err_and(|text| text.contains("unrelated histories"))
+    );
+    assert_eq!(single.restored_revision(&format!("{}/{}", single.url, real.name)), Ok(revision));
+}
+
+#[tokio::test]
+async fn a_lost_segment_is_repaired_and_a_missing_target_is_reported() {
+    let single = Single::new(&["--backup-keep=7d"]);
+    let member = single.plan.start();
+    for _ in 0..4 {
+        back_up(&member).await;
+    }
+    assert!(member.terminate().success());
+    let (target, history) = (single.folder.path().join("target"), single.histories().remove(0));
+    fs::remove_file(
+        target
+            .join(history.name.to_string())
+            .join(&history.segments[history.segments.len() - 2].file),
+    )
+    .unwrap();
+    assert!(
+        single
+            .restored_revision(&single.url)
+            .is_err_and(|text| text.contains("are missing"))
+    );
+    let member = single.plan.start();
+    let revision = back_up(&member).await;
+    assert!(member.terminate().success());
+    backup::verify(&single.url).unwrap();
+    assert_eq!(single.restored_revision(&single.url), Ok(revision));
+
+    fs::rename(&target, single.folder.path().join("unmounted")).unwrap();
+    let member = single.plan.start();
+    logged(&member, "no longer exists", 1).await;
+    assert!(status(&member).await.behind_seconds > 0 && !target.exists());
+    let client = connect(&member.endpoint).await.unwrap();
+    let now = call::<BackupStatusResponse>(&client, "/quorate.v1.Backup/Snapshot", &BackupSnapshotRequest {}).await;
+    assert!(now.is_err());
+}
+
+#[tokio::test]
+async fn an_upgraded_member_continues_a_backup_of_format_1() {
+    let mut single = Single::new(&[]);
+    let packed = include_bytes!("../data/fixtures/backup-format-1/plain.tar.gz");
+    tar::Archive::new(flate2::read::GzDecoder::new(&packed[..]))
+        .unpack(single.folder.path())
+        .unwrap();
+    single.plan.data = single.folder.path().join("data");
+    let member = single.plan.start();
+    let revision = back_up(&member).await;
+    member.kill();
+    let histories = single.histories();
+    assert_eq!(histories.iter().map(|history| history.format).collect::<Vec<_>>(), [1, 2]);
+    assert_eq!(histories[1].parent().map(|link| link.relation), Some(Relation::Continues));
+    assert_eq!(single.restored_revision(&single.url), Ok(revision));
+    let earlier = restored(&single.url, &single.folder.path().join("earlier"), Until::Revision(5));
+    assert_eq!(earlier.map(|hash| hash.revision), Ok(5));
+}
+
+#[tokio::test]
+async fn a_restored_nospace_alarm_ends() {
+    let mut single = Single::new(&[]);
+    let member = single.plan.start();
+    let client = connect(&member.endpoint).await.unwrap();
+    let own: pb::StatusResponse = call(&client, "/etcdserverpb.Maintenance/Status", &pb::StatusRequest {})
+        .await
+        .unwrap();
+    let raise = pb::AlarmRequest {
+        action: pb::alarm_request::AlarmAction::Activate.into(),
+        member_id: own.header.unwrap().member_id,
+        alarm: pb::AlarmType::Nospace.into(),
+    };
+    back_up(&member).await;
+    let _: pb::AlarmResponse = call(&client, ALARM, &raise).await.unwrap();
+    assert!(member.terminate().success());
+    single.plan.data = single.folder.path().join("again");
+    restored(&single.url, &single.plan.data, Until::Newest).unwrap();
+    let member = single.plan.start();
+    let client = connect(&member.endpoint).await.unwrap();
+    let alarms = async || {
+        call::<pb::AlarmResponse>(&client, ALARM, &pb::AlarmRequest::default())
+            .await
+            .unwrap()
+            .alarms
+    };
+    until(async || so(alarms().await.is_empty(), "the alarm stays"), || member.log_text()).await;
 }

@@ -53,6 +53,7 @@ fn main() {
     explains_a_mistyped_operator(member);
     names_a_permission_as_it_was_given(member);
     keys_alone_come_with_their_lease(member);
+    imports_missing_keys_and_overwrites_only_when_asked();
     replaces_a_member();
     renews_at_the_next_endpoint_when_a_member_is_paused();
     println!("{played} steps played, {} differences", different.len());
@@ -158,6 +159,44 @@ fn keys_alone_come_with_their_lease(member: &Member) {
     }
 }
 
+fn imports_missing_keys_and_overwrites_only_when_asked() {
+    let folder = tempfile::tempdir().unwrap();
+    let [backup, file] = ["backup", "before.db"].map(|name| folder.path().join(name).display().to_string());
+    let member = Plan::new(folder.path())
+        .with(&["--max-txn-ops=4", &format!("--backup-to=file://{backup}")])
+        .start();
+    let run = |arguments: &[&str]| {
+        let output = begin(&member, arguments).wait_with_output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    for key in ["app/1", "app/2", "app/3", "app/4", "app/line\nbreak", "other"] {
+        run(&["put", key, "old"]);
+    }
+    let lease = run(&["lease", "grant", "600"]).split(' ').nth(1).unwrap().to_owned();
+    run(&["put", "app/lock", "held", "--lease", &lease]);
+    assert!(run(&["backup", "now"]).contains("restorable to revision 8"));
+    assert!(run(&["backup", "status", "-w", "json"]).contains("\"snapshotRevision\":8"));
+    let (disk, newest): (world::DynDisk, _) = (std::sync::Arc::new(world::os::OsDisk::default()), Default::default());
+    etcdutl::backup::export(&disk, &format!("file://{backup}"), newest, file.as_ref(), etcdutl::log::nowhere).unwrap();
+    run(&["lease", "revoke", &lease]);
+    run(&["del", "", "--prefix"]);
+    run(&["put", "app/1", "new"]);
+
+    let import = |flags: &[&str]| run(&[&["snapshot", "import", &file, "--prefix=app/"], flags].concat());
+    let values = || run(&["get", "", "--prefix", "--print-value-only"]);
+    let planned = import(&["--dry-run"]);
+    assert!(
+        planned.contains("create \"app/line\\nbreak\"") && planned.contains("skip (lease expired) app/lock"),
+        "{planned}"
+    );
+    assert_eq!(values(), "new\n");
+    assert!(import(&[]).contains("4 created, 1 kept with another value"));
+    assert_eq!(values(), "new\nold\nold\nold\nold\n");
+    assert!(import(&["--overwrite"]).contains("0 created, 1 overwritten, 4 already equal"));
+    assert_eq!(values(), "old\n".repeat(5));
+}
+
 /// Stopped behind each of its steps, `member replace` goes on when it is given again with the same words.
 fn replaces_a_member() {
     let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
@@ -168,6 +207,13 @@ fn replaces_a_member() {
         format!("http://127.0.0.1:{}", plan.client_port),
     );
     let words = ["member", "replace", "default", "--peer-urls", &peer];
+    let planned = begin(&old, &[&words[..], &["--dry-run"]].concat()).wait_with_output().unwrap();
+    assert!(
+        String::from_utf8_lossy(&planned.stdout).contains("1. add default as a learner"),
+        "{planned:?}"
+    );
+    let listed = begin(&old, &["member", "list"]).wait_with_output().unwrap();
+    assert_eq!(listed.stdout.lines().count(), 1, "a dry run adds no member");
     let mut waiting = begin(&old, &words);
     let lines = BufReader::new(waiting.stdout.take().unwrap()).lines().map(Result::unwrap);
     let setting = |line: &str| Some(line.strip_prefix("ETCD_INITIAL_CLUSTER=")?.trim_matches('"').to_owned());

@@ -39,6 +39,9 @@ pub mod pb {
     pub mod mvccpb {
         include!("gen/mvccpb.rs");
     }
+    pub mod quorate {
+        include!("gen/quorate.v1.rs");
+    }
     pub mod raftpb {
         include!("gen/raftpb.rs");
     }

@@ -1,4 +1,4 @@
-//! The pieces of one chain, and which moments they lead to.
+//! Format 1: the pieces of one chain, and which moments they lead to.
 
 use std::io;
 
@@ -70,26 +70,8 @@ impl Chain {
 
     /// The pieces that lead on behind the entry with this index, as far as there is no hole.
     pub fn way(&self, from: u64) -> Vec<LogName> {
-        let (mut way, mut next) = (Vec::new(), from + 1);
-        let mut best: Option<LogName> = None;
-        for log in &self.logs {
-            if log.first > next {
-                // Nothing later begins earlier.
-                let Some(taken) = best.take().filter(|best| best.last >= next) else {
-                    break;
-                };
-                next = taken.last + 1;
-                way.push(taken);
-                if log.first > next {
-                    break;
-                }
-            }
-            if log.last >= next && best.is_none_or(|best| log.last > best.last) {
-                best = Some(*log);
-            }
-        }
-        way.extend(best.filter(|best| best.last >= next));
-        way
+        let path = crate::history::cover(&self.logs, from, |log| (log.first, log.last));
+        path.into_iter().copied().collect()
     }
 
     /// The last entry that can be reached from the snapshot at this index.

@@ -1,30 +1,34 @@
-//! What a continuous backup consists of, and where it lies: snapshot files as `etcdctl snapshot save` writes them, and
-//! between them the committed entries of the raft log.
+//! Continuous backups: snapshot files as `etcdctl snapshot save` writes them, and segments of committed Raft entries
+//! between them. `docs/backup.md` states the invariants, and `docs/backup-format.md` the format.
 //!
-//! The server writes, `etcdutl` reads. Names follow from content, so members need not agree on who writes:
-//! what two of them write twice is the same twice.
-//!
-//! | module | its one job |
+//! | module | its job |
 //! | --- | --- |
-//! | `name` | what pieces and their folders are called |
-//! | `piece` | entries as a file, and whether such a file is whole |
-//! | `snapshot` | snapshot files, written and read in passing |
+//! | `uploader` | the state machine that a member runs |
+//! | `object`, `segment`, `snapshot` | names and content of objects |
+//! | `history` | what can be restored from one history's objects |
+//! | `marks` | the mapping from time to Raft index |
+//! | `state` | what a data directory remembers of its backup |
 //! | `seal` | encryption |
-//! | `chain` | which moments the pieces of a folder lead to |
-//! | `target` | where pieces lie: a folder, or a bucket of S3 |
-//!
-//! A target holds chains: folders that begin with a snapshot and go on without a gap. Where entries are lost for good,
-//! or a cluster has begun anew, another chain begins. So a hole within a chain is always damage.
+//! | `target` | file systems and object stores |
+//! | `name`, `piece`, `chain` | format 1, which members no longer write |
 
 pub mod chain;
+pub mod history;
+pub mod marks;
 pub mod name;
+pub mod object;
 pub mod piece;
 pub mod seal;
+pub mod segment;
 pub mod snapshot;
+pub mod state;
 pub mod target;
+pub mod uploader;
 
 pub use chain::Chain;
+pub use history::History;
 pub use name::{ChainName, LogName, Moment, SnapshotName};
+pub use object::HistoryName;
 pub use piece::{Damage, Piece};
 pub use seal::Recipients;
 pub use snapshot::Fault;

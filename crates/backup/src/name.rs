@@ -1,5 +1,4 @@
-//! What pieces and the folders of chains are called. Sorted by name, they are in the order of their time and of the
-//! log.
+//! Times, and format 1's names: what pieces and the folders of chains are called.
 
 use std::fmt;
 use std::str::FromStr;
@@ -30,6 +29,11 @@ impl Moment {
         u64::try_from(time.as_millisecond()).ok()
     }
 
+    /// The first whole second at or after this time.
+    pub fn rounded_up(millis: u64) -> Moment {
+        Moment::from_millis(millis.saturating_add(999))
+    }
+
     /// The second behind it.
     #[must_use]
     pub fn next(self) -> Moment {
@@ -50,6 +54,14 @@ impl Moment {
     pub fn rfc3339(self) -> String {
         Timestamp::from_second(self.seconds).map_or_else(|_| self.seconds.to_string(), |time| time.to_string())
     }
+}
+
+/// Formats milliseconds since 1970 as `2026-12-18T08:00:00.123Z`.
+pub fn format_millis(millis: u64) -> String {
+    let time = i64::try_from(millis)
+        .ok()
+        .and_then(|millis| Timestamp::from_millisecond(millis).ok());
+    time.map_or_else(|| millis.to_string(), |time| format!("{time:.3}"))
 }
 
 impl fmt::Display for Moment {
@@ -139,7 +151,7 @@ impl fmt::Display for LogName {
 }
 
 /// Sixteen lower-case hex digits.
-fn hex(text: &str) -> Option<u64> {
+pub(crate) fn hex(text: &str) -> Option<u64> {
     let digits = text.len() == 16 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     if digits { u64::from_str_radix(text, 16).ok() } else { None }
 }

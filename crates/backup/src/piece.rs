@@ -1,4 +1,4 @@
-//! Committed entries as a file.
+//! Format 1: committed entries as a file.
 //!
 //! Two lines of text (the format; then as JSON the cluster, the first and last index, and until when which index was
 //! committed), the entries, each behind its length in four bytes, and the CRC-32C of all that. The digest in the name
@@ -51,16 +51,7 @@ impl Draft {
         let index = entry.index.unwrap_or(0);
         assert_eq!(index, self.last + 1, "entries follow each other");
         self.last = index;
-        // However a member's log writes what is zero or empty: here it is the same for all.
-        let entry = Entry {
-            r#type: Some(entry.r#type.unwrap_or(0)),
-            term: Some(entry.term.unwrap_or(0)),
-            index: Some(index),
-            data: entry.data.clone().filter(|data| !data.is_empty()),
-        };
-        let len = u32::try_from(entry.encoded_len()).expect("an entry is smaller than 4 GiB");
-        self.body.extend_from_slice(&len.to_le_bytes());
-        entry.encode(&mut self.body).expect("a vector grows");
+        encode(entry, &mut self.body);
     }
 
     pub fn is_empty(&self) -> bool {
@@ -108,6 +99,19 @@ impl Draft {
     }
 }
 
+/// Appends an entry after its length. The encoding is the same whether or not a member's WAL stores empty fields.
+pub(crate) fn encode(entry: &Entry, out: &mut Vec<u8>) {
+    let entry = Entry {
+        r#type: Some(entry.r#type.unwrap_or(0)),
+        term: Some(entry.term.unwrap_or(0)),
+        index: Some(entry.index.unwrap_or(0)),
+        data: entry.data.clone().filter(|data| !data.is_empty()),
+    };
+    let len = u32::try_from(entry.encoded_len()).expect("an entry is smaller than 4 GiB");
+    out.extend_from_slice(&len.to_le_bytes());
+    entry.encode(out).expect("a vector grows");
+}
+
 fn digest(body: &[u8]) -> u64 {
     let hash = Sha256::digest(body);
     u64::from_be_bytes(hash[..8].try_into().expect("eight of 32 bytes"))
@@ -131,7 +135,7 @@ impl fmt::Display for Damage {
     }
 }
 
-fn damage<T>(text: impl Into<String>) -> Result<T, Damage> {
+pub(crate) fn damage<T>(text: impl Into<String>) -> Result<T, Damage> {
     Err(Damage(text.into()))
 }
 
@@ -168,7 +172,7 @@ impl Piece {
             return damage("holds other entries than its name says");
         }
         Ok(Piece {
-            entries: entries(&head, body)?,
+            entries: entries(head.first, head.last, body)?,
             cluster: head.cluster,
             times: head.times,
         })
@@ -188,9 +192,9 @@ impl Piece {
     }
 }
 
-fn entries(head: &Head, mut body: &[u8]) -> Result<Vec<Entry>, Damage> {
+pub(crate) fn entries(first: u64, last: u64, mut body: &[u8]) -> Result<Vec<Entry>, Damage> {
     let mut entries = Vec::new();
-    let mut next = head.first;
+    let mut next = first;
     while let Some((len, rest)) = body.split_first_chunk::<4>() {
         let len = u32::from_le_bytes(*len) as usize;
         let Some((entry, rest)) = rest.split_at_checked(len) else {
@@ -203,8 +207,8 @@ fn entries(head: &Head, mut body: &[u8]) -> Result<Vec<Entry>, Damage> {
         entries.push(entry);
         (next, body) = (next + 1, rest);
     }
-    if next != head.last + 1 || !body.is_empty() {
-        return damage(format!("ends before entry {}", head.last));
+    if next != last + 1 || !body.is_empty() {
+        return damage(format!("ends before entry {last}"));
     }
     Ok(entries)
 }

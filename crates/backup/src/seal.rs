@@ -1,17 +1,23 @@
 //! Pieces that only the holders of a key can read, in the format of age (age-encryption.org): its own tools open them,
 //! too.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, Read, Write};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use age::stream::StreamWriter;
-use age::{Decryptor, Encryptor, IdentityFile};
+use age::{DecryptError, Decryptor, Encryptor, IdentityFile};
+use sha2::{Digest, Sha256};
 
+use crate::segment::short_hash;
 use crate::target::Upload;
 
 /// Those who can read what is written.
 #[derive(Clone, Default)]
-pub struct Recipients(Arc<[Box<dyn age::Recipient + Send + Sync>]>);
+pub struct Recipients {
+    keys: Arc<[Box<dyn age::Recipient + Send + Sync>]>,
+    id: u64,
+}
 
 impl Recipients {
     /// Reads public keys: `age1...`, as `age-keygen` prints them.
@@ -33,7 +39,14 @@ impl Recipients {
                 Err(error) => Err(format!("{text}: {error}: a public key of age begins with age1")),
             }
         };
-        let recipients = Recipients(texts.iter().map(parse).collect::<Result<_, _>>()?);
+        let sorted: BTreeSet<String> = texts.iter().map(|text| text.to_lowercase()).collect();
+        let hash = sorted
+            .iter()
+            .fold(Sha256::new(), |hash, key| hash.chain_update(key).chain_update("\n"));
+        let recipients = Recipients {
+            keys: texts.iter().map(parse).collect::<Result<_, _>>()?,
+            id: if texts.is_empty() { 0 } else { short_hash(hash) },
+        };
         if !recipients.is_empty() {
             recipients.encryptor().map_err(|error| error.to_string())?;
         }
@@ -41,11 +54,16 @@ impl Recipients {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.keys.is_empty()
+    }
+
+    /// Identifies the set of keys, in any order; 0 if it is empty.
+    pub fn id(&self) -> u64 {
+        self.id
     }
 
     fn encryptor(&self) -> Result<Encryptor, age::EncryptError> {
-        Encryptor::with_recipients(self.0.iter().map(|recipient| &**recipient as &dyn age::Recipient))
+        Encryptor::with_recipients(self.keys.iter().map(|recipient| &**recipient as &dyn age::Recipient))
     }
 
     /// Encrypts what is written from here on.
@@ -73,23 +91,64 @@ impl Upload for Sealing {
     }
 }
 
-/// Decrypts a piece with the keys of a file, as `age-keygen` writes it.
-pub(crate) fn open(path: &str, identity: &str, sealed: Box<dyn Read + Send>) -> io::Result<Box<dyn Read + Send>> {
-    let named = |error: io::Error| io::Error::new(error.kind(), format!("--identity={identity}: {error}"));
-    let file = IdentityFile::from_file(identity.to_owned()).map_err(named)?;
-    let identities = file.into_identities().map_err(|error| named(io::Error::other(error.to_string())))?;
-    let refused = |error: age::DecryptError| {
-        io::Error::new(
-            ErrorKind::InvalidData,
-            format!("{path} can't be decrypted with {identity}: {error}"),
-        )
-    };
-    let decryptor = Decryptor::new(sealed).map_err(refused)?;
-    let reader = decryptor.decrypt(identities.iter().map(|identity| &**identity as &dyn age::Identity));
-    Ok(Box::new(Opened {
-        path: path.to_owned(),
-        reader: reader.map_err(refused)?,
-    }))
+/// Files with secret keys, as `age-keygen` writes them. Each is read once, because it may be a pipe.
+#[derive(Default)]
+pub(crate) struct Identities {
+    files: Vec<String>,
+    text: OnceLock<Result<Vec<u8>, String>>,
+}
+
+impl Identities {
+    pub fn new(files: Vec<String>) -> Identities {
+        let text = OnceLock::new();
+        Identities { files, text }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.files.is_empty()
+    }
+
+    fn read(&self) -> Result<Vec<u8>, String> {
+        let read = |file: &String| std::fs::read(file).map_err(|error| format!("--identity={file}: {error}"));
+        Ok(self.files.iter().map(read).collect::<Result<Vec<_>, _>>()?.join(&b'\n'))
+    }
+
+    /// Decrypts an object. Corruption is `InvalidData`; a missing or wrong key is `PermissionDenied`.
+    pub fn open(&self, path: &str, encrypted: Box<dyn Read + Send>) -> io::Result<Box<dyn Read + Send>> {
+        let denied = |text: String| io::Error::new(ErrorKind::PermissionDenied, text);
+        if self.is_empty() {
+            return Err(denied(format!("{path} is encrypted: --identity=FILE names the key")));
+        }
+        let files = self.files.join(", ");
+        let text = self
+            .text
+            .get_or_init(|| self.read())
+            .as_ref()
+            .map_err(|error| denied(error.clone()))?;
+        let invalid = |error: &dyn std::fmt::Display| denied(format!("--identity={files}: {error}"));
+        let file = IdentityFile::from_buffer(&text[..]).map_err(|error| invalid(&error))?;
+        let identities = file.into_identities().map_err(|error| invalid(&error))?;
+        let refused = |error: DecryptError| match error {
+            DecryptError::NoMatchingKeys => denied(format!("{path} can't be decrypted with {files}: {error}")),
+            DecryptError::Io(error) => name_error(path, &error),
+            error => name_error(path, &io::Error::new(ErrorKind::InvalidData, error.to_string())),
+        };
+        let decryptor = Decryptor::new(encrypted).map_err(refused)?;
+        let reader = decryptor.decrypt(identities.iter().map(|identity| &**identity as &dyn age::Identity));
+        Ok(Box::new(Opened {
+            path: path.to_owned(),
+            reader: reader.map_err(refused)?,
+        }))
+    }
+}
+
+fn name_error(path: &str, error: &io::Error) -> io::Error {
+    match error.kind() {
+        ErrorKind::InvalidData | ErrorKind::UnexpectedEof => {
+            io::Error::new(ErrorKind::InvalidData, format!("{path} is truncated or corrupt: {error}"))
+        }
+        kind => io::Error::new(kind, format!("{path}: {error}")),
+    }
 }
 
 /// Gives errors the name of the piece.
@@ -100,11 +159,7 @@ struct Opened<R> {
 
 impl<R: Read> Read for Opened<R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        let named = |error: io::Error| {
-            let text = format!("{} is damaged, or can't be read: {error}", self.path);
-            io::Error::new(error.kind(), text)
-        };
-        self.reader.read(out).map_err(named)
+        self.reader.read(out).map_err(|error| name_error(&self.path, &error))
     }
 }
 

@@ -3,6 +3,7 @@
 use api::Status;
 use api::pb::etcdserverpb::*;
 use api::pb::health::{HealthCheckRequest, HealthCheckResponse};
+use api::pb::quorate::{BackupSnapshotRequest, BackupStatusRequest, BackupStatusResponse};
 
 use crate::{Client, Receiver, Repeat, Sender};
 
@@ -58,6 +59,9 @@ unary! {
     hash_kv(HashKvRequest) -> HashKvResponse, "/etcdserverpb.Maintenance/HashKV", Yes;
     move_leader(MoveLeaderRequest) -> MoveLeaderResponse, "/etcdserverpb.Maintenance/MoveLeader", Yes;
     downgrade(DowngradeRequest) -> DowngradeResponse, "/etcdserverpb.Maintenance/Downgrade", UnlessSent;
+
+    backup_status(BackupStatusRequest) -> BackupStatusResponse, "/quorate.v1.Backup/Status", Yes;
+    backup_snapshot(BackupSnapshotRequest) -> BackupStatusResponse, "/quorate.v1.Backup/Snapshot", UnlessSent;
 
     auth_enable(AuthEnableRequest) -> AuthEnableResponse, "/etcdserverpb.Auth/AuthEnable", UnlessSent;
     auth_disable(AuthDisableRequest) -> AuthDisableResponse, "/etcdserverpb.Auth/AuthDisable", UnlessSent;

@@ -41,7 +41,15 @@ impl GoDuration {
     /// # Errors
     /// `DurationError`, whose text is that of `time.ParseDuration`.
     pub fn parse(text: &str) -> Result<Self, DurationError> {
-        parse(text)
+        parse(text, false)
+    }
+
+    /// As [`GoDuration::parse`], with the further units `d` (24 h) and `w` (7 d), for settings that etcd lacks.
+    ///
+    /// # Errors
+    /// `DurationError`.
+    pub fn parse_with_days(text: &str) -> Result<Self, DurationError> {
+        parse(text, true)
     }
 }
 
@@ -121,7 +129,7 @@ impl fmt::Display for DurationError {
 
 impl std::error::Error for DurationError {}
 
-fn parse(text: &str) -> Result<GoDuration, DurationError> {
+fn parse(text: &str, with_days: bool) -> Result<GoDuration, DurationError> {
     let invalid = || DurationError::Invalid(text.to_owned());
     let (negative, mut rest) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),
@@ -160,6 +168,8 @@ fn parse(text: &str) -> Result<GoDuration, DurationError> {
             "s" => 1_000_000_000,
             "m" => 60_000_000_000,
             "h" => 3_600_000_000_000u128,
+            "d" if with_days => 24 * 3_600_000_000_000,
+            "w" if with_days => 7 * 24 * 3_600_000_000_000,
             _ => return Err(DurationError::UnknownUnit(unit.to_owned(), text.to_owned())),
         };
         let whole: u64 = if whole.is_empty() {

@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 
 use api::pb::etcdserverpb::{CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, RangeRequest};
 use bytes::Bytes;
-use client::{Client, Connector as _};
+use client::Client;
 use compat::strconv::quote;
-use http_body_util::BodyExt as _;
 
 use crate::exit::{ERROR, Exit, INPUT, UNSUPPORTED, say};
 use crate::kv::prefix_end;
@@ -316,14 +315,7 @@ async fn datascale(mut context: Context) -> Result<(), Exit> {
 async fn resident_bytes(settings: &Settings) -> Result<f64, String> {
     const NAME: &str = "process_resident_memory_bytes ";
     let text = settings.endpoints.first().map_or("", String::as_str);
-    let endpoint = settings.endpoint(text);
-    let dialler = settings.dialler("http/1.1", endpoint.is_tls).map_err(|exit| exit.message)?;
-    let request = http::Request::get("/metrics").header("host", endpoint.authority());
-    let request = request.body(String::new()).map_err(|error| error.to_string())?;
-    let pool = client::http1::Pool::new(0, move || dialler.connect(&endpoint));
-    let response = pool.send(request).await.map_err(|error| error.to_string())?;
-    let page = response.collect().await.map_err(|error| error.to_string())?.to_bytes();
-    let page = String::from_utf8_lossy(&page);
+    let page = crate::metrics::fetch(settings, text).await?;
     let value = page.lines().find_map(|line| line.strip_prefix(NAME)).ok_or("no such metric")?;
     value.trim().parse().map_err(|_| format!("{value} is no number"))
 }

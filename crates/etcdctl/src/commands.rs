@@ -7,7 +7,7 @@ mod users;
 use compat::cobra::{Arguments, Command, Flag, Kind, SHELLS};
 
 use crate::{Run, check, lock, mirror, utility};
-use cluster::{ALARM, DEFRAG, DOWNGRADE, ENDPOINT, MEMBER, MOVE_LEADER, SNAPSHOT};
+use cluster::{ALARM, BACKUP, DEFRAG, DOWNGRADE, ENDPOINT, MEMBER, MOVE_LEADER, SNAPSHOT};
 use keys::{COMPACTION, LEASE, TXN};
 use users::{AUTH, ROLE, USER};
 
@@ -123,6 +123,7 @@ pub static ROOT: Command<Run> = Command {
         COMPLETION,
         DOWNGRADE,
         OPTIONS,
+        BACKUP,
     ],
     ..Command::new("etcdctl", "Asks and changes an etcd cluster.")
 };

@@ -8,6 +8,7 @@
 //! family of commands.
 
 mod auth;
+mod backup;
 mod check;
 mod cluster;
 mod commands;
@@ -15,11 +16,13 @@ mod concurrency;
 mod dial;
 mod endpoint;
 mod exit;
+mod import;
 mod kv;
 mod lease;
 mod lines;
 mod lock;
 mod maintenance;
+mod metrics;
 mod mirror;
 mod print;
 mod progress;

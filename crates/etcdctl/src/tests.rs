@@ -58,7 +58,15 @@ fn commands_are_the_contracts() {
     assert_eq!(more, MORE, "commands that etcdctl does not have");
 }
 
-const MORE: &[&str] = &["etcdctl member replace", "etcdctl snapshot restore", "etcdctl snapshot status"];
+const MORE: &[&str] = &[
+    "etcdctl backup",
+    "etcdctl backup now",
+    "etcdctl backup status",
+    "etcdctl member replace",
+    "etcdctl snapshot import",
+    "etcdctl snapshot restore",
+    "etcdctl snapshot status",
+];
 
 #[test]
 fn flags_are_the_contracts() {

@@ -1,11 +1,13 @@
 //! The command line of `etcdutl`: its commands and flags as data, and what each does.
 
+mod backups;
+
 use std::ffi::OsString;
 use std::io::{IsTerminal, stderr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ::backup::{Moment, Target, target::with_identity};
+use ::backup::Target;
 use compat::cobra::{self, Arguments, Command, Flag, Kind, SHELLS, Values};
 use compat::output;
 use compat::zap::{Level, field};
@@ -13,19 +15,14 @@ use world::DynDisk;
 use world::os::OsDisk;
 
 use crate::print::{self, Format};
-use crate::recover::{Recover, recover};
-use crate::restore::{Restore, Until, restore};
-use crate::{Failure, backup, defrag, files, hashkv, log, migrate, status};
+use crate::recover::{self, Recover, recover_with};
+use crate::restore::{Restore, restore};
+use crate::{Failure, defrag, files, hashkv, log, migrate, status};
+
+use backups::{IDENTITY, TO_INDEX, TO_REVISION, TO_TIME};
 
 /// Carries out a command; gives what is to be printed.
 pub type Run = fn(&[OsString], &Values) -> Result<String, Failure>;
-
-const IDENTITY: Flag = Flag::new(
-    "identity",
-    Kind::Text,
-    "",
-    "Of an encrypted backup: the file with the secret key, as age-keygen writes it",
-);
 
 /// The flags of `snapshot restore`, here and in etcdctl.
 pub const RESTORE_FLAGS: &[Flag] = &[
@@ -73,17 +70,14 @@ pub const RESTORE_FLAGS: &[Flag] = &[
         "false",
         "Tell watchers of older revisions that these are gone (goes with --bump-revision)",
     ),
+    TO_REVISION,
+    TO_TIME,
+    TO_INDEX,
     Flag::new(
-        "to-revision",
+        "start-revision",
         Kind::Int64,
         "0",
-        "Of a backup: the last moment at which this was the newest revision; 0 for all there is",
-    ),
-    Flag::new(
-        "to-time",
-        Kind::Text,
-        "",
-        "Of a backup: the moment as a time such as 2026-12-18T08:00:00Z",
+        "Of a backup: the new cluster's first revision, as printed for its first member; 0 follows --bump-revision",
     ),
     IDENTITY,
     Flag::new(
@@ -95,10 +89,6 @@ pub const RESTORE_FLAGS: &[Flag] = &[
 ];
 
 const DATA_DIR: Flag = Flag::new("data-dir", Kind::Text, "", "The member's data directory").required();
-
-/// How far revisions are raised behind a backup unless somebody says otherwise: what clients may have seen is never
-/// given out again.
-const BUMP: u64 = 1_000_000_000;
 
 /// The whole tree.
 pub static ETCDUTL: Command<Run> = Command {
@@ -135,23 +125,7 @@ pub static ETCDUTL: Command<Run> = Command {
             ],
             ..Command::new("snapshot <subcommand>", "Works with snapshot files")
         },
-        Command {
-            commands: &[
-                Command {
-                    arguments: Arguments::Exactly(1),
-                    flags: &[IDENTITY],
-                    run: Some(run_backup_list),
-                    ..Command::new("list <URL>", "Says which moments a backup can be restored to")
-                },
-                Command {
-                    arguments: Arguments::Exactly(1),
-                    flags: &[IDENTITY],
-                    run: Some(run_backup_verify),
-                    ..Command::new("verify <URL>", "Reads all of a backup, and names what is damaged or missing")
-                },
-            ],
-            ..Command::new("backup <subcommand>", "Works with what `etcd --backup-to` writes")
-        },
+        backups::BACKUP,
         Command {
             arguments: Arguments::Exactly(1),
             flags: &[Flag::new("rev", Kind::Int64, "0", "Newest revision to be hashed; 0 for all")],
@@ -183,12 +157,30 @@ pub static ETCDUTL: Command<Run> = Command {
                     "Data directories of further members that are left: the best is taken (may be given more than \
                      once)",
                 ),
+                Flag::new("wal-dir", Kind::Text, "", "The member's --wal-dir, if it has one"),
+                Flag::new(
+                    "compare-wal-dir",
+                    Kind::List,
+                    "",
+                    "The --wal-dir of each --compare directory, in the same order",
+                ),
+                Flag::new(
+                    "name",
+                    Kind::Text,
+                    "",
+                    "The member to recover as; empty means the one that the WAL names",
+                ),
+                Flag::new(
+                    "dry-run",
+                    Kind::Bool,
+                    "false",
+                    "Examine the directories and print the plan; write nothing",
+                ),
                 Flag::new(
                     "output-dir",
                     Kind::Text,
                     "",
-                    "Folder to be made into the new data directory (--data-dir with .recovered behind it if none \
-                     given)",
+                    "The new data directory; empty means DATA-DIR.recovered, or DATA-DIR/recovered for a mount point",
                 ),
                 Flag::new(
                     "bump-revision",
@@ -261,9 +253,9 @@ pub fn run_restore(arguments: &[OsString], flags: &Values) -> Result<String, Fai
     let [snapshot] = arguments else {
         return Err(Failure::arguments("snapshot restore requires exactly one argument"));
     };
-    let mut what = Restore {
+    let what = Restore {
         snapshot: snapshot.into(),
-        until: until(flags)?,
+        until: backups::until(flags)?,
         name: flags.text("name").to_owned(),
         data_dir: path(flags.text("data-dir")),
         wal_dir: path(flags.text("wal-dir")),
@@ -274,51 +266,12 @@ pub fn run_restore(arguments: &[OsString], flags: &Values) -> Result<String, Fai
         bump_revision: flags.uint("bump-revision"),
         mark_compacted: flags.flag("mark-compacted"),
     };
-    let untold = !flags.given("bump-revision") && !flags.given("mark-compacted");
-    let is_backup = snapshot.to_str().is_some_and(Target::is_url);
-    if is_backup {
-        what.snapshot = url(snapshot, flags).into();
-    }
-    if untold && is_backup {
-        (what.bump_revision, what.mark_compacted) = (BUMP, true);
-        let advice = "clients of the old cluster may have seen later revisions: the newest one is raised, and those \
-                      before it are marked compacted. With --bump-revision=0 revisions and history stay as they were";
-        log::line(Level::Info, advice, &[field("bump-revision", BUMP)]);
-    }
-    restore(&disk(), &what, log::line)?;
+    match snapshot.to_str().is_some_and(Target::is_url) {
+        true => backups::run_restore(what, flags),
+        false if flags.given("start-revision") => Err(Failure::arguments("--start-revision needs a backup's URL")),
+        false => restore(&disk(), &what, log::line).map(drop),
+    }?;
     Ok(String::new())
-}
-
-/// The moment of a backup that is asked for.
-fn until(flags: &Values) -> Result<Until, Failure> {
-    match (flags.int("to-revision"), flags.text("to-time")) {
-        (0, "") => Ok(Until::Newest),
-        (revision, "") if revision > 0 => Ok(Until::Revision(revision)),
-        (0, time) => Moment::read_millis(time).map(Until::Time).ok_or_else(|| {
-            let text = format!("--to-time={time:?}: no time such as 2026-12-18T08:00:00Z or 2026-12-18T10:00:00+02:00");
-            Failure::arguments(text)
-        }),
-        (revision, "") => Err(Failure::arguments(format!("--to-revision={revision}: there is no such revision"))),
-        _ => Err(Failure::arguments("--to-revision and --to-time: give one of them")),
-    }
-}
-
-/// Where a backup lies, with the key to it.
-fn url(argument: &OsString, flags: &Values) -> String {
-    let url = argument.to_string_lossy();
-    match flags.text("identity") {
-        "" => url.into_owned(),
-        file => with_identity(&url, file),
-    }
-}
-
-fn run_backup_list(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
-    let format = Format::parse(flags.text("write-out"))?;
-    backup::list(&url(&arguments[0], flags), format)
-}
-
-fn run_backup_verify(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
-    backup::verify(&url(&arguments[0], flags))
 }
 
 /// `snapshot status`, here and in etcdctl: takes `--write-out`.
@@ -363,7 +316,11 @@ fn run_migrate(_: &[OsString], flags: &Values) -> Result<String, Failure> {
     Ok(String::new())
 }
 
-fn run_recover(_: &[OsString], flags: &Values) -> Result<String, Failure> {
+fn run_recover(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
+    if let Some(extra) = arguments.first() {
+        let text = format!("unexpected argument {extra:?}: give further data directories with --compare");
+        return Err(Failure::arguments(text));
+    }
     let what = Recover {
         // Without a slash at its end, so that other names can be made of it.
         data_dir: Path::new(flags.text("data-dir")).components().collect(),
@@ -371,7 +328,13 @@ fn run_recover(_: &[OsString], flags: &Values) -> Result<String, Failure> {
         output_dir: path(flags.text("output-dir")),
         bump_revision: flags.uint("bump-revision"),
     };
-    recover(&disk(), &what, log::line)
+    let options = recover::Options {
+        wal_dir: path(flags.text("wal-dir")),
+        compare_wal_dirs: flags.list("compare-wal-dir").iter().map(PathBuf::from).collect(),
+        name: Some(flags.text("name").to_owned()).filter(|name| !name.is_empty()),
+        is_dry_run: flags.flag("dry-run"),
+    };
+    recover_with(&disk(), &what, &options, log::line)
 }
 
 fn run_version(_: &[OsString], _: &Values) -> Result<String, Failure> {

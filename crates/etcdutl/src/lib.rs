@@ -9,8 +9,8 @@
 //! | `commands` | the command line: etcd's commands, flags, messages and exit statuses |
 //! | `restore` | a data directory from a snapshot or a moment of a backup, for a new cluster |
 //! | `recover` | a cluster of one from what is left of a lost one |
-//! | `backup` | what a backup holds, and whether it is whole |
-//! | `status`, `hashkv` | what is in a file |
+//! | `backup` | lists, verifies, searches and exports continuous backups |
+//! | `status`, `hashkv`, `keys` | what is in a file |
 //! | `defrag`, `migrate` | changes to a database at rest |
 //! | `files` | opening files, and in plain words why they don't open |
 //! | `print`, `progress`, `log` | what is printed for scripts, on a terminal, and in between |
@@ -21,6 +21,7 @@ pub mod defrag;
 mod failure;
 mod files;
 pub mod hashkv;
+pub mod keys;
 pub mod log;
 pub mod migrate;
 pub mod print;

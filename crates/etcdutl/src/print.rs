@@ -105,3 +105,22 @@ pub fn hashkv(hash: &HashKv, format: Format) -> String {
         },
     )
 }
+
+/// A key for a terminal: as it is if that is unambiguous, otherwise quoted and escaped.
+pub fn printable(key: &[u8]) -> String {
+    let quoted = compat::strconv::quote_bytes(key);
+    match quoted.len() == key.len() + 2 {
+        true => String::from_utf8_lossy(key).into_owned(),
+        false => quoted,
+    }
+}
+
+/// A word for a command that an operator pastes into a shell.
+pub fn shell_word(word: impl std::fmt::Display) -> String {
+    let word = word.to_string();
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-+=.,:/@".contains(c);
+    match !word.is_empty() && word.chars().all(is_plain) {
+        true => word,
+        false => format!("'{}'", word.replace('\'', "'\\''")),
+    }
+}

@@ -33,16 +33,21 @@ pub struct Status {
 pub fn status(disk: &DynDisk, path: &Path) -> Result<Status, Failure> {
     let db = files::open_to_read(disk, path)?;
     let tx = db.begin_read();
-    let report = tx.check();
-    if !report.is_clean() {
-        let faults: Vec<String> = report.faults.iter().map(ToString::to_string).collect();
-        return Err(Failure::new(format!(
-            "snapshot file integrity check failed. {} errors found.\n{}",
-            faults.len(),
-            faults.join("\n")
-        )));
-    }
+    check_pages(&tx)?;
     read(&tx).map_err(|error| Failure::new(error.to_string()))
+}
+
+pub(crate) fn check_pages(tx: &ReadTx) -> Result<(), Failure> {
+    let report = tx.check();
+    if report.is_clean() {
+        return Ok(());
+    }
+    let faults: Vec<String> = report.faults.iter().map(ToString::to_string).collect();
+    Err(Failure::new(format!(
+        "snapshot file integrity check failed. {} errors found.\n{}",
+        faults.len(),
+        faults.join("\n")
+    )))
 }
 
 fn read(tx: &ReadTx) -> Result<Status, bolt::PageError> {

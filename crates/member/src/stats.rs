@@ -16,6 +16,7 @@ pub struct Progress {
     committed: AtomicU64,
     applied: AtomicU64,
     applied_term: AtomicU64,
+    position: Mutex<(RaftIndex, Term, i64)>,
     /// Whether reads at the head need no round of messages: a leader alone in its cluster whose own first entry is
     /// applied.
     reads_are_local: AtomicBool,
@@ -74,6 +75,10 @@ impl Progress {
     pub fn applied_term(&self) -> Term {
         Term(self.applied_term.load(Ordering::Acquire))
     }
+    /// The applied index with its term and the revision that it produced, read together.
+    pub fn position(&self) -> (RaftIndex, Term, i64) {
+        *self.position.lock()
+    }
     /// Whether a linearizable read may be answered at once from the current view: this member is the leader of a
     /// cluster of one and has applied all that was committed before its term. Every acknowledged write is applied
     /// before it is acknowledged.
@@ -98,7 +103,8 @@ impl Progress {
     pub(crate) fn set_committed(&self, index: RaftIndex) {
         self.committed.store(index.0, Ordering::Release);
     }
-    pub(crate) fn set_applied(&self, index: RaftIndex, term: Term) {
+    pub(crate) fn set_applied(&self, index: RaftIndex, term: Term, revision: i64) {
+        *self.position.lock() = (index, term, revision);
         self.applied_term.store(term.0, Ordering::Release);
         self.applied.store(index.0, Ordering::Release);
     }

@@ -16,6 +16,7 @@ pub struct Arguments {
     pub seeds: u64,
     pub from: u64,
     pub settings: Settings,
+    pub backups: bool,
     pub keeps_going: bool,
     pub shrinks: bool,
     pub verbose: bool,
@@ -30,6 +31,7 @@ pub fn usage() -> String {
         "usage: sim [--seeds N] [--from S] [--report FILE] [--keep-going] [--shrink] [--verbose]\n\
          \x20          [--members 1..7] [--seconds VIRTUAL] [--until MICROSECONDS] [--operations {}] [--quota BYTES]\n\
          \x20          [--without PART,...] [--planted FAULT] [--canaries TIMES]\n\
+         \x20      sim --backups [--seeds N] [--from S] [--keep-going] [--verbose] [--canaries RUNS]\n\
          parts: {}\n\
          faults: {}",
         names(&mut OPERATIONS.iter().map(|(name, _)| *name)),
@@ -45,6 +47,7 @@ impl Arguments {
             seeds: 100,
             from: 1,
             settings: Settings::default(),
+            backups: false,
             keeps_going: false,
             shrinks: false,
             verbose: false,
@@ -54,6 +57,7 @@ impl Arguments {
         let mut list = std::env::args().skip(1);
         while let Some(name) = list.next() {
             match name.as_str() {
+                "--backups" => parsed.backups = true,
                 "--keep-going" => parsed.keeps_going = true,
                 "--shrink" => parsed.shrinks = true,
                 "--verbose" => parsed.verbose = true,

@@ -5,8 +5,9 @@
 //! history the times are numbers that the recorder took. Looks at what clients sent and what they were told.
 //!
 //! Code map: `checkers` (linearizability, revision order, watches, durability), the same for simulated and for real
-//! clusters; `cluster` (the simulation).
+//! clusters; `cluster` (the simulation); `backups` (the simulation of continuous backups).
 
+pub mod backups;
 pub mod checkers;
 pub mod cluster;
 pub mod recovery;

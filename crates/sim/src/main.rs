@@ -3,6 +3,7 @@
 //! A release build ends at a panic; without `--release` a panic of a member is a failure with a report like any other.
 
 mod arguments;
+mod backup_runs;
 mod canaries;
 mod page;
 
@@ -27,6 +28,9 @@ fn main() -> ExitCode {
         eprintln!("seed {} FAILED: a panic", SEED.load(Ordering::Relaxed));
         default(panic);
     }));
+    if arguments.backups {
+        return backup_runs::play(&arguments);
+    }
     let mut page = play(&arguments);
     if arguments.canaries > 0 {
         page.canaries = canaries::hunt(arguments.canaries, arguments.from, &arguments.settings);

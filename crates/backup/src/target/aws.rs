@@ -1,88 +1,271 @@
-//! Who one is to S3, and where that is: the variables and files that all tools for it read.
-//!
-//! No metadata service of a cloud is ever asked.
+//! The variables and files of the AWS tools. `object_store` reads no files, and reads variables only once.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 
 use configparser::ini::{Ini, IniDefault};
-use rusty_s3::Credentials;
+use object_store::CredentialProvider;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential, AwsCredentialProvider};
+use serde::Deserialize;
+use tokio::sync::Mutex;
 
-/// One section of a file. A name without a value has none.
-type Section = HashMap<String, Option<String>>;
+use super::providers::retry;
+use super::transport::Transport;
+
+pub const CREDENTIALS_ADVICE: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, write ~/.aws/credentials";
+/// Credentials from a `credential_process` are renewed this many seconds before they expire.
+const RENEWAL_MARGIN: i64 = 300;
+const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Settings by lower-case name.
+type Section = HashMap<String, String>;
 
 fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.trim().is_empty())
 }
 
-fn profile() -> String {
-    variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned())
-}
-
-/// Reads a section; an empty one where there is no such file, or none in it.
-fn section(named_by: &str, usual: &str, name: &str) -> Result<Section, String> {
+/// The sections of a file; none if it does not exist.
+fn read(named_by: &str, usual: &str) -> Result<HashMap<String, Section>, String> {
     let in_home = || Some(PathBuf::from(variable("HOME")?).join(".aws").join(usual));
-    let path = variable(named_by).map(PathBuf::from).or_else(in_home);
-    let Some(path) = path.filter(|path| path.is_file()) else {
-        return Ok(Section::new());
+    let Some(path) = variable(named_by).map(PathBuf::from).or_else(in_home).filter(|path| path.is_file()) else {
+        return Ok(HashMap::new());
     };
     let text = std::fs::read_to_string(&path).map_err(|error| error.to_string());
-    text.and_then(|text| find(text, name))
+    text.and_then(|text| parse(&text))
         .map_err(|error| format!("{}: {error}", path.display()))
 }
 
-fn find(text: String, name: &str) -> Result<Section, String> {
+fn parse(text: &str) -> Result<HashMap<String, Section>, String> {
     let mut rules = IniDefault::default();
+    // Profile names are case-sensitive; setting names are not.
     rules.case_sensitive = true;
-    rules.delimiters = vec!['='];
     rules.enable_inline_comments = false;
-    // What is indented below a setting belongs to it, whatever its name.
+    // Indented lines belong to the setting above them.
     rules.multiline = true;
-    let mut sections = Ini::new_from_defaults(rules).read(text)?;
-    Ok(sections.remove(name).unwrap_or_default())
-}
-
-/// Read anew for each request: keys are changed while a member runs.
-pub fn credentials() -> Result<Credentials, String> {
-    if let Some(credentials) = Credentials::from_env() {
-        return Ok(credentials);
-    }
-    let mut values = section("AWS_SHARED_CREDENTIALS_FILE", "credentials", &profile())?;
-    let mut value = |name| values.remove(name).flatten();
-    match (
-        value("aws_access_key_id"),
-        value("aws_secret_access_key"),
-        value("aws_session_token"),
-    ) {
-        (Some(key), Some(secret), Some(token)) => Ok(Credentials::new_with_token(key, secret, token)),
-        (Some(key), Some(secret), None) => Ok(Credentials::new(key, secret)),
-        _ => Err("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or write them into ~/.aws/credentials".to_owned()),
-    }
-}
-
-/// A setting that has variables, or else a line in the configuration file.
-fn setting(variables: &[&str], key: &str) -> Result<Option<String>, String> {
-    if let Some(value) = variables.iter().find_map(|name| variable(name)) {
-        return Ok(Some(value));
-    }
-    let heading = match profile() {
-        profile if profile == "default" => profile,
-        profile => format!("profile {profile}"),
+    let sections = Ini::new_from_defaults(rules).read(text.trim_start_matches('\u{feff}').to_owned())?;
+    let settings = |section: HashMap<String, Option<String>>| {
+        section
+            .into_iter()
+            .filter_map(|(name, value)| Some((name.to_lowercase(), value?)))
+            .collect()
     };
-    Ok(section("AWS_CONFIG_FILE", "config", &heading)?.remove(key).flatten())
+    Ok(sections.into_iter().map(|(name, section)| (name, settings(section))).collect())
 }
 
-pub fn region() -> Result<Option<String>, String> {
-    setting(&["AWS_REGION", "AWS_DEFAULT_REGION"], "region")
+/// A setting that is indented under `s3 =`.
+fn s3_setting(section: &Section, name: &str) -> Option<String> {
+    let mut settings = section.get("s3")?.lines().filter_map(|line| line.split_once('='));
+    settings
+        .find(|(key, _)| key.trim().eq_ignore_ascii_case(name))
+        .map(|(_, value)| value.trim().to_owned())
 }
 
-pub fn endpoint() -> Result<Option<String>, String> {
-    setting(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"], "endpoint_url")
+/// The selected profile, from both files.
+pub struct Profile {
+    settings: Section,
+    /// The `[services]` section that the profile names.
+    services: Section,
 }
 
-/// The authorities that vouch for the service, if they are none of the system's.
-pub fn authorities() -> String {
-    variable("AWS_CA_BUNDLE").unwrap_or_default()
+impl Profile {
+    pub fn load() -> Result<Profile, String> {
+        let name = variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
+        let credentials = read("AWS_SHARED_CREDENTIALS_FILE", "credentials")?;
+        Ok(Profile::select(&name, read("AWS_CONFIG_FILE", "config")?, credentials))
+    }
+
+    fn select(name: &str, mut config: HashMap<String, Section>, mut keys: HashMap<String, Section>) -> Profile {
+        let mut settings = config.remove("default").filter(|_| name == "default").unwrap_or_default();
+        settings.extend(config.remove(&format!("profile {name}")).unwrap_or_default());
+        let keys = keys.remove(name).unwrap_or_default();
+        if keys.contains_key("aws_access_key_id") {
+            // A token belongs to the key in its own file.
+            settings.remove("aws_session_token");
+        }
+        settings.extend(keys);
+        let services = settings.get("services").and_then(|name| config.remove(&format!("services {name}")));
+        let services = services.unwrap_or_default();
+        Profile { settings, services }
+    }
+
+    fn get(&self, variables: &[&str], name: &str) -> Option<String> {
+        let in_file = || self.settings.get(name).filter(|value| !value.is_empty()).cloned();
+        variables.iter().find_map(|name| variable(name)).or_else(in_file)
+    }
+
+    pub fn region(&self) -> Option<String> {
+        self.get(&["AWS_REGION", "AWS_DEFAULT_REGION"], "region")
+    }
+
+    pub fn endpoint(&self) -> Option<String> {
+        let in_environment = variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT_URL"));
+        in_environment
+            .or_else(|| s3_setting(&self.services, "endpoint_url"))
+            .or_else(|| self.get(&[], "endpoint_url"))
+    }
+
+    pub fn addressing_style(&self) -> Option<String> {
+        s3_setting(&self.settings, "addressing_style")
+    }
+
+    pub fn ca_bundle(&self) -> String {
+        self.get(&["AWS_CA_BUNDLE"], "ca_bundle").unwrap_or_default()
+    }
+}
+
+pub fn default_endpoint(service: &str, region: &str) -> String {
+    let domain = match region.split('-').next() {
+        Some("cn") => "amazonaws.com.cn",
+        Some("eusc") => "amazonaws.eu",
+        _ => "amazonaws.com",
+    };
+    format!("https://{service}.{region}.{domain}")
+}
+
+fn static_keys(get: impl Fn(&str) -> Option<String>) -> Option<Arc<AwsCredential>> {
+    Some(Arc::new(AwsCredential {
+        key_id: get("aws_access_key_id")?,
+        secret_key: get("aws_secret_access_key")?,
+        token: get("aws_session_token"),
+    }))
+}
+
+/// The output of a `credential_process`.
+#[derive(Clone, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ProcessOutput {
+    access_key_id: String,
+    secret_access_key: String,
+    session_token: Option<String>,
+    expiration: Option<String>,
+}
+
+/// Tries, in order: keys in the environment, keys in the profile, `credential_process`, then web identity, container
+/// and instance credentials. The files are read for each request, so keys can be rotated without a restart.
+pub struct Credentials {
+    temporary: Option<AwsCredentialProvider>,
+    process_output: Mutex<Option<ProcessOutput>>,
+}
+
+impl std::fmt::Debug for Credentials {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str("Credentials")
+    }
+}
+
+impl Credentials {
+    pub fn new(profile: &Profile, region: &str, instance: bool, transport: &Transport) -> Result<Credentials, String> {
+        let token_file = profile.get(&["AWS_WEB_IDENTITY_TOKEN_FILE"], "web_identity_token_file");
+        let role = profile.get(&["AWS_ROLE_ARN"], "role_arn");
+        let relative_uri = variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI");
+        let full_uri = variable("AWS_CONTAINER_CREDENTIALS_FULL_URI");
+        let container_token = variable("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE");
+        let is_configured = instance
+            || (token_file.is_some() && role.is_some())
+            || relative_uri.is_some()
+            || (full_uri.is_some() && container_token.is_some());
+        let sts = variable("AWS_ENDPOINT_URL_STS").unwrap_or_else(|| default_endpoint("sts", region));
+        let metadata = variable("AWS_EC2_METADATA_SERVICE_ENDPOINT").map(|url| url.trim_end_matches('/').to_owned());
+        let settings = [
+            (Key::WebIdentityTokenFile, token_file),
+            (Key::RoleArn, role),
+            (Key::RoleSessionName, profile.get(&["AWS_ROLE_SESSION_NAME"], "role_session_name")),
+            (Key::StsEndpoint, Some(sts)),
+            (Key::ContainerCredentialsRelativeUri, relative_uri),
+            (Key::ContainerCredentialsFullUri, full_uri),
+            (Key::ContainerAuthorizationTokenFile, container_token),
+            (Key::MetadataEndpoint, metadata),
+        ];
+        // The library exposes its providers only through a store.
+        let builder = AmazonS3Builder::new().with_bucket_name("unused").with_retry(retry());
+        let given = settings.into_iter().filter_map(|(key, value)| Some((key, value?)));
+        let builder = given.fold(builder, |builder, (key, value)| builder.with_config(key, value));
+        let store = builder
+            .with_http_connector(transport.clone())
+            .build()
+            .map_err(|error| error.to_string())?;
+        Ok(Credentials {
+            temporary: is_configured.then(|| store.credentials().clone()),
+            process_output: Mutex::default(),
+        })
+    }
+
+    async fn configured_keys(&self) -> Result<Option<Arc<AwsCredential>>, String> {
+        if let Some(keys) = static_keys(|name| variable(&name.to_uppercase())) {
+            return Ok(Some(keys));
+        }
+        let profile = Profile::load()?;
+        if let Some(keys) = static_keys(|name| profile.get(&[], name)) {
+            return Ok(Some(keys));
+        }
+        match (profile.get(&[], "credential_process"), &self.temporary) {
+            (Some(command), _) => self.run_process(&command).await.map(Some),
+            (None, Some(_)) => Ok(None),
+            (None, None) if profile.settings.contains_key("role_arn") => {
+                Err("role_arn is supported only with a web identity token file: use credential_process".to_owned())
+            }
+            (None, None) => Ok(None),
+        }
+    }
+
+    async fn run_process(&self, command: &str) -> Result<Arc<AwsCredential>, String> {
+        let mut cached = self.process_output.lock().await;
+        let is_valid = |output: &ProcessOutput| {
+            let deadline = jiff::Timestamp::now().as_second() + RENEWAL_MARGIN;
+            let is_later = |text: &String| text.parse().is_ok_and(|time: jiff::Timestamp| time.as_second() > deadline);
+            output.expiration.as_ref().is_none_or(is_later)
+        };
+        let output = match cached.clone().filter(is_valid) {
+            Some(output) => output,
+            None => cached
+                .insert(run(command).await.map_err(|why| format!("credential_process: {why}"))?)
+                .clone(),
+        };
+        Ok(Arc::new(AwsCredential {
+            key_id: output.access_key_id,
+            secret_key: output.secret_access_key,
+            token: output.session_token,
+        }))
+    }
+}
+
+/// Errors quote neither the command nor its output, since both can hold secrets.
+async fn run(command: &str) -> Result<ProcessOutput, String> {
+    let words = shlex::split(command).unwrap_or_default();
+    let (program, arguments) = words.split_first().ok_or("the command is empty or has an unclosed quote")?;
+    let mut process = tokio::process::Command::new(program);
+    let running = process
+        .args(arguments)
+        .stdin(std::process::Stdio::null())
+        .kill_on_drop(true)
+        .output();
+    let output = tokio::time::timeout(PROCESS_TIMEOUT, running).await.map_err(|_| "timed out")?;
+    let output = output.map_err(|error| format!("{program}: {error}"))?;
+    if !output.status.success() {
+        return Err(format!("{program}: {}", output.status));
+    }
+    serde_json::from_slice(&output.stdout).map_err(|_| format!("{program} did not print credentials as JSON"))
+}
+
+#[async_trait::async_trait]
+impl CredentialProvider for Credentials {
+    type Credential = AwsCredential;
+
+    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
+        let failed = |text: String| object_store::Error::Generic {
+            store: "S3",
+            source: text.into(),
+        };
+        match (self.configured_keys().await.map_err(failed)?, &self.temporary) {
+            (Some(keys), _) => Ok(keys),
+            (None, Some(temporary)) => temporary.get_credential().await,
+            (None, None) => Err(failed(format!(
+                "no credentials: {CREDENTIALS_ADVICE}, or add ?credentials=instance to use the IAM instance role"
+            ))),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -90,19 +273,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sections_of_a_file() {
-        let text = "[default]\naws_access_key_id = A\n# no\n\n[ other ]\naws_access_key_id=B#=:;\nregion = eu-1\ns3 \
-                    =\n  region = no\n";
-        let value = |section, name: &str| find(text.to_owned(), section).expect("a sound file").remove(name).flatten();
-        assert_eq!(value("default", "aws_access_key_id").as_deref(), Some("A"));
-        assert_eq!(value("default", "region"), None);
-        assert_eq!(value("other", "aws_access_key_id").as_deref(), Some("B#=:;"));
+    fn profiles_are_read_as_people_save_them() {
+        let config = "\u{feff}[default]\r\nregion = eu-1\r\n# a comment\r\n\r\n[profile Other]\nREGION: eu-2\nservices = \
+                      own\naws_session_token = stale\ns3 =\n  region = no\n  addressing_style = virtual\n[services \
+                      own]\ns3 =\n  endpoint_url = http://127.0.0.1:9000\n";
+        let keys = "[ Other ]\naws_access_key_id=B#=:;\n";
+        let profile = |name| Profile::select(name, parse(config).unwrap(), parse(keys).unwrap());
+        assert_eq!(profile("default").get(&[], "region").as_deref(), Some("eu-1"));
+        assert_eq!(profile("missing").get(&[], "region"), None);
+        let other = profile("Other");
+        assert_eq!(other.get(&[], "region").as_deref(), Some("eu-2"));
+        assert_eq!(other.get(&[], "aws_access_key_id").as_deref(), Some("B#=:;"));
+        assert_eq!(other.get(&[], "aws_session_token"), None);
+        assert_eq!(other.addressing_style().as_deref(), Some("virtual"));
         assert_eq!(
-            value("other", "region").as_deref(),
-            Some("eu-1"),
-            "not that of a setting within another"
+            s3_setting(&other.services, "endpoint_url").as_deref(),
+            Some("http://127.0.0.1:9000")
         );
-        assert_eq!(value("none", "region"), None);
-        assert!(find("[default\n".to_owned(), "default").is_err());
+        assert!(parse("[default\n").is_err());
+    }
+
+    #[test]
+    fn other_partitions_have_other_domains() {
+        assert_eq!(default_endpoint("s3", "cn-north-1"), "https://s3.cn-north-1.amazonaws.com.cn");
+        assert_eq!(default_endpoint("sts", "eu-west-1"), "https://sts.eu-west-1.amazonaws.com");
     }
 }

@@ -1,6 +1,7 @@
 //! A folder of a file system, most often of another machine.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -8,7 +9,7 @@ use std::time::Duration;
 
 use url::Url;
 
-use super::{Item, Place, Upload};
+use super::{Item, Store, Upload};
 
 /// A backup holds all that a cluster does: nobody else may read it.
 const FILE_MODE: u32 = 0o600;
@@ -44,7 +45,22 @@ fn at(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-impl Place for Folder {
+impl Store for Folder {
+    fn exists(&self) -> io::Result<bool> {
+        self.root.try_exists().map_err(|error| at(&self.root, &error))
+    }
+
+    fn create_folder(&self, folder: &str) -> io::Result<()> {
+        let folder = self.root.join(folder);
+        if folder.exists() {
+            return Ok(());
+        }
+        let created = DirBuilder::new().recursive(true).mode(DIR_MODE).create(&folder);
+        created.map_err(|error| at(&folder, &error))?;
+        // Its own name, too, has to be there after a power cut.
+        sync(&self.root)
+    }
+
     fn folders(&self) -> io::Result<Vec<String>> {
         let entries = self.entries(&self.root)?;
         let folders = entries.iter().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
@@ -78,19 +94,12 @@ impl Place for Folder {
     fn write(&self, path: &str, size: u64) -> io::Result<Box<dyn Upload>> {
         let path = self.root.join(path);
         let folder = path.parent().unwrap_or(&self.root).to_owned();
-        if !folder.exists() {
-            let mut builder = DirBuilder::new();
-            builder.recursive(true).mode(DIR_MODE);
-            builder.create(&folder).map_err(|error| at(&folder, &error))?;
-            // Its own name, too, has to be there after a power cut.
-            sync(&self.root)?;
-        }
         if size > SWEEP_FROM {
             sweep(&self.entries(&folder)?);
         }
-        // Another member may be writing the same at this time.
+        // Another member may be writing the same object, and in a container every member has process ID 1.
         let mut unfinished = path.clone().into_os_string();
-        unfinished.push(format!(".{}{UNFINISHED}", std::process::id()));
+        unfinished.push(format!(".{:x}{UNFINISHED}", RandomState::new().hash_one(())));
         let unfinished = PathBuf::from(unfinished);
         let opened = OpenOptions::new()
             .write(true)

@@ -1,17 +1,24 @@
-//! Where pieces lie. Folders one level deep, and files in them that come into being whole or not at all.
+//! Where backups are stored: directories one level deep, with objects that appear completely or not at all.
 
 mod aws;
+mod cloud;
 mod folder;
-mod http;
-mod s3;
+mod location;
+mod providers;
+mod transport;
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use url::Url;
 
-use crate::ChainName;
-use crate::seal::{self, Recipients};
+use crate::object::HistoryName;
+use crate::seal::{Identities, Recipients};
+use location::Location;
+pub use location::redact;
+
+/// The suffix of encrypted objects.
+pub const ENCRYPTED: &str = ".age";
 
 /// A file of a folder.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,30 +34,48 @@ pub trait Upload: Write + Send {
     fn finish(self: Box<Self>) -> io::Result<()>;
 }
 
-/// What every kind of target does. All calls wait; errors name what they are about.
-trait Place: Send + Sync {
+/// A file system, an object store, or a simulation of one. Calls block, and errors name the object.
+pub trait Store: Send + Sync {
     fn folders(&self) -> io::Result<Vec<String>>;
+    /// The objects whose names sort after `after`.
     fn list(&self, folder: &str, after: &str) -> io::Result<Vec<Item>>;
     fn read(&self, path: &str) -> io::Result<Box<dyn Read + Send>>;
+    /// `size` is an estimate.
     fn write(&self, path: &str, size: u64) -> io::Result<Box<dyn Upload>>;
+    /// A missing object is not an error.
     fn remove(&self, path: &str) -> io::Result<()>;
+
+    fn remove_all(&self, paths: &[String]) -> io::Result<()> {
+        paths.iter().try_for_each(|path| self.remove(path))
+    }
+
+    /// False if the root directory is missing, as when a share is not mounted.
+    fn exists(&self) -> io::Result<bool> {
+        Ok(true)
+    }
+
+    /// Writes do not create directories, so that they fail when a share is unmounted.
+    fn create_folder(&self, _folder: &str) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// How many objects are worth reading at once.
+    fn parallelism(&self) -> usize {
+        4
+    }
 }
 
 /// A place for backups. Cheap to clone, to be used from any thread.
 #[derive(Clone)]
 pub struct Target {
-    place: Arc<dyn Place>,
+    store: Arc<dyn Store>,
+    /// Without credentials, parameters or history.
     url: String,
-    /// The URL names this chain of the target.
-    chain: Option<ChainName>,
-    /// Who can read what is written; everybody if there are none.
+    history: Option<HistoryName>,
     recipients: Recipients,
-    /// A file with the keys for what is read.
-    identity: Option<String>,
+    identities: Arc<Identities>,
+    warnings: Vec<String>,
 }
-
-/// What encrypted pieces have behind their names. Nobody else needs to know of it.
-const SEALED: &str = ".age";
 
 /// A target's URL, with a file that holds the keys of its pieces.
 pub fn with_identity(url: &str, file: &str) -> String {
@@ -62,43 +87,68 @@ pub fn with_identity(url: &str, file: &str) -> String {
 }
 
 impl Target {
-    /// The place that a URL names, or a chain in it. Nothing is asked of it yet.
+    /// The target that a URL names, or one history in it. Sends no request.
     ///
     /// # Errors
-    /// In words for whoever gave the URL.
+    /// The URL or the store's configuration is invalid.
     pub fn open(text: &str) -> Result<Target, String> {
-        let wanted = "a backup's URL is file:///path or s3://bucket/prefix";
-        let mut url = Url::parse(text).map_err(|error| format!("{text}: {error}: {wanted}"))?;
-        let last = url.path().trim_end_matches('/').rsplit('/').next().and_then(ChainName::parse);
-        if last.is_some()
-            && let Ok(mut path) = url.path_segments_mut()
-        {
-            path.pop_if_empty().pop();
-        }
-        let place: Arc<dyn Place> = match url.scheme() {
-            "file" => Arc::new(folder::Folder::new(&url).map_err(|why| format!("{text}: {why}: {wanted}"))?),
-            "s3" => Arc::new(s3::S3::new(&url).map_err(|why| format!("{text}: {why}"))?),
-            other => return Err(format!("{text}: {other}:// is not known here: {wanted}")),
+        let wanted = "a backup's URL is file:///path, s3://bucket/prefix, gs://bucket/prefix or az://container/prefix";
+        let shown = redact(text);
+        let mut location = Location::parse(text).map_err(|error| format!("{shown}: {error}: {wanted}"))?;
+        let identities = Arc::new(Identities::new(location.take_all("identity")));
+        let store: Arc<dyn Store> = match location.url.scheme() {
+            "file" => Arc::new(folder::Folder::new(&location.url).map_err(|why| format!("{shown}: {why}: {wanted}"))?),
+            "s3" | "gs" | "az" => Arc::new(providers::open(&mut location).map_err(|why| format!("{shown}: {why}"))?),
+            other => return Err(format!("{shown}: {other}:// is not supported: {wanted}")),
         };
-        let identity = url
-            .query_pairs()
-            .find(|(key, _)| key == "identity")
-            .map(|(_, file)| file.into_owned());
-        // How a place is reached is nothing that names it.
-        url.set_query(None);
         Ok(Target {
-            place,
-            url: url.as_str().trim_end_matches('/').to_owned(),
-            chain: last,
-            recipients: Recipients::default(),
-            identity,
+            history: location.history,
+            identities,
+            warnings: location.warnings(),
+            ..Target::on(store, location.url.as_str().trim_end_matches('/'))
         })
+    }
+
+    /// A target on any store; `url` appears in messages.
+    pub fn on(store: Arc<dyn Store>, url: &str) -> Target {
+        Target {
+            store,
+            url: url.to_owned(),
+            history: None,
+            recipients: Recipients::default(),
+            identities: Arc::default(),
+            warnings: Vec::new(),
+        }
     }
 
     /// The same place, where what is written is encrypted.
     #[must_use]
     pub fn sealed_for(self, recipients: Recipients) -> Target {
         Target { recipients, ..self }
+    }
+
+    /// The same target, restricted to one history or to none.
+    #[must_use]
+    pub fn with_history(&self, history: Option<HistoryName>) -> Target {
+        Target { history, ..self.clone() }
+    }
+
+    /// The history that the URL names.
+    pub fn history(&self) -> Option<HistoryName> {
+        self.history
+    }
+
+    pub fn recipients(&self) -> &Recipients {
+        &self.recipients
+    }
+
+    /// The parts of the URL that have no effect.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    pub fn store(&self) -> &dyn Store {
+        &*self.store
     }
 
     /// Whether a text looks like a URL of a target rather than like the name of a file.
@@ -111,20 +161,55 @@ impl Target {
     /// # Errors
     /// What the target says.
     pub fn folders(&self) -> io::Result<Vec<String>> {
-        match self.chain {
-            Some(chain) => Ok(vec![chain.to_string()]),
-            None => self.place.folders(),
+        match self.history {
+            Some(history) => Ok(vec![history.to_string()]),
+            None => self.store.folders(),
         }
     }
 
-    /// The files of a folder whose names come after this one, by name. A folder that is not there has none.
+    /// The objects of a history after this name, sorted, by their stored names.
+    ///
+    /// # Errors
+    /// The store's.
+    pub fn objects(&self, history: HistoryName, after: &str) -> io::Result<Vec<Item>> {
+        let mut items = self.store.list(&history.to_string(), after)?;
+        items.sort_unstable();
+        Ok(items)
+    }
+
+    /// Reads an object by its stored name, decrypting it if necessary.
+    ///
+    /// # Errors
+    /// The store's. `PermissionDenied` without the right key; `InvalidData` if the encryption is corrupt.
+    pub fn open_object(&self, path: &str) -> io::Result<Box<dyn Read + Send>> {
+        let object = self.store.read(path)?;
+        match path.ends_with(ENCRYPTED) {
+            true => self.identities.open(&format!("{self}/{path}"), object),
+            false => Ok(object),
+        }
+    }
+
+    /// Writes an object in an existing directory, encrypting it if its stored name says so.
+    ///
+    /// # Errors
+    /// The store's.
+    pub fn create_object(&self, path: &str, size: u64) -> io::Result<Box<dyn Upload>> {
+        let upload = self.store.write(path, size)?;
+        if path.ends_with(ENCRYPTED) {
+            self.recipients.seal(upload)
+        } else {
+            Ok(upload)
+        }
+    }
+
+    /// As [`Target::objects`], but by names without the suffix of encryption, as are the following functions.
     ///
     /// # Errors
     /// What the target says.
     pub fn list(&self, folder: &str, after: &str) -> io::Result<Vec<Item>> {
-        let mut items = self.place.list(folder, after)?;
+        let mut items = self.store.list(folder, after)?;
         for item in &mut items {
-            if let Some(bare) = item.name.strip_suffix(SEALED) {
+            if let Some(bare) = item.name.strip_suffix(ENCRYPTED) {
                 item.name.truncate(bare.len());
             }
         }
@@ -138,25 +223,13 @@ impl Target {
     /// # Errors
     /// What the target says.
     pub fn read(&self, path: &str) -> io::Result<Box<dyn Read + Send>> {
-        let sealed = format!("{path}{SEALED}");
         let is_missing = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
-        match &self.identity {
-            Some(identity) => match self.place.read(&sealed) {
-                Ok(file) => seal::open(&sealed, identity, file),
-                Err(error) if is_missing(&error) => self.place.read(path),
-                Err(error) => Err(error),
-            },
-            None => {
-                self.place
-                    .read(path)
-                    .map_err(|error| match is_missing(&error) && self.place.read(&sealed).is_ok() {
-                        true => io::Error::new(
-                            io::ErrorKind::PermissionDenied,
-                            format!("{self}/{sealed} is encrypted: --identity=FILE names the key"),
-                        ),
-                        false => error,
-                    })
+        match self.open_object(path) {
+            Err(plain) if is_missing(&plain) => {
+                let encrypted = self.open_object(&format!("{path}{ENCRYPTED}"));
+                encrypted.map_err(|error| if is_missing(&error) { plain } else { error })
             }
+            opened => opened,
         }
     }
 
@@ -165,10 +238,9 @@ impl Target {
     /// # Errors
     /// What the target says.
     pub fn write(&self, path: &str, size: u64) -> io::Result<Box<dyn Upload>> {
-        if self.recipients.is_empty() {
-            return self.place.write(path, size);
-        }
-        self.recipients.seal(self.place.write(&format!("{path}{SEALED}"), size)?)
+        self.store.create_folder(path.rsplit_once('/').map_or("", |(folder, _)| folder))?;
+        let suffix = if self.recipients.is_empty() { "" } else { ENCRYPTED };
+        self.create_object(&format!("{path}{suffix}"), size)
     }
 
     /// Writes a file at once.
@@ -186,8 +258,7 @@ impl Target {
     /// # Errors
     /// What the target says.
     pub fn remove(&self, path: &str) -> io::Result<()> {
-        self.place.remove(&format!("{path}{SEALED}"))?;
-        self.place.remove(path)
+        self.store.remove_all(&[format!("{path}{ENCRYPTED}"), path.to_owned()])
     }
 }
 

@@ -1,9 +1,9 @@
 //! Commands for members and what they keep.
 
-use compat::cobra::{Command, Flag, Kind};
+use compat::cobra::{Arguments, Command, Flag, Kind};
 
 use super::{MAINTENANCE, flag, revision, switch, text};
-use crate::{Run, cluster, endpoint, maintenance, replace, snapshot};
+use crate::{Run, backup, cluster, endpoint, import, maintenance, replace, snapshot};
 
 pub const ALARM: Command<Run> = Command {
     group: MAINTENANCE,
@@ -105,6 +105,10 @@ Adds the new one as a learner, prints what to start it with, waits until it has 
 removes the
 old one. Stopped anywhere, it goes on where it was when it is given again with the same words.",
             flags: &[
+                switch(
+                    "dry-run",
+                    "check the arguments and the members, print the steps, and change nothing",
+                ),
                 text("name", "name of the new member, if it is not to be that of the old one"),
                 text("peer-urls", "peer URLs of the new member, with commas between them"),
             ],
@@ -124,6 +128,26 @@ pub const SNAPSHOT: Command<Run> = Command {
         Command {
             run: Some(snapshot::SAVE),
             ..Command::new("save <filename>", "Saves an endpoint's database to a file")
+        },
+        Command {
+            long: "Puts missing keys of a snapshot file back into a running cluster.
+
+Existing keys are kept unless --overwrite is given. Imported keys get new revisions. A key whose lease has expired is \
+skipped.",
+            flags: &[
+                switch("dry-run", "print what would be written, and write nothing"),
+                text(
+                    "kubernetes-namespace",
+                    "import only this Kubernetes namespace and the objects in it",
+                ),
+                switch("overwrite", "also replace keys that exist with another value"),
+                text("prefix", "import the keys that begin with this (required; empty means all keys)"),
+            ],
+            run: Some(import::IMPORT),
+            ..Command::new(
+                "import <filename> --prefix <prefix> [options]",
+                "Puts missing keys back from a snapshot",
+            )
         },
         // etcdutl's, under the names that they had in etcdctl up to 3.5 and still have in handbooks.
         Command {
@@ -156,4 +180,25 @@ pub const DOWNGRADE: Command<Run> = Command {
         },
     ],
     ..Command::new("downgrade <TARGET_VERSION>", "Downgrades")
+};
+
+pub const BACKUP: Command<Run> = Command {
+    group: MAINTENANCE,
+    persistent: &[ALL_MEMBERS],
+    commands: &[
+        Command {
+            arguments: Arguments::Exactly(0),
+            run: Some(backup::NOW),
+            ..Command::new(
+                "now",
+                "Uploads a snapshot and all pending writes, and waits until the target has them",
+            )
+        },
+        Command {
+            arguments: Arguments::Exactly(0),
+            run: Some(backup::STATUS),
+            ..Command::new("status", "Shows what is restorable; fails if the backup is more than 60 s behind")
+        },
+    ],
+    ..Command::new("backup <subcommand>", "Continuous backups (etcd --backup-to)")
 };

@@ -43,6 +43,9 @@ pub struct Log {
     pub written: Option<u64>,
     /// The changes of members in it.
     pub changes: Vec<Entry>,
+    pub committed: u64,
+    /// The term and checksum of each entry.
+    pub digests: Vec<(u64, u32)>,
 }
 
 /// A database whose pages are all sound.
@@ -58,6 +61,7 @@ pub struct Database {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Found {
     pub dir: PathBuf,
+    pub wal_dir: PathBuf,
     /// Who it is, if the log says it.
     pub identity: Option<(ClusterId, MemberId)>,
     pub log: Result<Log, String>,
@@ -67,16 +71,17 @@ pub struct Found {
 impl Found {
     /// # Errors
     /// Only when the member runs: what it holds changes then.
-    pub fn look(disk: &DynDisk, dir: &Path) -> Result<Found, Failure> {
+    pub fn look(disk: &DynDisk, dir: &Path, separate_wal: Option<&Path>) -> Result<Found, Failure> {
         let path = files::database_of(dir);
         files::check_free(disk, &path)?;
         let database = database(disk, &path).map_err(|failure| failure.text);
         let held = database.as_ref().ok().map(|database| database.last.index);
-        let wal_dir = wal_dir(dir);
+        let wal_dir = separate_wal.map_or_else(|| wal_dir(dir), Path::to_owned);
         Ok(Found {
             dir: dir.to_owned(),
             identity: identity(disk, &wal_dir),
             log: log(disk, &wal_dir, held),
+            wal_dir,
             database,
         })
     }
@@ -146,12 +151,12 @@ fn identity(disk: &DynDisk, wal_dir: &Path) -> Option<(ClusterId, MemberId)> {
     }
 }
 
-/// The entries of a log behind a disk snapshot, and that snapshot's place: the newest one that a database with the
+/// The content of a WAL after a disk snapshot, and that snapshot's place: the newest one that a database with the
 /// effects up to `held` has; without a database the oldest.
 ///
 /// # Errors
 /// What is wrong with the log.
-pub fn entries(disk: &DynDisk, wal_dir: &Path, held: Option<u64>) -> Result<(Place, Vec<Entry>), String> {
+pub fn entries(disk: &DynDisk, wal_dir: &Path, held: Option<u64>) -> Result<(Place, wal::ReadOutcome), String> {
     let mut snapshots = wal::valid_snapshots(disk, wal_dir).map_err(|error| error.to_string())?;
     let first = wal::segments(disk, wal_dir)
         .ok()
@@ -172,17 +177,21 @@ pub fn entries(disk: &DynDisk, wal_dir: &Path, held: Option<u64>) -> Result<(Pla
         term: start.term.unwrap_or(0),
         index: start.index.unwrap_or(0),
     };
-    Ok((place, read.entries))
+    Ok((place, read))
 }
 
 fn log(disk: &DynDisk, wal_dir: &Path, held: Option<u64>) -> Result<Log, String> {
     if !disk.exists(wal_dir).unwrap_or(false) {
-        return Err(format!(
-            "missing (if it lies elsewhere, by --wal-dir, link it to {})",
-            wal_dir.display()
-        ));
+        return Err(format!("{} is missing", wal_dir.display()));
     }
-    let (start, mut entries) = entries(disk, wal_dir, held)?;
+    let (start, read) = entries(disk, wal_dir, held)?;
+    let (committed, mut entries) = (read.hard_state.commit.unwrap_or(0), read.entries);
+    let digest = |entry: &Entry| {
+        // etcd releases encode the same initial membership differently.
+        let data = entry.data.as_deref().filter(|_| entry.term > Some(1));
+        (entry.term.unwrap_or(0), crc32c::crc32c(data.unwrap_or_default()))
+    };
+    let digests = entries.iter().map(digest).collect();
     let last = entries.last().map_or(start, Place::of);
     entries.retain(|entry| entry.r#type.unwrap_or(0) != 0);
     let files = wal::segments(disk, wal_dir).unwrap_or_default();
@@ -195,6 +204,8 @@ fn log(disk: &DynDisk, wal_dir: &Path, held: Option<u64>) -> Result<Log, String>
         last,
         written: times.max(),
         changes: entries,
+        committed: committed.max(held.unwrap_or(0)),
+        digests,
     })
 }
 

@@ -5,13 +5,15 @@
 //! that turns up again is kept out.
 
 mod choice;
+mod divergence;
 mod found;
+mod steps;
 
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use api::MemberId;
 use backup::Moment;
+use backup::state::Bookmark;
 use member::bootstrap::at_rest::AtRest;
 use member::cluster::{Member, State};
 use world::{DynDisk, OpenMode};
@@ -19,6 +21,7 @@ use world::{DynDisk, OpenMode};
 use self::choice::{Choice, of_one_cluster};
 use self::found::{Found, entries, wal_dir};
 use crate::log::Tell;
+use crate::print::shell_word;
 use crate::progress::Progress;
 use crate::restore::{Restore, Until, copy, restore_from};
 use crate::{Failure, files};
@@ -36,10 +39,22 @@ pub struct Recover {
     pub bump_revision: u64,
 }
 
+/// Further flags of `recover`.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    pub wal_dir: Option<PathBuf>,
+    /// One for each of `Recover::compare`, or none.
+    pub compare_wal_dirs: Vec<PathBuf>,
+    pub name: Option<String>,
+    pub is_dry_run: bool,
+}
+
 /// A database at rest with the log that carries it on.
 pub struct Remains {
     database: PathBuf,
     log: Option<PathBuf>,
+    /// The backup history that the old cluster wrote.
+    pub(crate) origin: Option<Bookmark>,
 }
 
 impl Remains {
@@ -59,7 +74,7 @@ impl Remains {
         let broken = |error: &dyn std::fmt::Display| Failure::new(format!("{}: {error}", log.display()));
         let mut database = AtRest::open(disk, path).map_err(|error| broken(&error))?;
         let held = database.applied().0.0;
-        let (_, entries) = entries(disk, log, Some(held)).map_err(|error| broken(&error))?;
+        let entries = entries(disk, log, Some(held)).map_err(|error| broken(&error))?.1.entries;
         let (all, mut progress) = (entries.len() as u64, Progress::new("applying"));
         for (entry, at) in entries.iter().zip(0..) {
             if entry.index.unwrap_or(0) <= held {
@@ -80,8 +95,15 @@ impl Remains {
 /// # Errors
 /// Why not. The data directories are as they were, always.
 pub fn recover(disk: &DynDisk, what: &Recover, tell: Tell) -> Result<String, Failure> {
-    let dirs = [&what.data_dir].into_iter().chain(&what.compare);
-    let found = dirs.map(|dir| Found::look(disk, dir)).collect::<Result<Vec<Found>, _>>()?;
+    recover_with(disk, what, &Options::default(), tell)
+}
+
+/// As [`recover`].
+///
+/// # Errors
+/// As [`recover`].
+pub fn recover_with(disk: &DynDisk, what: &Recover, options: &Options, tell: Tell) -> Result<String, Failure> {
+    let found = examine(disk, what, options)?;
     let ours = of_one_cluster(&found);
     let Some(choice) = Choice::make(&ours) else {
         let report = report(&found, &ours, &State::default());
@@ -89,41 +111,144 @@ pub fn recover(disk: &DynDisk, what: &Recover, tell: Tell) -> Result<String, Fai
             .advise(format!("{report}Restore the last snapshot or backup: etcdutl snapshot restore")));
     };
     let report = report(&found, &ours, &choice.state);
+    if let Some(why) = divergence::find(&ours, &choice) {
+        return Err(refuse_divergent(&why, &ours, &report));
+    }
     if choice.has_quorum() {
         return Err(refuse_with_quorum(&choice, &ours, &report));
     }
-    let Some(own) = own(&found[0], &choice) else {
-        return Err(Failure::new("the database names no member").advise(report));
+    let own = match &options.name {
+        Some(name) => choice.state.members.values().find(|member| member.name == *name),
+        None => own(&found[0], &choice),
     };
+    let Some(own) = own else {
+        let named = options.name.as_ref().map(|name| format!(" {name:?}")).unwrap_or_default();
+        return Err(Failure::new(format!("the database names no member{named}")).advise(report));
+    };
+    let output = what.output_dir.clone().unwrap_or_else(|| match steps::is_fixed(&what.data_dir) {
+        true => what.data_dir.join("recovered"),
+        false => steps::with_suffix(&what.data_dir, ".recovered"),
+    });
+    let outcome = match options.is_dry_run {
+        true => format!("Dry run: {} would hold a new cluster of one: {}", output.display(), called(own)),
+        false => build(disk, &choice, own, &output, what.bump_revision, tell)?,
+    };
+    let (taken, lost, doubts) = (taken(&choice), lost(&choice), doubts(disk, &found, own, options));
+    let commands = steps::file_commands(&what.data_dir, separate_wal(&found[0]).as_deref(), &output);
+    let next = steps::describe(&commands, own, &choice.state);
+    Ok(format!("{report}\n{taken}\n{lost}\n{doubts}\n{outcome}. {next}"))
+}
+
+/// A mistyped directory must not count as a lost member.
+fn examine(disk: &DynDisk, what: &Recover, options: &Options) -> Result<Vec<Found>, Failure> {
+    let wal_dirs = &options.compare_wal_dirs;
+    if !wal_dirs.is_empty() && wal_dirs.len() != what.compare.len() {
+        return Err(Failure::arguments(
+            "give one --compare-wal-dir for each --compare, in the same order",
+        ));
+    }
+    let exists = |path: &Path| disk.exists(path).unwrap_or(false);
+    if let Some(dir) = [&what.data_dir]
+        .into_iter()
+        .chain(&options.wal_dir)
+        .chain(wal_dirs)
+        .find(|dir| !exists(dir))
+    {
+        return Err(Failure::new(format!("{} does not exist", dir.display()))
+            .advise("Check the path. If its disk is lost, create the directory empty"));
+    }
+    if let Some(dir) = what.compare.iter().find(|dir| !exists(&dir.join("member"))) {
+        let text = format!("--compare={}: not a data directory: it has no member subdirectory", dir.display());
+        return Err(Failure::new(text).advise("Check the path. If that member's data is lost, leave it out"));
+    }
+    let others = what.compare.iter().enumerate().map(|(at, dir)| (dir, wal_dirs.get(at)));
+    let dirs = [(&what.data_dir, options.wal_dir.as_ref())].into_iter().chain(others);
+    dirs.map(|(dir, wal_dir)| Found::look(disk, dir, wal_dir.map(PathBuf::as_path)))
+        .collect()
+}
+
+/// The WAL directory, if it is given or linked outside `member`.
+fn separate_wal(found: &Found) -> Option<PathBuf> {
+    let (real, member) = (found.wal_dir.canonicalize().ok()?, found.dir.join("member").canonicalize());
+    let is_linked = found.wal_dir == wal_dir(&found.dir);
+    let is_inside = member.is_ok_and(|member| real.starts_with(member));
+    (!is_inside).then(|| if is_linked { real } else { found.wal_dir.clone() })
+}
+
+/// Writes the new data directory, and says what it holds.
+fn build(
+    disk: &DynDisk,
+    choice: &Choice<'_>,
+    own: &Member,
+    output: &Path,
+    bump_revision: u64,
+    tell: Tell,
+) -> Result<String, Failure> {
     let name = if own.name.is_empty() { "default" } else { &own.name };
-    let output = what.output_dir.clone().unwrap_or_else(|| beside(&what.data_dir));
-    let urls = own.peer_urls.join(",");
     let initial: Vec<String> = own.peer_urls.iter().map(|url| format!("{name}={url}")).collect();
     let restore = Restore {
         snapshot: files::database_of(&choice.database.dir),
         until: Until::Newest,
         name: name.to_owned(),
-        data_dir: Some(output.clone()),
+        data_dir: Some(output.to_owned()),
         wal_dir: None,
         initial_cluster: initial.join(","),
         // Another one than any before, so that no member of the old cluster takes this for its own.
         initial_cluster_token: format!("recovered-{}-{}-{}", own.id, choice.reach.term, choice.reach.index),
-        initial_advertise_peer_urls: urls,
+        initial_advertise_peer_urls: own.peer_urls.join(","),
         skip_hash_check: true,
-        bump_revision: what.bump_revision,
-        mark_compacted: what.bump_revision > 0,
+        bump_revision,
+        mark_compacted: bump_revision > 0,
     };
+    // Without the state file, the new cluster's backup history has no parent, and a restore asks which is meant.
+    let state = backup::state::State::load(disk, &choice.database.dir.join("member")).unwrap_or_default();
+    let index = choice.reach.index;
     let remains = Remains {
         database: restore.snapshot.clone(),
-        log: choice.log.map(|found| wal_dir(&found.dir)),
+        log: choice.log.map(|found| found.wal_dir.clone()),
+        origin: state.verified.map(|bookmark| Bookmark { index, ..bookmark }),
     };
     let ready = restore_from(disk, &restore, remains, tell)?;
-    let (taken, lost) = (taken(&choice), lost(&choice));
-    let next = next(&what.data_dir, &output, own, &choice.state);
     Ok(format!(
-        "{report}\n{taken}\n{lost}\n\n{} holds a new cluster of one: {name}, at revision {}. {next}",
+        "{} holds a new cluster of one: {name}, at revision {}",
         output.display(),
         ready.revision
+    ))
+}
+
+/// What the operator must rule out before using the result.
+fn doubts(disk: &DynDisk, found: &[Found], own: &Member, options: &Options) -> String {
+    let without_wal = found
+        .iter()
+        .filter(|found| found.database.is_ok() && !disk.exists(&found.wal_dir).unwrap_or(true));
+    let warn = |found: &Found| {
+        format!(
+            "Warning: {} has no WAL, so its newest writes are missing. If the member has a --wal-dir, do not use this \
+             result: recover again with --wal-dir or --compare-wal-dir.\n",
+            found.dir.display()
+        )
+    };
+    let mut text: String = without_wal.map(warn).collect();
+    if found[0].member().is_none() && options.name.is_none() {
+        let (dir, name) = (found[0].dir.display(), called(own));
+        text += &format!("Warning: no WAL says which member {dir} was. If not {name}, recover again with --name.\n");
+    }
+    text
+}
+
+fn refuse_divergent(why: &str, ours: &[&Found], report: &str) -> Failure {
+    let command = |found: &&Found| {
+        let wal_dir = separate_wal(found).map(|dir| format!(" --wal-dir={}", shell_word(dir.display())));
+        format!(
+            "\n  etcdutl recover --data-dir={}{}",
+            shell_word(found.dir.display()),
+            wal_dir.unwrap_or_default()
+        )
+    };
+    Failure::new(format!("the directories hold different histories: {why}")).advise(format!(
+        "{report}Members were probably restarted on empty or rolled back disks. Do not start them together. Copy every \
+         directory, then recover from the one whose revision shows the data that you want:{}",
+        ours.iter().map(command).collect::<String>()
     ))
 }
 
@@ -138,12 +263,6 @@ fn own<'f>(first: &Found, choice: &'f Choice<'_>) -> Option<&'f Member> {
         .and_then(known)
         .or_else(taken)
         .or_else(|| choice.state.members.values().next())
-}
-
-fn beside(data_dir: &Path) -> PathBuf {
-    let mut name: OsString = data_dir.into();
-    name.push(".recovered");
-    name.into()
 }
 
 fn called(member: &Member) -> String {
@@ -197,8 +316,8 @@ fn refuse_with_quorum(choice: &Choice<'_>, ours: &[&Found], report: &str) -> Fai
     let voters = choice.state.members.values().filter(|member| !member.is_learner);
     let others = voters.filter(|member| !choice.whole.contains(&member.id()));
     let replace = others.map(|member| {
-        let urls = member.peer_urls.join(",");
-        format!("\n  etcdctl member replace {} --peer-urls={urls}", called(member))
+        let urls = shell_word(member.peer_urls.join(","));
+        format!("\n  etcdctl member replace {} --peer-urls={urls}", shell_word(called(member)))
     });
     let replace: String = replace.collect();
     let then = if replace.is_empty() {
@@ -236,36 +355,7 @@ fn lost(choice: &Choice<'_>) -> String {
     });
     let lost: Vec<&Member> = choice.lost.iter().collect();
     format!(
-        "Lost at most: what was acknowledged behind that entry{when}, by {} without the others.",
+        "Lost at most: what was acknowledged after that entry{when}, by {} without the others.",
         listed(&lost)
     )
-}
-
-/// The commands that lead back to a cluster.
-fn next(data_dir: &Path, output: &Path, own: &Member, state: &State) -> String {
-    let (old, new) = (data_dir.display(), output.display());
-    let others = state.members.values().filter(|member| member.id != own.id && !member.is_learner);
-    let add = others.map(|member| {
-        let (name, urls) = (called(member), member.peer_urls.join(","));
-        format!("\n  etcdctl member add {name} --learner --peer-urls={urls}")
-    });
-    let add: String = add.collect();
-    // Root makes it for a service that has a user of its own.
-    let give = if files::owner(data_dir) == files::owner(output) {
-        String::new()
-    } else {
-        format!("\n  chown -R --reference={old} {new}")
-    };
-    let mut text = format!(
-        "Next, put it in the place of the old one, and start {} as ever:{give}\n  mv {old} {old}.lost\n  mv {new} \
-         {old}",
-        called(own)
-    );
-    if !add.is_empty() {
-        text += &format!(
-            "\nThen add the others, one after another. Start each with an empty data directory and what the command \
-             prints, and give it its vote (etcdctl member promote) before the next:{add}"
-        );
-    }
-    text + "\n"
 }

@@ -42,7 +42,7 @@ pub fn copy(from: &dyn DiskFile, to: &dyn DiskFile, len: u64) -> Result<[u8; 32]
 }
 
 /// Hashes a file from its beginning on, up to each of these places in turn.
-fn hash(file: &dyn DiskFile, ends: impl Iterator<Item = u64>) -> io::Result<[u8; 32]> {
+pub fn hash(file: &dyn DiskFile, ends: impl Iterator<Item = u64>) -> io::Result<[u8; 32]> {
     let (mut hash, mut piece, mut at) = (Sha256::new(), vec![0; PIECE], 0);
     for end in ends {
         while at < end {

@@ -38,11 +38,13 @@ pub fn make_ready(
         let failure = files::refused(&error, path);
         failure.advise(format!(
             "{} is damaged, or is no snapshot, or was copied while a member wrote to it: restore another copy",
-            restore.snapshot.display()
+            backup::target::redact(&restore.snapshot.to_string_lossy())
         ))
     })?;
     let damaged = |error: PageError| Failure::new(error.to_string());
-    let found = Found::read(&db.begin_read()).map_err(damaged)?;
+    // A store without keys is at revision 1. etcd's tool counts a snapshot file of one as revision 0.
+    let base = i64::from(restore.snapshot.to_str().is_some_and(backup::Target::is_url));
+    let found = Found::read(&db.begin_read(), base).map_err(damaged)?;
     let Some(found) = found else {
         let text = format!("{} is a database, but none of etcd", restore.snapshot.display());
         return Err(Failure::new(text));
@@ -75,14 +77,14 @@ struct Found {
 
 impl Found {
     /// `None` if this is not etcd's.
-    fn read(tx: &ReadTx) -> Result<Option<Found>, PageError> {
+    fn read(tx: &ReadTx, base: i64) -> Result<Option<Found>, PageError> {
         let (Some(keys), Some(meta)) = (tx.bucket(Bucket::Key.name())?, tx.bucket(Bucket::Meta.name())?) else {
             return Ok(None);
         };
         let newest = keys.cursor().last()?.and_then(|(key, _)| RevisionKey::parse(key));
         // Of a key that was deleted and compacted away only the compaction knows the revision.
         let compacted = meta.get(schema::SCHEDULED_COMPACT)?.and_then(RevisionKey::parse);
-        let revision = newest.max(compacted).map_or(0, |at| at.revision.main);
+        let revision = newest.max(compacted).map_or(base, |at| at.revision.main);
         let mut members = Vec::new();
         if let Some(bucket) = tx.bucket(Bucket::Members.name())? {
             let mut cursor = bucket.cursor();

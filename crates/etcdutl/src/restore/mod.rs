@@ -4,14 +4,15 @@
 //! refused. The snapshot is read once: what is copied is hashed on the way, and only the pages that name the members
 //! are written anew.
 
-mod ahead;
 mod copy;
 mod database;
-mod moment;
+mod identity;
 
 use std::path::{Path, PathBuf};
 
 use backup::Target;
+use backup::state::{Bookmark, State};
+use backup::target::redact;
 use compat::initial_cluster::InitialCluster;
 use compat::url;
 use compat::zap::{Field, Level, display, field};
@@ -19,21 +20,20 @@ use member::bootstrap::restore::{Beginning, unfinished_log};
 use member::bootstrap::{Config, OpenError};
 use world::{DiskFile, DynDisk, OpenMode};
 
+use crate::backup::{Catalog, Reached, Selection};
 use crate::log::Tell;
 use crate::recover::Remains;
 use crate::{Failure, files};
 
-pub(crate) use ahead::read_piece;
-pub(crate) use copy::copy;
+pub use crate::backup::Until;
+pub(crate) use copy::{copy, hash};
 pub use database::Ready;
-pub use moment::Until;
-use moment::Wanted;
-pub(crate) use moment::unreachable;
+use identity::Identity;
 
 /// The hash that `snapshot save` puts behind the database, in bytes.
-const HASH_BYTES: u64 = 32;
+pub(crate) const HASH_BYTES: u64 = 32;
 /// Databases end at a multiple of this, so what is over is a hash.
-const SECTOR: u64 = 512;
+pub(crate) const SECTOR: u64 = 512;
 /// Where the database is until it is whole. A server deletes what it finds under such a name.
 const UNFINISHED: &str = "db.tmp.restore";
 
@@ -61,7 +61,33 @@ pub struct Restore {
 /// # Errors
 /// The reason. Nothing is left behind then, and what was there before is as it was.
 pub fn restore(disk: &DynDisk, restore: &Restore, tell: Tell) -> Result<Ready, Failure> {
-    restore_source(disk, restore, None, tell)
+    match restore.snapshot.to_str().filter(|text| Target::is_url(text)) {
+        Some(url) => Ok(restore_backup(disk, restore, &crate::backup::open(url, tell)?, None, tell)?.0),
+        None => restore_source(disk, restore, || Source::file(disk, restore), tell).map(|(ready, _)| ready),
+    }
+}
+
+/// Restores `restore.until` of a backup. `start_revision` overrides the revision that the bump would give.
+///
+/// # Errors
+/// As [`restore`].
+pub fn restore_backup(
+    disk: &DynDisk,
+    restore: &Restore,
+    target: &Target,
+    start_revision: Option<i64>,
+    tell: Tell,
+) -> Result<(Ready, Reached), Failure> {
+    let source = || {
+        let catalog = Catalog::open(target.clone())?;
+        Ok(Source::Backup(Box::new(FromBackup {
+            selection: catalog.select(restore.until)?,
+            catalog,
+            start_revision,
+        })))
+    };
+    let (ready, reached) = restore_source(disk, restore, source, tell)?;
+    Ok((ready, reached.expect("a backup has a moment")))
 }
 
 /// Restores what is left of a member.
@@ -69,24 +95,29 @@ pub fn restore(disk: &DynDisk, restore: &Restore, tell: Tell) -> Result<Ready, F
 /// # Errors
 /// As [`restore`].
 pub fn restore_from(disk: &DynDisk, restore: &Restore, remains: Remains, tell: Tell) -> Result<Ready, Failure> {
-    restore_source(disk, restore, Some(Source::Remains(remains)), tell)
+    restore_source(disk, restore, || Ok(Source::Remains(remains)), tell).map(|(ready, _)| ready)
 }
 
-fn restore_source(disk: &DynDisk, restore: &Restore, source: Option<Source>, tell: Tell) -> Result<Ready, Failure> {
+fn restore_source(
+    disk: &DynDisk,
+    restore: &Restore,
+    source: impl FnOnce() -> Result<Source, Failure>,
+    tell: Tell,
+) -> Result<(Ready, Option<Reached>), Failure> {
     if (restore.bump_revision > 0) != restore.mark_compacted {
         return Err(Failure::arguments("--mark-compacted required if --revision-bump > 0"));
     }
     let config = config(restore, tell)?;
-    let beginning = Beginning::of(&config).map_err(refused)?;
+    let mut beginning = Beginning::of(&config).map_err(refused)?;
     let made_folder = check_target(disk, &config, restore)?;
     let places = places(&restore.snapshot, &config);
     tell(Level::Info, "restoring snapshot", &places);
-    let source = source.map_or_else(|| Source::open(disk, restore), Ok)?;
-    let filled = fill(disk, &config, &beginning, &source, restore, tell);
+    let source = source()?;
+    let filled = fill(disk, &config, &mut beginning, &source, restore, tell);
     if filled.is_err() {
         clean(disk, &config, made_folder);
     }
-    let ready = filled?;
+    let (ready, reached) = filled?;
     for member in &beginning.members {
         let fields = [
             display("cluster-id", &beginning.cluster_id),
@@ -96,9 +127,9 @@ fn restore_source(disk: &DynDisk, restore: &Restore, source: Option<Source>, tel
         tell(Level::Info, "added member", &fields);
     }
     tell(Level::Info, "restored snapshot", &places);
-    warn(restore, &beginning, &ready, tell);
+    warn(restore, &beginning, &ready, reached.is_some(), tell);
     warn_of_owner(&config, tell);
-    Ok(ready)
+    Ok((ready, reached))
 }
 
 fn config(restore: &Restore, tell: Tell) -> Result<Config, Failure> {
@@ -142,7 +173,7 @@ fn check_target(disk: &DynDisk, config: &Config, restore: &Restore) -> Result<bo
 
 fn places(snapshot: &Path, config: &Config) -> [Field<'static>; 4] {
     [
-        display("path", &snapshot.display()),
+        display("path", &redact(&snapshot.to_string_lossy())),
         display("wal-dir", &config.wal_dir().display()),
         display("data-dir", &config.data_dir.display()),
         display("snap-dir", &config.snap_dir().display()),
@@ -152,28 +183,50 @@ fn places(snapshot: &Path, config: &Config) -> [Field<'static>; 4] {
 /// Where the database comes from.
 enum Source {
     File(Snapshot),
-    Backup(Box<Wanted>),
+    Backup(Box<FromBackup>),
     Remains(Remains),
 }
 
-impl Source {
-    fn open(disk: &DynDisk, restore: &Restore) -> Result<Source, Failure> {
-        match restore.snapshot.to_str().filter(|text| Target::is_url(text)) {
-            Some(url) => Ok(Source::Backup(Box::new(Wanted::find(url, restore.until)?))),
-            None if restore.until != Until::Newest => Err(Failure::arguments(
-                "--to-revision and --to-time choose a moment of a backup: a snapshot file holds only one",
-            )),
-            None => Ok(Source::File(Snapshot::open(disk, restore)?)),
-        }
-    }
+struct FromBackup {
+    catalog: Catalog,
+    selection: Selection,
+    start_revision: Option<i64>,
+}
 
-    /// Makes the database under this name; gives whether its bytes are known to be right.
-    fn fetch(&self, disk: &DynDisk, path: &Path, restore: &Restore, tell: Tell) -> Result<bool, Failure> {
-        match self {
-            Source::File(snapshot) => snapshot.copy(disk, path, restore),
-            Source::Backup(wanted) => wanted.fetch(disk, path, tell).map(|()| true),
-            Source::Remains(remains) => remains.fetch(disk, path).map(|()| true),
+impl Source {
+    fn file(disk: &DynDisk, restore: &Restore) -> Result<Source, Failure> {
+        let path = &restore.snapshot;
+        if disk.list(path).is_ok() {
+            let url = std::path::absolute(path).unwrap_or_else(|_| path.clone());
+            return Err(Failure::new(format!("{} is a directory", path.display()))
+                .advise(format!("To restore a continuous backup, give its URL: file://{}", url.display())));
         }
+        if restore.until != Until::Newest {
+            return Err(Failure::arguments(
+                "--to-revision and --to-time choose a moment of a backup: a snapshot file holds only one",
+            ));
+        }
+        Ok(Source::File(Snapshot::open(disk, restore)?))
+    }
+}
+
+impl FromBackup {
+    /// Gives the cluster the ID of the moment reached; returns how much its revision is raised.
+    fn settle(
+        &self,
+        beginning: &mut Beginning,
+        reached: &Reached,
+        restore: &Restore,
+        tell: Tell,
+    ) -> Result<u64, Failure> {
+        let identity = Identity {
+            beginning,
+            reached,
+            histories: &self.catalog.all,
+        };
+        let start = identity.start_revision(restore.bump_revision, self.start_revision, tell)?;
+        beginning.cluster_id = identity.cluster_id(start);
+        Ok(start.abs_diff(reached.revision))
     }
 }
 
@@ -248,23 +301,38 @@ impl Snapshot {
 fn fill(
     disk: &DynDisk,
     config: &Config,
-    beginning: &Beginning,
+    beginning: &mut Beginning,
     source: &Source,
     restore: &Restore,
     tell: Tell,
-) -> Result<Ready, Failure> {
+) -> Result<(Ready, Option<Reached>), Failure> {
     beginning.write(disk, config).map_err(refused)?;
     let unfinished = config.snap_dir().join(UNFINISHED);
     let failed = |action| {
         let path = unfinished.clone();
         move |error| Failure::new(compat::errno::at_path(action, &path, &error))
     };
-    let is_sound = source.fetch(disk, &unfinished, restore, tell)?;
-    let ready = database::make_ready(disk, &unfinished, beginning, restore, is_sound)?;
+    let (mut restore, mut reached) = (restore.clone(), None);
+    let (is_sound, origin) = match source {
+        Source::File(snapshot) => (snapshot.copy(disk, &unfinished, &restore)?, None),
+        Source::Remains(remains) => remains.fetch(disk, &unfinished).map(|()| (true, remains.origin.clone()))?,
+        Source::Backup(backup) => {
+            let reached = reached.insert(backup.selection.fetch(disk, &unfinished, tell)?);
+            restore.bump_revision = backup.settle(beginning, reached, &restore, tell)?;
+            restore.mark_compacted = restore.bump_revision > 0;
+            beginning.rewrite_log(disk, config).map_err(refused)?;
+            (true, Some(Bookmark::new(reached.history, reached.index)))
+        }
+    };
+    if let Some(origin) = origin {
+        let saved = State::restored_from(origin).save(disk, &config.member_dir());
+        saved.map_err(|error| Failure::new(compat::errno::at_path("write", &config.member_dir(), &error)))?;
+    }
+    let ready = database::make_ready(disk, &unfinished, beginning, &restore, is_sound)?;
     // From here on a member starts on it.
     disk.rename(&unfinished, &config.db_path()).map_err(failed("rename"))?;
     disk.sync_dir(&config.snap_dir()).map_err(failed("sync"))?;
-    Ok(ready)
+    Ok((ready, reached))
 }
 
 /// Removes what an unfinished restore has made, the database first: it makes a directory whole. What can't be removed
@@ -282,14 +350,14 @@ fn clean(disk: &DynDisk, config: &Config, made_folder: bool) {
 }
 
 /// Tells of what hurts later if nobody thinks of it now.
-fn warn(restore: &Restore, beginning: &Beginning, ready: &Ready, tell: Tell) {
+fn warn(restore: &Restore, beginning: &Beginning, ready: &Ready, has_own_id: bool, tell: Tell) {
     if restore.bump_revision == 0 {
         let advice = "revisions go on where the snapshot was taken: clients that saw newer ones (watches, caches, \
                       Kubernetes) would miss changes. Recommended for a cluster that was in use: restore with \
                       --bump-revision=1000000000 --mark-compacted";
         tell(Level::Warn, advice, &[field("revision", ready.revision)]);
     }
-    if beginning.members.iter().any(|member| ready.old_members.contains(&member.id())) {
+    if !has_own_id && beginning.members.iter().any(|member| ready.old_members.contains(&member.id())) {
         let advice = "the new cluster has the ids of the old one: a member of the old one that still runs would be \
                       taken for its own. Make sure that none does, or restore with another --initial-cluster-token";
         tell(Level::Warn, advice, &[display("cluster-id", &beginning.cluster_id)]);

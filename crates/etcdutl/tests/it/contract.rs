@@ -38,7 +38,7 @@ fn collect(command: &Command<Run>, above: &str, usages: &mut BTreeSet<String>, f
 
 /// What etcd does not have: commands, and flags of commands that it has.
 const OWN_COMMANDS: &[&str] = &["etcdutl backup", "etcdutl recover"];
-const OWN_FLAGS: &[&str] = &["identity", "to-revision", "to-time"];
+const OWN_FLAGS: &[&str] = &["identity", "start-revision", "to-index", "to-revision", "to-time"];
 
 #[test]
 fn commands_and_flags() {

@@ -8,7 +8,7 @@ use api::pb::raftpb::{Entry, EntryType, HardState};
 use api::pb::walpb;
 use backend::{Backend, Batch, Bucket, Options, schema};
 use bytes::Bytes;
-use etcdutl::recover::{Recover, recover};
+use etcdutl::recover::{self, Recover, recover, recover_with};
 use etcdutl::restore::{Restore, restore};
 use etcdutl::status::status;
 use etcdutl::{Failure, log};
@@ -349,4 +349,73 @@ fn a_member_that_runs_is_left_alone() {
     let held = Backend::open(&disk(), &all.database(0), Options::default()).unwrap();
     refused(all.recover(&[0]), &["is in use by"]);
     drop(held);
+}
+
+#[test]
+fn members_that_restarted_empty_are_another_history() {
+    let all = Disaster::of(3, "a");
+    all.put(0, 7);
+    let words = [
+        "different histories",
+        "a quorum of the other directories lacks",
+        "etcdutl recover --data-dir=",
+    ];
+    refused(all.recover(&[0, 1, 2]), &words);
+    all.append(1, &[(EntryType::EntryNormal, Bytes::new())]);
+    refused(all.recover(&[0, 1]), &["different entries at Raft index 4"]);
+}
+
+fn plan(all: &Disaster, data_dir: &Path, compare: &[PathBuf], options: &recover::Options) -> Result<String, Failure> {
+    let what = Recover {
+        data_dir: data_dir.to_owned(),
+        compare: compare.to_vec(),
+        output_dir: Some(all.folder.path().join("new")),
+        bump_revision: 1000,
+    };
+    recover_with(&disk(), &what, options, log::nowhere)
+}
+
+#[test]
+fn a_mistyped_directory_is_refused_and_a_dry_run_writes_nothing() {
+    let all = Disaster::of(3, "a");
+    let dry_run = recover::Options {
+        is_dry_run: true,
+        ..Default::default()
+    };
+    refused(plan(&all, &all.dir(0), &[all.dir(9)], &dry_run), &["not a data directory"]);
+    refused(plan(&all, &all.dir(9), &[all.dir(0)], &dry_run), &["does not exist"]);
+    says(&plan(&all, &all.dir(0), &[], &dry_run).unwrap(), &["Dry run", "mv "]);
+    assert!(!all.folder.path().join("new").exists());
+}
+
+#[test]
+fn the_printed_commands_run_with_a_separate_wal_and_odd_names() {
+    let all = Disaster::of(3, "a");
+    all.put(0, 4);
+    let (data, wal) = (all.folder.path().join("it's data"), all.folder.path().join("the $wal"));
+    fs::rename(all.dir(0).join("member/wal"), &wal).unwrap();
+    fs::rename(all.dir(0), &data).unwrap();
+    let mut options = recover::Options {
+        is_dry_run: true,
+        ..Default::default()
+    };
+    says(&plan(&all, &data, &[], &options).unwrap(), &["has no WAL", "--name"]);
+
+    (options.wal_dir, options.is_dry_run) = (Some(wal.clone()), false);
+    let said = plan(&all, &data, &[], &options).unwrap();
+    assert_eq!(all.kept(), 4);
+    let steps = said
+        .split("Next, ")
+        .nth(1)
+        .unwrap()
+        .lines()
+        .skip(1)
+        .take_while(|line| line.starts_with("  "));
+    let script = steps.collect::<Vec<_>>().join("\n");
+    assert!(
+        std::process::Command::new("sh").args(["-ec", &script]).status().unwrap().success(),
+        "{script}"
+    );
+    refused(plan(&all, &data, &[], &options), &["nothing is lost: 1 of 1 voters"]);
+    assert!(wal.join("lost").exists() && data.join("member.lost/snap/db").exists());
 }

@@ -54,7 +54,7 @@ impl Applier {
         let cluster = &self.parts.cluster;
         done.removed_self |= cluster.is_removed(cluster.local_id());
         done.applied = index;
-        self.parts.progress.set_applied(index, term);
+        self.parts.progress.set_applied(index, term, self.parts.writer.revision());
         Ok(())
     }
 

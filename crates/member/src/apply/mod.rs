@@ -89,7 +89,7 @@ pub struct Applier {
 impl Applier {
     pub fn new(parts: Parts) -> Applier {
         let (index, term) = parts.snapshot;
-        parts.progress.set_applied(index, term);
+        parts.progress.set_applied(index, term, parts.writer.revision());
         Applier {
             last: parts.snapshot,
             snapshot_at: index,
@@ -134,7 +134,9 @@ impl Applier {
             done.applied = entry.index;
             // Readers have to find the effects before they learn of the index, and the index before the answer is
             // given.
-            self.parts.progress.set_applied(entry.index, entry.term);
+            self.parts
+                .progress
+                .set_applied(entry.index, entry.term, self.parts.writer.revision());
         }
         if self.version_look.is_zero() {
             self.look_at_version(now)?;

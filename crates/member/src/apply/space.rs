@@ -108,8 +108,8 @@ impl Space {
     }
 }
 
-/// Whose alarm may end: this member's once there is room again, and, where it leads, that of a member which was
-/// removed.
+/// Whose alarm may end: this member's once there is room again, and, where it leads, that of an ID which is no
+/// member: one that was removed, or that came with a restored database.
 fn without_cause(parts: &Parts) -> Option<MemberId> {
     if !parts.alarms.no_space() {
         return None;
@@ -119,8 +119,10 @@ fn without_cause(parts: &Parts) -> Option<MemberId> {
         return Some(local);
     }
     let leads = parts.progress.leader() == local.0;
+    // ID 0 names no member: an operator has raised that alarm.
+    let is_gone = |id: MemberId| id.0 != 0 && parts.cluster.member(id).is_none();
     let mut raised = parts.alarms.list(AlarmType::Nospace).into_iter().filter(|_| leads);
-    raised.find_map(|alarm| Some(MemberId(alarm.member_id)).filter(|id| parts.cluster.is_removed(*id)))
+    raised.find_map(|alarm| Some(MemberId(alarm.member_id)).filter(|id| is_gone(*id)))
 }
 
 fn is_raised(parts: &Parts) -> bool {

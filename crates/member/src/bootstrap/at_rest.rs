@@ -124,6 +124,10 @@ impl AtRest {
         Ok(())
     }
 
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
     /// The newest revision.
     pub fn revision(&self) -> i64 {
         self.store.revision()

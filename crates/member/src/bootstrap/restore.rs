@@ -62,6 +62,40 @@ impl Beginning {
         if let Some(parent) = wal_dir.parent() {
             make_folder(disk, parent)?;
         }
+        let snapshot = self.disk_snapshot();
+        snapshot.write_file(disk, &config.snap_dir(), &mut |_| {})?;
+        let unfinished = unfinished_log(&wal_dir);
+        self.write_log(disk, config, &unfinished, &snapshot)?;
+        disk.rename(&unfinished, &wal_dir).map_err(|error| OpenError::Disk {
+            path: wal_dir.clone(),
+            error,
+        })?;
+        sync_folders(disk, config)
+    }
+
+    /// Gives the WAL that [`Beginning::write`] has created another cluster ID. At no time is there no WAL, so a
+    /// restore that is killed is still refused by a server.
+    ///
+    /// # Errors
+    /// From the disk.
+    pub fn rewrite_log(&self, disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
+        let (wal_dir, unfinished) = (config.wal_dir(), unfinished_log(&config.wal_dir()));
+        self.write_log(disk, config, &unfinished, &self.disk_snapshot())?;
+        let names = wal::segments(disk, &unfinished)?;
+        let replace = || {
+            for name in names.iter().map(ToString::to_string) {
+                disk.rename(&unfinished.join(&name), &wal_dir.join(&name))?;
+            }
+            disk.sync_dir(&wal_dir)?;
+            disk.remove_dir_all(&unfinished)
+        };
+        replace().map_err(|error| OpenError::Disk {
+            path: wal_dir.clone(),
+            error,
+        })
+    }
+
+    fn disk_snapshot(&self) -> DiskSnapshot {
         // The v2 store has names only from members that have started.
         let unnamed = |member: &Member| Member {
             name: String::new(),
@@ -72,15 +106,7 @@ impl Beginning {
             ..State::default()
         };
         let (index, term) = self.applied();
-        let snapshot = DiskSnapshot::of(&state, index, term);
-        snapshot.write_file(disk, &config.snap_dir(), &mut |_| {})?;
-        let unfinished = unfinished_log(&wal_dir);
-        self.write_log(disk, config, &unfinished, &snapshot)?;
-        disk.rename(&unfinished, &wal_dir).map_err(|error| OpenError::Disk {
-            path: wal_dir.clone(),
-            error,
-        })?;
-        sync_folders(disk, config)
+        DiskSnapshot::of(&state, index, term)
     }
 
     fn write_log(&self, disk: &DynDisk, config: &Config, dir: &Path, snapshot: &DiskSnapshot) -> Result<(), OpenError> {

@@ -1,44 +1,136 @@
-//! The snapshots of a backup, and what they make superfluous.
+//! Streams a snapshot from a pinned view of the database, without letting a slow target fill the database.
+//!
+//! While a view is pinned, the pages that it reaches cannot be reused, so the file grows with every rewrite. When that
+//! growth matters, or the upload stalls, the rest of the image moves to an unlinked file and the view is released.
 
+use std::fs::File;
 use std::io;
 use std::ops::ControlFlow;
-use std::time::Duration;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::time::{Duration, Instant};
 
 use backend::{Bucket, ReadView, RevisionKey, schema};
-use backup::{Chain, ChainName, Moment, SnapshotName, Target, snapshot};
+use backup::uploader::Position;
+use backup::{Target, snapshot};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use super::hold::has_room;
 use crate::node::Node;
 use crate::threads::CommitCommand;
 
 /// How much of the database is read at once.
 const CHUNK: usize = 1 << 20;
+/// The database may grow by this fraction of its remaining quota while a view is pinned.
+const HEADROOM_SHARE: u64 = 4;
+/// A stalled upload must not hold up defragmentation for longer.
+const STALL: Duration = Duration::from_secs(5);
+/// The spool file is synced in steps, so that its dirty pages do not delay the WAL's fsync.
+const SYNC_BYTES: u64 = 16 << 20;
 
-/// Writes a snapshot of the newest moment, streaming; the pages of that moment stay in the file until it is done.
-pub fn take(node: &Node, target: &Target, chain: ChainName, now: u64) -> io::Result<SnapshotName> {
-    let (done, committed) = oneshot::channel();
-    let stopped = || io::Error::other("the member is stopping");
-    node.committer.send(CommitCommand::Commit(done)).map_err(|_| stopped())?;
-    committed.blocking_recv().map_err(|_| stopped())?;
-    let view = node.backend.view().committed();
-    let (index, _) = view.applied().ok_or_else(|| io::Error::other("the database is empty"))?;
-    let name = SnapshotName {
-        index: index.0,
-        // Nothing in it is newer than its name says.
-        taken: Moment::from_millis(now + 999),
-        revision: revision(&view).map_err(io::Error::other)?,
-    };
-    let size = view.image_size();
-    let mut writer = snapshot::Writer::new(target.write(&format!("{chain}/{name}"), size)?);
-    let (mut at, mut piece) = (0, vec![0; CHUNK]);
-    while at < size {
-        let len = usize::try_from(size - at).map_or(CHUNK, |left| left.min(CHUNK));
-        view.read_image(at, &mut piece[..len]).map_err(io::Error::other)?;
-        writer.write(&piece[..len])?;
-        at += len as u64;
+enum Source {
+    View(ReadView),
+    Spool(File),
+    Abandoned(String),
+}
+
+struct Image {
+    source: Source,
+    size: u64,
+    uploaded: u64,
+    progressed: Instant,
+    max_database_size: u64,
+}
+
+/// The snapshot in progress.
+#[derive(Default)]
+pub struct Pinned(Mutex<Option<Image>>);
+
+impl Pinned {
+    pub fn pin(&self, node: &Node) -> io::Result<Position> {
+        let (done, committed) = oneshot::channel();
+        let stopped = || io::Error::other("the member is stopping");
+        node.committer.send(CommitCommand::Commit(done)).map_err(|_| stopped())?;
+        committed.blocking_recv().map_err(|_| stopped())?;
+        let view = node.backend.view().committed();
+        let (index, _) = view.applied().ok_or_else(|| io::Error::other("the database is empty"))?;
+        let revision = revision(&view).map_err(io::Error::other)?;
+        let database_size = node.backend.size();
+        *self.0.lock() = Some(Image {
+            size: view.image_size(),
+            source: Source::View(view),
+            uploaded: 0,
+            progressed: Instant::now(),
+            max_database_size: database_size + node.quota.bytes().saturating_sub(database_size) / HEADROOM_SHARE,
+        });
+        let index = index.0;
+        Ok(Position { index, revision })
     }
-    writer.finish()?;
-    Ok(name)
+
+    pub fn release(&self) {
+        *self.0.lock() = None;
+    }
+
+    pub fn upload(&self, target: &Target, path: &str) -> io::Result<()> {
+        let size = self.0.lock().as_ref().map_or(0, |image| image.size);
+        let mut writer = snapshot::Writer::new(target.create_object(path, size)?);
+        let mut buffer = vec![0; CHUNK];
+        while let Some(len) = self.read(&mut buffer)? {
+            writer.write(&buffer[..len])?;
+        }
+        self.release();
+        writer.finish()
+    }
+
+    fn read(&self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
+        let mut image = self.0.lock();
+        let image = image.as_mut().ok_or_else(|| io::Error::other("no view is pinned"))?;
+        let chunk = &mut buffer[..(image.size - image.uploaded).min(CHUNK as u64) as usize];
+        match &image.source {
+            _ if chunk.is_empty() => return Ok(None),
+            Source::View(view) => view.read_image(image.uploaded, chunk).map_err(io::Error::other)?,
+            Source::Spool(file) => file.read_exact_at(chunk, image.uploaded)?,
+            Source::Abandoned(reason) => return Err(io::Error::other(reason.clone())),
+        }
+        (image.uploaded, image.progressed) = (image.uploaded + chunk.len() as u64, Instant::now());
+        Ok(Some(chunk.len()))
+    }
+
+    /// Whether the view should be released now. Never blocks.
+    pub fn is_in_the_way(&self, database_size: u64) -> bool {
+        let is_costly = |image: &Image| database_size > image.max_database_size || image.progressed.elapsed() > STALL;
+        let image = self.0.try_lock();
+        let image = image.as_ref().and_then(|image| image.as_ref());
+        image.is_some_and(|image| matches!(image.source, Source::View(_)) && is_costly(image))
+    }
+
+    /// Releases the view. Without room for the rest of the image, the snapshot fails and is retried later.
+    pub fn spool(&self, directory: &Path) {
+        if let Some(image) = self.0.lock().as_mut()
+            && let Source::View(view) = &image.source
+        {
+            let abandon = |error| format!("the target is too slow, and the snapshot cannot be spooled: {error}");
+            let file = spool(view, image.uploaded, image.size, directory).map_err(abandon);
+            image.source = file.map_or_else(Source::Abandoned, Source::Spool);
+        }
+    }
+}
+
+fn spool(view: &ReadView, from: u64, size: u64, directory: &Path) -> io::Result<File> {
+    if !has_room(directory, size - from) {
+        return Err(io::Error::other("it would leave less than a quarter of the data disk free"));
+    }
+    let (file, mut buffer) = (tempfile::tempfile_in(directory)?, vec![0; CHUNK]);
+    for at in (from..size).step_by(CHUNK) {
+        let chunk = &mut buffer[..(size - at).min(CHUNK as u64) as usize];
+        view.read_image(at, chunk).map_err(io::Error::other)?;
+        file.write_all_at(chunk, at)?;
+        if (at - from + CHUNK as u64).is_multiple_of(SYNC_BYTES) {
+            file.sync_data()?;
+        }
+    }
+    Ok(file)
 }
 
 /// The newest revision of a committed state.
@@ -54,35 +146,4 @@ fn revision(view: &ReadView) -> Result<i64, backend::BackendError> {
         ControlFlow::Break(())
     })?;
     Ok(newest.max(compacted).map_or(1, |at| at.revision.main))
-}
-
-/// Removes what no moment of the last `keep` needs, in this chain and in those before it.
-pub fn remove_old(target: &Target, current: ChainName, keep: Duration, now: u64) -> io::Result<usize> {
-    let until = now.saturating_sub(u64::try_from(keep.as_millis()).unwrap_or(u64::MAX));
-    let chain = Chain::list(target, current)?;
-    let is_old = |snapshot: &&SnapshotName| snapshot.taken.millis() <= until;
-    let Some(base) = chain.snapshots.iter().rev().find(is_old) else {
-        return Ok(0);
-    };
-    let old = |name: &dyn std::fmt::Display, chain: ChainName| format!("{chain}/{name}");
-    let snapshots = chain.snapshots.iter().filter(|snapshot| snapshot.index < base.index);
-    // Snapshots first: entries that lead from none are no damage.
-    let mut removed: Vec<String> = snapshots.map(|name| old(name, current)).collect();
-    removed.extend(
-        chain
-            .logs
-            .iter()
-            .filter(|log| log.last <= base.index)
-            .map(|name| old(name, current)),
-    );
-    let before = |name: &ChainName| name.cluster == current.cluster && name.begun < current.begun;
-    for name in Chain::names(target)?.into_iter().filter(before) {
-        let chain = Chain::list(target, name)?;
-        removed.extend(chain.snapshots.iter().map(|piece| old(piece, name)));
-        removed.extend(chain.logs.iter().map(|piece| old(piece, name)));
-    }
-    for path in &removed {
-        target.remove(path)?;
-    }
-    Ok(removed.len())
 }

@@ -47,7 +47,8 @@ fn entry(flag: &Flag, out: &mut String) {
         | Bind::Uint(_)
         | Bind::Uint32(_)
         | Bind::Uint64(_)
-        | Bind::Duration(_) => {
+        | Bind::Duration(_)
+        | Bind::Period(_) => {
             format!(" '{}'", flag.default)
         }
         Bind::Removed => String::new(),

@@ -12,7 +12,7 @@ use client::srv::Resolver;
 use compat::{errno, initial_cluster, url};
 use std::net::UdpSocket;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Component, Path};
 
 /// Everything the server needs to begin.
 #[derive(Clone)]
@@ -144,6 +144,30 @@ fn fill_in(config: &mut Config) {
         config.data_dir = format!("{}.etcd", config.name);
         log::warn("'data-dir' was empty; using default", &[field("data-dir", &config.data_dir)]);
     }
+    use_fallback_dir(config);
+}
+
+/// The container image's working directory is `/`, and that of etcd's image is `/var/lib/etcd`. A relative path must
+/// find a volume of either layout, or the member would start empty.
+fn use_fallback_dir(config: &mut Config) {
+    let Some(base) = std::env::var_os("QUORATE_FALLBACK_DIR") else {
+        return;
+    };
+    let base = Path::new(&base);
+    if !base.is_dir() || !std::env::current_dir().is_ok_and(|dir| dir == Path::new("/")) {
+        return;
+    }
+    let resolve = |path: &mut String, has_data: fn(&Path) -> bool| {
+        let (here, there) = (Path::new(path), base.join(&path));
+        let top = here.components().find(|part| *part != Component::CurDir);
+        let is_mounted = top.is_some_and(|top| Path::new(&top).exists());
+        if !path.is_empty() && here.is_relative() && !has_data(here) && (has_data(&there) || !is_mounted) {
+            *path = there.display().to_string();
+            log::info("using QUORATE_FALLBACK_DIR for a relative path", &[field("path", &*path)]);
+        }
+    };
+    resolve(&mut config.data_dir, |dir| dir.join("member").exists());
+    resolve(&mut config.wal_dir, has_log);
 }
 
 /// The address this machine has on its default route. Connecting a datagram socket sends nothing; it only chooses the

@@ -58,6 +58,11 @@ pub(super) fn apply(config: &mut Config, environment: &[(String, String)]) -> Re
         match flag.set(config, value) {
             Ok(()) => {
                 config.set.insert(flag.name);
+                let value = if flag.name == "backup-to" {
+                    &backup::target::redact(value)
+                } else {
+                    value
+                };
                 log::info(
                     "recognized and used environment variable",
                     &[field("variable-name", &variable), field("variable-value", value)],

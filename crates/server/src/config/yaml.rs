@@ -320,7 +320,15 @@ impl Contents {
             (Bind::Bool(slot), _) => *slot(config) = boolean(&node, name)?,
             (Bind::Int(slot), _) => *slot(config) = number(&node, name, "int")?,
             (Bind::Int64(slot), _) => *slot(config) = number(&node, name, "int64")?,
-            (Bind::Duration(slot), _) => *slot(config) = GoDuration::from_nanos(number(&node, name, "time.Duration")?),
+            (Bind::Period(slot), _)
+                if let Value::Text(text) = &node.value
+                    && let Ok(period) = GoDuration::parse_with_days(text) =>
+            {
+                *slot(config) = period;
+            }
+            (Bind::Duration(slot) | Bind::Period(slot), _) => {
+                *slot(config) = GoDuration::from_nanos(number(&node, name, "time.Duration")?)
+            }
             (Bind::Uint(slot), _) => *slot(config) = number(&node, name, "uint")?,
             (Bind::Uint64(slot), _) => *slot(config) = number(&node, name, "uint64")?,
             (Bind::Uint32(slot), _) => *slot(config) = number(&node, name, "uint32")?,

@@ -1,4 +1,4 @@
-//! Every method of etcd 3.7.4, in one list, for routes and counters; a test checks it against the contract.
+//! Every method of etcd 3.7.4 and our own, in one list, for routes and counters; a test checks it against the contract.
 
 use member::propose::Body;
 
@@ -45,6 +45,8 @@ pub enum Method {
     Resign,
     Lock,
     Unlock,
+    BackupStatus,
+    BackupSnapshot,
 }
 
 /// Who sends how many messages.
@@ -82,7 +84,12 @@ pub struct Entry {
 impl Entry {
     /// Whether its counters are shown before its first call: services that Go registers late are not.
     pub fn counted_from_start(&self) -> bool {
-        self.service != ELECTION && self.service != LOCK
+        self.service != ELECTION && self.service != LOCK && !self.is_own()
+    }
+
+    /// Whether etcd lacks it.
+    pub fn is_own(&self) -> bool {
+        self.service.starts_with("quorate.")
     }
 }
 
@@ -122,6 +129,7 @@ const AUTH: &str = "etcdserverpb.Auth";
 const HEALTH: &str = "grpc.health.v1.Health";
 const ELECTION: &str = "v3electionpb.Election";
 const LOCK: &str = "v3lockpb.Lock";
+const BACKUP: &str = "quorate.v1.Backup";
 
 /// The list. A method's place in it is its number.
 pub const METHODS: &[Entry] = &[
@@ -178,6 +186,8 @@ pub const METHODS: &[Entry] = &[
     unary(ELECTION, "Resign", Method::Resign),
     unary(LOCK, "Lock", Method::Lock),
     unary(LOCK, "Unlock", Method::Unlock),
+    unary(BACKUP, "Status", Method::BackupStatus),
+    unary(BACKUP, "Snapshot", Method::BackupSnapshot),
 ];
 
 #[cfg(test)]
@@ -209,7 +219,10 @@ mod tests {
                 (path, m.shape.label().to_owned(), m.counted_from_start())
             })
             .collect();
-        assert_eq!(expected, ours);
         assert_eq!(ours.len(), METHODS.len(), "a method stands twice in the list");
+        assert_eq!(
+            expected,
+            ours.into_iter().filter(|(path, ..)| !path.starts_with("/quorate.")).collect()
+        );
     }
 }

@@ -3,6 +3,7 @@
 //! Handlers take bytes and give bytes; they know no transport.
 
 mod auth;
+mod backup;
 mod downgrade;
 mod election;
 mod gateway;
@@ -170,6 +171,8 @@ fn dispatch(node: &Arc<Node>, entry: &'static Entry, caller: Caller, message: By
         Method::UserAdd => later(watched, auth::add_user(own(), caller, message)),
         Method::UserChangePassword => later(watched, auth::change_password(own(), caller, message)),
         Method::Auth(body) => later(watched, auth::propose(own(), caller, body, message)),
+        Method::BackupStatus => later(watched, for_root(own(), caller, backup::status(own()))),
+        Method::BackupSnapshot => later(watched, for_root(own(), caller, backup::snapshot(own()))),
         Method::HealthCheck => ready(watched, health::check(message)),
         Method::HealthList => ready(watched, health::list()),
         Method::Lock => later(watched, lock::lock(inner(caller), message)),
@@ -256,7 +259,7 @@ async fn serve_stream(
 /// What a learner answers: it may be far behind, so nothing that has to be of now.
 fn serves_as_learner(method: Method, message: Option<&Bytes>) -> bool {
     match method {
-        Method::Status | Method::Snapshot => true,
+        Method::Status | Method::Snapshot | Method::BackupStatus | Method::BackupSnapshot => true,
         Method::HealthCheck | Method::HealthList | Method::HealthWatch => true,
         // What can't be read is refused by its handler.
         Method::Range => {

@@ -82,6 +82,8 @@ pub struct Node {
     pub(crate) transport: OnceLock<peer::Transport>,
     /// There only with `--enable-distributed-tracing`.
     pub(crate) tracer: OnceLock<Tracer>,
+    /// Set only with `--backup-to`.
+    pub(crate) backup: OnceLock<crate::backup::Handle>,
 
     pub(crate) leadership: Leadership,
     pub(crate) learner_limit: LearnerLimit,

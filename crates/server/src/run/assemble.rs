@@ -131,6 +131,7 @@ fn take_apart(
         peers,
         transport: OnceLock::new(),
         tracer: OnceLock::new(),
+        backup: OnceLock::new(),
         leadership: Leadership::default(),
         learner_limit: LearnerLimit {
             own: config.max_learners as usize,

@@ -173,11 +173,14 @@ impl Working {
 
 /// Starts the continuous backup, if there is to be one.
 fn back_up(node: &Arc<Node>, config: &Config, settings: Settings) -> Result<Option<Backup>, RunError> {
-    let Some(lag) = settings.backup else { return Ok(None) };
+    let Some(hold) = settings.backup else { return Ok(None) };
     let wanted = backup::Settings {
         target: config.backup_target().map_err(RunError::Backup)?,
         interval: config.backup_interval.to_std(),
         keep: config.backup_keep.to_std(),
+        member_dir: settings.snap_dir.with_file_name(""),
+        wal_dir: settings.wal_dir,
+        disk: settings.disk,
     };
-    Ok(Some(backup::start(node.clone(), wanted, lag, settings.disk, settings.wal_dir)?))
+    Ok(Some(backup::start(node.clone(), wanted, hold)?))
 }

@@ -23,7 +23,7 @@ pub(super) fn chores(chores: &Receiver<Chore>, log: &Baton<LogMachine>, settings
                 let needed = settings
                     .backup
                     .as_ref()
-                    .map_or(0, |lag| lag.segments(&settings.disk, &settings.wal_dir));
+                    .map_or(0, |hold| hold.segments(&settings.disk, &settings.wal_dir));
                 let wals = if settings.max_wals == 0 { 0 } else { settings.max_wals.max(needed) };
                 let snapshots = settings.max_snapshots;
                 match member::snapshot::purge(&settings.disk, &settings.wal_dir, &settings.snap_dir, wals, snapshots) {

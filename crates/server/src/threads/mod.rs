@@ -36,7 +36,7 @@ use self::compact::{Upcoming, compact};
 use self::heartbeats::Heartbeats;
 use self::log::Gathered;
 use self::shrink::Shrinking;
-use crate::backup::Lag;
+use crate::backup::WalHold;
 use crate::log::field;
 use crate::node::Node;
 use crate::report::applied::Told;
@@ -137,7 +137,7 @@ pub struct Settings {
     pub max_wals: usize,
     pub max_snapshots: usize,
     /// What a backup still needs of the log.
-    pub backup: Option<Arc<Lag>>,
+    pub backup: Option<Arc<WalHold>>,
     pub tick: Duration,
     pub batch_interval: Duration,
     pub compaction_pause: Duration,

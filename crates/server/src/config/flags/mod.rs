@@ -39,6 +39,8 @@ pub enum Bind {
     Uint64(Slot<u64>),
     /// A duration with its unit.
     Duration(Slot<GoDuration>),
+    /// A duration that may also be given in days or weeks, and as text in the configuration file.
+    Period(Slot<GoDuration>),
     /// Any text.
     Text(Slot<String>),
     /// One text of a few.

@@ -26,15 +26,15 @@ pub(super) const OWN: &[Flag] = &[
     ),
     flag(
         "backup-interval",
-        Duration(|c| &mut c.backup_interval),
+        Period(|c| &mut c.backup_interval),
         "6h0m0s",
-        "Time between two snapshots of the continuous backup. A restore applies all entries since one of them.",
+        "Time between two snapshots of the continuous backup, such as 6h or 1d. An idle cluster takes none.",
     ),
     flag(
         "backup-keep",
-        Duration(|c| &mut c.backup_keep),
+        Period(|c| &mut c.backup_keep),
         "168h0m0s",
-        "For how long back the continuous backup can be restored to any moment; older pieces are removed.",
+        "Retention of the continuous backup, such as 72h or 7d. Older snapshots and segments are deleted.",
     ),
     flag(
         "backup-recipients",
@@ -46,7 +46,7 @@ pub(super) const OWN: &[Flag] = &[
         "backup-to",
         Text(|c| &mut c.backup_to),
         "",
-        "Back up continuously to this place, such as file:///mnt/backups; any number of members may. Empty turns it \
-         off.",
+        "Back up continuously to this URL: file:///path, s3://bucket/prefix, gs://bucket/prefix or \
+         az://container/prefix. Set it on every member. Empty disables backups.",
     ),
 ];

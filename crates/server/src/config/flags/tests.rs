@@ -29,7 +29,7 @@ fn type_text(flag: &Flag) -> String {
         Bind::Uint(_) => "uint".to_owned(),
         Bind::Uint32(_) => "uint32".to_owned(),
         Bind::Uint64(_) => "uint64".to_owned(),
-        Bind::Duration(_) => "duration".to_owned(),
+        Bind::Duration(_) | Bind::Period(_) => "duration".to_owned(),
         Bind::Text(_) => "string".to_owned(),
         Bind::Choice(choices, _) => format!("enum {}", choices.join("|")),
         Bind::Choices(choices, _) => format!("enum-list {}", choices.join("|")),
@@ -53,7 +53,7 @@ fn yaml_type_text(flag: &Flag) -> &'static str {
         (_, _, Bind::Uint(_)) => "uint",
         (_, _, Bind::Uint32(_)) => "uint32",
         (_, _, Bind::Uint64(_)) => "uint64",
-        (_, _, Bind::Duration(_)) => "int nanoseconds",
+        (_, _, Bind::Duration(_) | Bind::Period(_)) => "int nanoseconds",
         (_, _, Bind::Text(_) | Bind::Choice(..)) => "string",
         (_, _, Bind::List(_) | Bind::Set(_) | Bind::Choices(..)) => "list of string",
         (_, _, Bind::Gates(_)) => "string Name=bool,...",
@@ -195,7 +195,7 @@ fn a_file_says_what_the_command_line_says() {
             Bind::Int(_) | Bind::Int64(_) | Bind::Uint(_) | Bind::Uint32(_) | Bind::Uint64(_) => {
                 ("7".to_owned(), "7".to_owned())
             }
-            Bind::Duration(_) => ("7ns".to_owned(), "7".to_owned()),
+            Bind::Duration(_) | Bind::Period(_) => ("7ns".to_owned(), "7".to_owned()),
             Bind::Text(_) => quoted("some text"),
             Bind::Choice(choices, _) => quoted(choices[choices.len() - 1]),
             Bind::Choices(choices, _) => listed(choices[0]),

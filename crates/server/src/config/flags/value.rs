@@ -63,6 +63,7 @@ impl Flag {
                 *slot(config) = u32::try_from(number).map_err(|_| ValueError::Range)?;
             }
             Bind::Duration(slot) => *slot(config) = GoDuration::parse(text).map_err(|_| ValueError::Parse)?,
+            Bind::Period(slot) => *slot(config) = GoDuration::parse_with_days(text).map_err(|_| ValueError::Parse)?,
             Bind::Text(slot) => text.clone_into(slot(config)),
             Bind::Choice(choices, slot) => {
                 if !choices.contains(&text) {
@@ -114,7 +115,7 @@ impl Flag {
             Bind::Int(slot) | Bind::Int64(slot) => slot(config).to_string(),
             Bind::Uint(slot) | Bind::Uint64(slot) => slot(config).to_string(),
             Bind::Uint32(slot) => slot(config).to_string(),
-            Bind::Duration(slot) => slot(config).to_string(),
+            Bind::Duration(slot) | Bind::Period(slot) => slot(config).to_string(),
             Bind::Text(slot) | Bind::Choice(_, slot) => slot(config).clone(),
             Bind::Choices(_, slot) | Bind::List(slot) => join(slot(config).iter()),
             Bind::Urls(slot) => slot(config).iter().map(url::Url::to_string).collect::<Vec<_>>().join(","),

@@ -5,6 +5,8 @@
 //! then. One that is down goes first where the others would be too few for a change otherwise: it is no part of the
 //! quorum that works.
 
+mod checks;
+
 use std::time::{Duration, Instant};
 
 use api::pb::etcdserverpb::*;
@@ -41,6 +43,7 @@ async fn member_replace(mut context: Context) -> Result<(), Exit> {
         wanted,
         urls,
         name,
+        is_dry_run: context.flags.flag("dry-run"),
     };
     replacement.run().await
 }
@@ -53,6 +56,7 @@ struct Replacement {
     urls: Vec<String>,
     /// The newcomer's, if it is not to be called as the old one.
     name: Option<String>,
+    is_dry_run: bool,
 }
 
 /// Who is to go and who comes. Either may not be there: not yet, or not any more.
@@ -95,17 +99,13 @@ fn called(member: &Member) -> String {
     }
 }
 
-/// A member that was removed and not replaced yet leaves an even number of voters, as a rule. Else the name is more
-/// likely mistyped.
-fn may_be_gone(members: &[Member]) -> bool {
-    members.iter().filter(|member| !member.is_learner).count() % 2 == 0
-}
-
 impl Replacement {
     async fn run(&self) -> Result<(), Exit> {
         let members = self.members().await?;
         let refuse = |text: String| Exit::new(ERROR, text);
-        let Pair { old, new } = Pair::find(&members, &self.wanted, &self.urls).map_err(refuse)?;
+        let pair = Pair::find(&members, &self.wanted, &self.urls).map_err(refuse)?;
+        checks::check_arguments(&members, &pair, &self.wanted, &self.urls, self.name.as_deref()).map_err(refuse)?;
+        let Pair { old, new } = pair;
         if old.is_some_and(|old| old.is_learner) {
             let text = format!(
                 "{} is a learner: remove it (etcdctl member remove) and add another one",
@@ -113,24 +113,49 @@ impl Replacement {
             );
             return Err(refuse(text));
         }
+        let name = self.name.as_deref().or(old.map(|old| &*old.name)).filter(|name| !name.is_empty());
+        let name = name.unwrap_or(&self.wanted);
+        let shares_address = old.filter(|old| old.peer_ur_ls.iter().any(|url| self.urls.contains(url)));
+        let new = new.filter(|new| old.is_none_or(|old| old.id != new.id));
+        if let Some(old) = shares_address
+            && self.is_running(old).await?
+        {
+            say_done(&format!(
+                "{} runs at that address: nothing is left to do. (If it is the one to be replaced, stop it first.)",
+                called(old)
+            ));
+            return Ok(());
+        }
+        if let Some(voter) = new.filter(|new| !new.is_learner)
+            && !self.is_running(voter).await?
+        {
+            let voter = called(voter);
+            return Err(refuse(format!(
+                "{voter} has these peer URLs and is down: start it, or name it to replace it"
+            )));
+        }
+        if self.is_dry_run {
+            say_done(&checks::plan(old, new, shares_address.is_some(), name, &self.urls));
+            return Ok(());
+        }
         let mut old = old.cloned();
-        let new = match new.filter(|new| old.as_ref().is_none_or(|old| old.id != new.id)) {
+        if let Some(gone) = old.take_if(|_| shares_address.is_some()) {
+            self.remove(&gone, None).await?;
+        }
+        let new = match new {
             Some(new) => new.clone(),
-            None => match self.add(&members, &mut old).await? {
-                Some(new) => new,
-                None => return Ok(()),
-            },
+            None => self.add(&mut old).await?,
         };
         if new.is_learner {
             if new.name.is_empty() {
-                self.say_what_to_start(&new, old.as_ref()).await?;
+                self.say_what_to_start(&new, name).await?;
             }
             self.promote(new.id).await?;
             say_done(&format!("Member {} has all data and a vote.", member_id(new.id)));
         }
         match &old {
             Some(old) => self.remove(old, Some(new.id)).await?,
-            None => say_done(&format!("{} was removed before.", self.wanted)),
+            None => say_done(&format!("{} is not a member any more; {} is.", self.wanted, member_id(new.id))),
         }
         Ok(())
     }
@@ -150,23 +175,8 @@ impl Replacement {
         Ok(answer.members)
     }
 
-    /// Adds the newcomer as a learner; `None` if it runs already and is called as the old one was. An old member that
-    /// is down may have to go before, and is `None` then.
-    async fn add(&self, members: &[Member], old: &mut Option<Member>) -> Result<Option<Member>, Exit> {
-        if let Some(gone) = old.take_if(|old| old.peer_ur_ls.iter().any(|url| self.urls.contains(url))) {
-            if self.answers(&gone).await {
-                say_done(&format!(
-                    "{} runs at that address: nothing is left to do. (If it is the one to be replaced, stop it first.)",
-                    called(&gone)
-                ));
-                return Ok(None);
-            }
-            self.remove(&gone, None).await?;
-        } else if old.is_none() && !may_be_gone(members) {
-            let all: Vec<String> = members.iter().map(called).collect();
-            let text = format!("there is no member {}; there are {}", self.wanted, all.join(", "));
-            return Err(Exit::new(ERROR, text));
-        }
+    /// Adds the new member as a learner. An old member that is down may have to be removed first, and is `None` then.
+    async fn add(&self, old: &mut Option<Member>) -> Result<Member, Exit> {
         let request = MemberAddRequest {
             peer_ur_ls: self.urls.clone(),
             is_learner: true,
@@ -174,9 +184,9 @@ impl Replacement {
         let begun = Instant::now();
         loop {
             match self.client().member_add(&request).await {
-                Ok(answer) => return Ok(answer.member),
+                Ok(answer) => return answer.member.ok_or_else(|| Exit::new(ERROR, "the response names no member")),
                 Err(error) if error.is(Error::Unhealthy) => match old.take() {
-                    Some(down) if !self.answers(&down).await => self.remove(&down, None).await?,
+                    Some(down) if !self.is_running(&down).await? => self.remove(&down, None).await?,
                     up if begun.elapsed() < HEALTH_LIMIT => *old = up,
                     _ => return Err(error.into()),
                 },
@@ -185,7 +195,7 @@ impl Replacement {
                 Err(error) if passes(&error) && begun.elapsed() < HEALTH_LIMIT => {
                     let members = self.members().await?;
                     if let Ok(Pair { new: Some(new), .. }) = Pair::find(&members, &self.wanted, &self.urls) {
-                        return Ok(Some(new.clone()));
+                        return Ok(new.clone());
                     }
                 }
                 Err(error) => return Err(error.into()),
@@ -194,23 +204,8 @@ impl Replacement {
         }
     }
 
-    /// Whether a member answers at one of its addresses, as itself.
-    async fn answers(&self, member: &Member) -> bool {
-        for url in &member.client_ur_ls {
-            let Some(client) = self.at(url) else { continue };
-            let status = client.status(&StatusRequest {}).await;
-            let header = status.ok().and_then(|status| status.header);
-            if header.is_some_and(|header| header.member_id == member.id) {
-                return true;
-            }
-        }
-        false
-    }
-
-    async fn say_what_to_start(&self, new: &Member, old: Option<&Member>) -> Result<(), Exit> {
+    async fn say_what_to_start(&self, new: &Member, name: &str) -> Result<(), Exit> {
         let mut members = self.members().await?;
-        let usual = old.map_or(&*self.wanted, |old| &*old.name);
-        let name = self.name.as_deref().unwrap_or(usual);
         // Members are known by their addresses; the names only have to differ.
         for member in members.iter_mut().filter(|member| member.name == name) {
             member.name = format!("{name}-{:x}", member.id);
@@ -312,6 +307,7 @@ fn passes(error: &Status) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use super::checks::{check_arguments, may_be_gone};
     use super::*;
 
     fn member(id: u64, name: &str, url: &str, is_learner: bool) -> Member {
@@ -351,6 +347,27 @@ mod tests {
         members.remove(2);
         assert_eq!(found(&members, "c", "u4"), (4, 4), "done");
         assert_eq!(found(&members, "ab", "u4"), (0, 4), "done");
+    }
+
+    #[test]
+    fn mistyped_arguments_are_refused() {
+        let mut members = vec![
+            member(1, "a", "u1", false),
+            member(2, "b", "u2", false),
+            member(3, "c", "u3", false),
+        ];
+        let check = |members: &[Member], wanted: &str, urls: &[&str]| {
+            let urls: Vec<String> = urls.iter().map(ToString::to_string).collect();
+            check_arguments(members, &Pair::find(members, wanted, &urls)?, wanted, &urls, None)
+        };
+        assert_eq!(check(&members, "c", &["u3"]), Ok(()));
+        assert_eq!(check(&members, "c", &["u4"]), Ok(()));
+        assert!(check(&members, "c", &["u2"]).is_err(), "another member's URL");
+        assert!(check(&members, "c", &["u3", "u2"]).is_err(), "one of them is");
+        assert!(check(&members, "x", &["u3"]).is_err(), "a mistyped name with the right URL");
+        assert!(check(&members, "x", &["u4"]).is_err());
+        members.push(member(4, "c", "u4", false));
+        assert_eq!(check(&members, "c", &["u4"]), Ok(()), "interrupted before the removal");
     }
 
     #[test]

@@ -1,0 +1,150 @@
+//! The mapping from wall clock time to Raft index.
+//!
+//! Raft entries carry no time, so the uploader records marks. Each mark states how precise it is, and where the clock
+//! stepped. A time that the marks cannot resolve is refused, never approximated.
+
+use serde::{Deserialize, Serialize};
+
+/// A restore to a time may miss writes acknowledged up to this many milliseconds before it.
+pub const RESOLUTION: u64 = 2000;
+
+/// The entries after the previous mark, through `index`, were applied by `time`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Fields", into = "Fields")]
+pub struct Mark {
+    /// Milliseconds since 1970.
+    pub time: u64,
+    /// No client saw those entries acknowledged more than this many milliseconds before `time`. `None` if the member
+    /// cannot know, as after a restart.
+    pub window: Option<u64>,
+    pub index: u64,
+    /// The revision at `index` is at most this. `None` in format 1.
+    pub revision: Option<i64>,
+    /// Wall clock steps since the previous mark: from, to.
+    pub steps: Vec<(u64, u64)>,
+}
+
+type Fields = (u64, Option<u64>, u64, Option<i64>, Vec<(u64, u64)>);
+
+impl From<Fields> for Mark {
+    fn from((time, window, index, revision, steps): Fields) -> Mark {
+        Mark {
+            time,
+            window,
+            index,
+            revision,
+            steps,
+        }
+    }
+}
+
+impl From<Mark> for Fields {
+    fn from(mark: Mark) -> Fields {
+        (mark.time, mark.window, mark.index, mark.revision, mark.steps)
+    }
+}
+
+impl Mark {
+    /// Format 1 records no precision, so its times are taken as exact.
+    pub fn of_format_1(time: u64, index: u64) -> Mark {
+        (time, Some(0), index, None, Vec::new()).into()
+    }
+
+    /// Every wall clock reading in it.
+    pub fn times(&self) -> impl Iterator<Item = u64> {
+        self.steps.iter().flat_map(|(from, to)| [*from, *to]).chain([self.time])
+    }
+}
+
+/// The clock showed the wanted time between two marks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Match {
+    pub before: Mark,
+    /// `None` at the end of a history.
+    pub after: Option<Mark>,
+    /// Whether `before` is the state at that time, within [`RESOLUTION`].
+    pub is_certain: bool,
+}
+
+/// Finds each place in consecutive marks where the clock showed `time`. A clock that was set back gives several.
+pub fn find(marks: &[Mark], time: u64) -> Vec<Match> {
+    let mut matches = Vec::new();
+    let mut start = marks.first().map_or(0, |mark| mark.time);
+    for (before, after) in marks.iter().zip(marks.iter().skip(1)) {
+        let mut spans = Vec::new();
+        for (from, to) in &after.steps {
+            spans.push(start..*from);
+            start = *to;
+        }
+        spans.push(start..after.time);
+        // Clocks of two uploaders differ slightly. That is not a clock that was set back.
+        let is_skew = after.time < start && start - after.time <= RESOLUTION;
+        start = if is_skew { start } else { after.time };
+        let Some(at) = spans.iter().rposition(|span| span.contains(&time)) else {
+            continue;
+        };
+        let later = spans[at + 1..].iter().map(|span| span.end.saturating_sub(span.start));
+        let until_mark = later.fold(spans[at].end - time, u64::saturating_add);
+        let same_keys = before.revision.is_some() && before.revision == after.revision;
+        matches.push(Match {
+            before: before.clone(),
+            after: Some(after.clone()),
+            is_certain: same_keys || after.window.is_some_and(|window| window <= RESOLUTION.max(until_mark)),
+        });
+    }
+    matches
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mark(second: u64, window: Option<u64>, index: u64, steps: &[(u64, u64)]) -> Mark {
+        let steps = steps.iter().map(|(from, to)| (from * 1000, to * 1000)).collect();
+        (second * 1000, window, index, Some(index as i64), steps).into()
+    }
+
+    fn found(marks: &[Mark], second: u64) -> Vec<(u64, bool)> {
+        let matches = find(marks, second * 1000);
+        matches.iter().map(|found| (found.before.index, found.is_certain)).collect()
+    }
+
+    #[test]
+    fn an_idle_period_resolves_and_an_unobserved_one_does_not() {
+        let marks = [
+            mark(10, None, 1, &[]),
+            mark(100, Some(200), 2, &[]),
+            mark(200, Some(30_000), 3, &[]),
+            mark(300, None, 4, &[]),
+        ];
+        assert_eq!(found(&marks, 9), []);
+        assert_eq!(found(&marks, 99), [(1, true)]);
+        assert_eq!(found(&marks, 170), [(2, true)]);
+        assert_eq!(found(&marks, 171), [(2, false)], "the member was partitioned");
+        assert_eq!(found(&marks, 250), [(3, false)], "the member was down");
+    }
+
+    #[test]
+    fn a_clock_that_leaps_ahead_and_back_affects_no_other_time() {
+        let marks = [
+            mark(10, None, 1, &[]),
+            mark(1012, Some(200), 2, &[(11, 1011)]),
+            mark(15, Some(200), 3, &[(1013, 13)]),
+            mark(20, Some(200), 4, &[]),
+        ];
+        assert_eq!(found(&marks, 10), [(1, true)]);
+        assert_eq!(found(&marks, 12), [], "the clock never showed it");
+        assert_eq!(found(&marks, 14), [(2, true)]);
+        assert_eq!(found(&marks, 16), [(3, true)]);
+    }
+
+    #[test]
+    fn a_clock_that_is_set_back_shows_a_time_twice() {
+        let marks = [
+            mark(10, None, 1, &[]),
+            mark(50, Some(200), 2, &[]),
+            mark(60, Some(200), 3, &[(55, 20)]),
+        ];
+        assert_eq!(found(&marks, 30), [(1, true), (2, true)]);
+    }
+}

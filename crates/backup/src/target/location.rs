@@ -1,0 +1,105 @@
+//! A target's URL, taken apart. Credentials and parameter values never appear in messages.
+
+use url::Url;
+
+use crate::object::HistoryName;
+
+pub struct Location {
+    /// Without credentials, parameters or history.
+    pub url: Url,
+    pub history: Option<HistoryName>,
+    /// The parameters that no store has taken yet.
+    parameters: Vec<(String, String)>,
+    had_credentials: bool,
+}
+
+/// A URL without credentials and parameters, for logs. It need not be valid.
+pub fn redact(text: &str) -> String {
+    let Some((scheme, rest)) = text.split_once("://") else {
+        return text.to_owned();
+    };
+    let rest = rest.split(['?', '#']).next().unwrap_or_default();
+    // A secret key can contain a slash, so the credentials end at the last @ even within the path.
+    let has_credentials = rest.split('/').next().is_some_and(|authority| authority.contains([':', '@']));
+    let rest = rest.rsplit_once('@').filter(|_| has_credentials).map_or(rest, |(_, host)| host);
+    format!("{scheme}://{rest}")
+}
+
+impl Location {
+    pub fn parse(text: &str) -> Result<Location, url::ParseError> {
+        let mut url = Url::parse(text)?;
+        let parameters = url.query_pairs().into_owned().collect();
+        let had_credentials = !url.username().is_empty() || url.password().is_some();
+        url.set_query(None);
+        url.set_fragment(None);
+        // These fail only for a URL that cannot have credentials.
+        let _ = (url.set_password(None), url.set_username(""));
+        let history = url.path().trim_end_matches('/').rsplit('/').next().and_then(HistoryName::parse);
+        if history.is_some()
+            && let Ok(mut path) = url.path_segments_mut()
+        {
+            path.pop_if_empty().pop();
+        }
+        Ok(Location {
+            url,
+            history,
+            parameters,
+            had_credentials,
+        })
+    }
+
+    pub fn take_all(&mut self, name: &str) -> Vec<String> {
+        self.parameters
+            .extract_if(.., |(key, _)| key == name)
+            .map(|(_, value)| value)
+            .collect()
+    }
+
+    pub fn take(&mut self, name: &str) -> Option<String> {
+        self.take_all(name).into_iter().next()
+    }
+
+    /// Takes a parameter that has a fixed set of values.
+    pub fn take_one_of(&mut self, name: &str, allowed: &[&str]) -> Result<Option<String>, String> {
+        match self.take(name) {
+            Some(value) if !allowed.contains(&&*value) => Err(format!("?{name}= must be {}", allowed.join(" or "))),
+            value => Ok(value),
+        }
+    }
+
+    /// Earlier releases ignored these silently, so they must not fail startup.
+    pub fn warnings(&self) -> Vec<String> {
+        let scheme = self.url.scheme();
+        let unknown = |(name, _): &(String, String)| format!("{scheme}:// has no parameter {name:?}: it is ignored");
+        let credentials = "credentials in the URL are ignored: set them in the environment".to_owned();
+        self.parameters
+            .iter()
+            .map(unknown)
+            .chain(self.had_credentials.then_some(credentials))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::Target;
+
+    #[test]
+    fn secrets_appear_in_no_message() {
+        let target = Target::open("s3://key:hunter2@bucket/prod?endpoint=http://127.0.0.1:1&regoin=hunter2").unwrap();
+        assert_eq!(target.to_string(), "s3://bucket/prod");
+        let warnings = target.warnings().join("\n");
+        assert!(warnings.contains("\"regoin\"") && warnings.contains("credentials"), "{warnings}");
+        assert!(!warnings.contains("hunter2"), "{warnings}");
+        for invalid in [
+            "s3://key:hunter2/hunter2@bucket",
+            "ftp://key:hunter2@host/?sig=hunter2",
+            "s3://bucket?region=r&endpoint=ftp://key:hunter2@host",
+            "s3://bucket?region=r&sse=hunter2",
+        ] {
+            let error = Target::open(invalid).unwrap_err();
+            assert!(!error.contains("hunter2"), "{error}");
+        }
+        assert_eq!(super::redact("file:///mnt/a@b"), "file:///mnt/a@b");
+    }
+}

@@ -1,0 +1,178 @@
+//! The HTTP client under `object_store`: the shared connector, timeouts on silence, and the metadata guard.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::http1::{ForwardProxy, Pool};
+use client::{Connector, Endpoint, TlsConnector};
+use futures_util::stream;
+use http::{Method, Request, Response, StatusCode, header};
+use http_body::Frame;
+use http_body_util::{BodyExt, Full, Limited, StreamBody};
+use hyper::body::Incoming;
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
+};
+use tokio::time::timeout;
+
+/// The time allowed for a PUT's response headers, in addition to the time for its body. It bounds the RPO when a
+/// connection goes silent.
+const PUT_TIMEOUT: Duration = Duration::from_secs(8);
+/// The slowest supported upload, in bytes per second.
+const MIN_UPLOAD_RATE: usize = 64 << 10;
+/// The longest silence in any other response. A download that makes progress has no time limit.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Completing a multipart upload can take minutes.
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(300);
+const MAX_IDLE_CONNECTIONS: usize = 32;
+const MAX_ERROR_BYTES: usize = 64 << 10;
+/// The instance metadata services of AWS, Google Cloud and Azure each require one of these request headers.
+const METADATA_HEADERS: [&str; 4] = [
+    "x-aws-ec2-metadata-token-ttl-seconds",
+    "x-aws-ec2-metadata-token",
+    "metadata-flavor",
+    "metadata",
+];
+
+/// Whether it has TLS, host, port.
+type Origin = (bool, String, u16);
+type Route = (Pool<Full<Bytes>>, Option<ForwardProxy>);
+
+#[derive(Clone)]
+pub struct Transport {
+    tls: TlsConnector,
+    /// The error for a request to an instance metadata service; `None` if the operator has opted in.
+    metadata_refusal: Option<String>,
+    routes: Arc<Mutex<HashMap<Origin, Arc<Route>>>>,
+}
+
+impl std::fmt::Debug for Transport {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str("Transport")
+    }
+}
+
+fn failed(kind: HttpErrorKind, text: impl ToString) -> HttpError {
+    HttpError::new(kind, io::Error::other(text.to_string()))
+}
+
+impl Transport {
+    /// `ca_bundle` is a file of CAs, or empty for the system's.
+    pub fn new(ca_bundle: String, metadata_refusal: Option<String>) -> Result<Transport, String> {
+        let files = client::tls::Files {
+            authorities: ca_bundle,
+            ..Default::default()
+        };
+        Ok(Transport {
+            tls: TlsConnector::speaking("http/1.1", files.config().map_err(|error| error.to_string())?, None),
+            metadata_refusal,
+            routes: Arc::default(),
+        })
+    }
+
+    fn route(&self, uri: &http::Uri, is_metadata: bool) -> Arc<Route> {
+        let is_tls = uri.scheme_str() == Some("https");
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+        let port = uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
+        let mut routes = self.routes.lock().expect("a panic ends the process");
+        let route = routes.entry((is_tls, host.clone(), port)).or_insert_with(|| {
+            if is_tls {
+                let (tls, target) = (self.tls.clone(), client::Target::Tcp { host, port });
+                let endpoint = Endpoint { target, is_tls };
+                return Arc::new((Pool::new(MAX_IDLE_CONNECTIONS, move || tls.connect(&endpoint)), None));
+            }
+            // Through a proxy, a link-local address would return the proxy host's credentials.
+            let is_local = is_metadata || host.parse().is_ok_and(|ip: std::net::Ipv4Addr| ip.is_link_local());
+            let proxy = ForwardProxy::for_server(&host, port, MAX_IDLE_CONNECTIONS).filter(|_| !is_local);
+            let dial = move || {
+                let host = host.clone();
+                async move { client::dial(&host, port).await }
+            };
+            Arc::new((Pool::new(MAX_IDLE_CONNECTIONS, dial), proxy))
+        });
+        route.clone()
+    }
+}
+
+impl HttpConnector for Transport {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[async_trait::async_trait]
+impl HttpService for Transport {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let (mut head, body) = request.into_parts();
+        // The library falls back to the metadata service when it finds no other credentials.
+        let is_metadata = METADATA_HEADERS.iter().any(|name| head.headers.contains_key(*name));
+        if let Some(refusal) = self.metadata_refusal.as_ref().filter(|_| is_metadata) {
+            return Err(failed(HttpErrorKind::Unknown, refusal));
+        }
+        let body = body.collect().await?.to_bytes();
+        if matches!(head.method, Method::PUT | Method::POST) {
+            head.headers.insert(header::CONTENT_LENGTH, body.len().into());
+        }
+        let completes = head.uri.query().is_some_and(|query| query.starts_with("uploadId="));
+        let limit = match head.method {
+            Method::PUT => PUT_TIMEOUT + Duration::from_secs((body.len() / MIN_UPLOAD_RATE) as u64),
+            Method::POST if completes => COMPLETION_TIMEOUT,
+            _ => SILENCE_TIMEOUT,
+        };
+        let route = self.route(&head.uri, is_metadata);
+        let request = Request::from_parts(head, Full::new(body));
+        let exchange = async {
+            match &*route {
+                (pool, Some(proxy)) => proxy.send(request, pool, limit / 4).await,
+                (pool, None) => Ok(pool.send(request).await?),
+            }
+        };
+        // `Request` makes the library retry. Objects are immutable, so every request can be repeated.
+        let response = timeout(limit, exchange).await;
+        let response = response.map_err(|_| failed(HttpErrorKind::Request, format!("no response in {limit:?}")))?;
+        let response = response.map_err(|error| failed(HttpErrorKind::Request, error))?;
+        if response.status().is_success() {
+            return Ok(response.map(|body| until_silent(body, limit.max(SILENCE_TIMEOUT))));
+        }
+        error_response(response).await
+    }
+}
+
+fn until_silent(body: Incoming, limit: Duration) -> HttpResponseBody {
+    let frames = stream::try_unfold(body, move |mut body| async move {
+        let frame: Option<Result<Frame<Bytes>, _>> = timeout(limit, body.frame())
+            .await
+            .map_err(|_| failed(HttpErrorKind::Timeout, format!("no data for {limit:?}")))?;
+        let frame = frame.transpose().map_err(|error| failed(HttpErrorKind::Interrupted, error))?;
+        Ok(frame.map(|frame| (frame, body)))
+    });
+    HttpResponseBody::new(StreamBody::new(frames))
+}
+
+/// Reduces an error response to its code and message. The rest can echo the signed request, with its session token.
+async fn error_response(response: Response<Incoming>) -> Result<HttpResponse, HttpError> {
+    let (mut head, body) = response.into_parts();
+    if let Some(region) = head.headers.get("x-amz-bucket-region").filter(|_| head.status.is_redirection()) {
+        let region = region.to_str().unwrap_or_default();
+        let advice = format!("the bucket is in region {region}: set AWS_REGION or ?region={region}");
+        return Err(failed(HttpErrorKind::Unknown, advice));
+    }
+    let body = Limited::new(until_silent(body, SILENCE_TIMEOUT), MAX_ERROR_BYTES).collect().await;
+    let body = body.map(|body| body.to_bytes()).unwrap_or_default();
+    let text = String::from_utf8_lossy(&body);
+    let element = |name: &str| Some(text.split_once(&format!("<{name}>"))?.1.split_once("</")?.0);
+    let summary = match element("Code") {
+        Some(code) => format!("{code} {}", element("Message").unwrap_or_default()),
+        None => text.to_string(),
+    };
+    // S3 reports this transient error with status 400, which the library does not retry.
+    if element("Code") == Some("RequestTimeout") {
+        head.status = StatusCode::REQUEST_TIMEOUT;
+    }
+    let summary: String = summary.chars().take(300).map(|c| if c.is_control() { ' ' } else { c }).collect();
+    Ok(Response::from_parts(head, summary.into()))
+}

@@ -1,0 +1,326 @@
+//! Audits the target, and decides which history this member continues.
+//!
+//! A member continues the newest history that matches its WAL and its encryption keys. If there is none, it begins
+//! one, and links it to the histories it descends from. It never writes to an unrelated history.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use sha2::{Digest, Sha256};
+
+use super::maintenance::Chore;
+use super::tracked::{Tracked, Verdict};
+use super::{Effect, Lane, Log, LogError, MAX_SEGMENT_BYTES, Request, Severity, TargetRequest, Task, Uploader};
+use crate::object::{Link, Point, Relation};
+use crate::segment::{is_request, short_hash};
+use crate::state::Bookmark;
+use crate::target::Item;
+use crate::{HistoryName, Moment};
+
+/// A new history begins with the last request among this many entries, by which other members recognize it.
+const ANCHOR_ENTRIES: u64 = 16;
+
+/// A listing of the target's histories.
+pub struct Survey {
+    began: Duration,
+    names: Vec<HistoryName>,
+    expires: Duration,
+    is_missing: bool,
+}
+
+pub fn offset(first: u64) -> String {
+    format!("log-{first:016x}")
+}
+
+impl Uploader {
+    pub(super) fn plan_maintenance_lane(&mut self, log: &mut dyn Log) -> Result<(), String> {
+        if self.is_busy(Lane::Maintenance) {
+            return Ok(());
+        }
+        let survey = self.survey.as_ref();
+        let unlisted = survey.and_then(|survey| survey.names.iter().rfind(|name| self.needs_audit(**name, survey)));
+        if let Some(&history) = unlisted {
+            let after = self.audit_offset(history);
+            let request = TargetRequest::List {
+                history,
+                after: after.clone(),
+            };
+            self.start(Lane::Maintenance, Task::Audit { history, after }, Request::Target(request));
+        } else if self.current.is_none() && self.may_begin_history() {
+            self.begin_history(log)?;
+        } else if self.has_links_to_write() || self.survey.as_ref().is_some_and(|survey| self.now < survey.expires) {
+            self.plan_chore(log);
+        } else {
+            self.start(Lane::Maintenance, Task::Survey, Request::Target(TargetRequest::ListHistories));
+        }
+        Ok(())
+    }
+
+    /// Brings the next audit forward.
+    pub(super) fn audit_within(&mut self, time: Duration) {
+        if let Some(survey) = &mut self.survey {
+            survey.expires = survey.expires.min(self.now + time);
+        }
+    }
+
+    fn needs_audit(&self, name: HistoryName, survey: &Survey) -> bool {
+        let Some(tracked) = self.histories.get(&name) else { return true };
+        let is_relevant = match tracked.verdict {
+            Verdict::Own | Verdict::Pending => true,
+            // A newer one may turn out to be the successor that another member has begun.
+            Verdict::Unknown => Some(name) > self.current,
+            Verdict::Unrelated => false,
+        };
+        tracked.fully_listed.is_none() || (is_relevant && tracked.audited < survey.began)
+    }
+
+    /// Most audits list only what follows the newest snapshot, so that their cost does not grow with retention.
+    fn audit_offset(&self, name: HistoryName) -> String {
+        let is_recent =
+            |tracked: &&Tracked| tracked.fully_listed.is_some_and(|at| self.now < at + self.settings.interval);
+        let first = self.histories.get(&name).filter(is_recent).and_then(Tracked::recent_segment);
+        first.map_or_else(String::new, |segment| offset(segment.first))
+    }
+
+    pub(super) fn surveyed(&mut self, names: Option<Vec<HistoryName>>, began: Duration) {
+        if names.is_none() && self.state.verified.is_some() {
+            self.histories.clear();
+            return self.fail(format!(
+                "{} held this member's backup, but no longer exists: mount it, or create the directory to begin again",
+                self.settings.target
+            ));
+        }
+        let (is_missing, mut names) = (names.is_none(), names.unwrap_or_default());
+        names.sort_unstable();
+        self.histories.retain(|name, _| names.contains(name));
+        let period = match self.current {
+            Some(_) => self.settings.timing.audit.min(self.settings.interval),
+            None => self.settings.timing.takeover,
+        };
+        let expires = self.now + period;
+        self.survey = Some(Survey {
+            began,
+            names,
+            expires,
+            is_missing,
+        });
+    }
+
+    pub(super) fn audited(&mut self, name: HistoryName, after: &str, items: &[Item], began: Duration) {
+        let (now, in_flight) = (self.now, self.segment_in_flight());
+        let tracked = self.histories.entry(name).or_insert_with(|| Tracked::new(name, now));
+        tracked.absorb(after, items, began, now, in_flight.as_deref());
+        tracked.audited = began;
+        if after.is_empty() {
+            tracked.fully_listed = Some(began);
+        } else if tracked.history.restorable().is_some_and(|index| index < tracked.history.tip()) {
+            // A merged segment that begins before the offset may close the gap.
+            tracked.fully_listed = None;
+        }
+        if self.current == Some(name) && tracked.fully_listed.is_some() {
+            self.maintenance.is_due = true;
+        }
+    }
+
+    /// Compares new listings with the WAL, and follows the result.
+    pub(super) fn choose_history(&mut self, log: &mut dyn Log) -> Result<(), String> {
+        let verified = self
+            .state
+            .verified
+            .as_ref()
+            .and_then(|bookmark| Some((bookmark.name()?, bookmark.index)));
+        for (name, tracked) in &mut self.histories {
+            let remembered = verified.filter(|(own, _)| own == name).map(|(_, index)| index);
+            tracked.judge(log, &self.timeline, self.settings.meta.cluster, remembered)?;
+        }
+        let is_usable = |tracked: &&Tracked| {
+            let is_current = self.current == Some(tracked.history.name);
+            let is_own = tracked.verdict == Verdict::Own || (tracked.verdict == Verdict::Pending && is_current);
+            is_own && tracked.history.meta == Some(self.settings.meta) && tracked.end.is_some() && !tracked.is_exhausted
+        };
+        let best = self.histories.values().rfind(is_usable).map(|tracked| tracked.history.name);
+        if best != self.current {
+            self.switch_to(best);
+        }
+        if self
+            .writable()
+            .is_some_and(|tracked| tracked.history.tip() >= self.timeline.applied())
+        {
+            self.recovered();
+        }
+        Ok(())
+    }
+
+    fn switch_to(&mut self, history: Option<HistoryName>) {
+        let left = self.current.and_then(|name| self.histories.get(&name));
+        if let Some(name) = left.filter(|left| left.verdict == Verdict::Unrelated).map(|left| left.history.name) {
+            let message = "another cluster writes to this cluster's backup history, probably from a copy of a data \
+                           directory: leaving it. Give each cluster its own --backup-to";
+            self.log(Severity::Warning, message, &[("history", &name)]);
+        }
+        (self.current, self.searching_since) = (history, self.now);
+        self.chores.clear();
+        self.segments.reset();
+        self.maintenance.is_due = true;
+        match history {
+            Some(name) => self.log(Severity::Info, "backing up to a history", &[("history", &name)]),
+            None => self.audit_within(Duration::ZERO),
+        }
+    }
+
+    fn may_begin_history(&self) -> bool {
+        let Some(survey) = &self.survey else { return false };
+        let timing = &self.settings.timing;
+        let turn = self.searching_since + timing.takeover * self.rank;
+        let doubt = if self.is_alone { Duration::ZERO } else { timing.doubt };
+        let is_settled = |tracked: &Tracked| match tracked.verdict {
+            Verdict::Pending => false,
+            Verdict::Unknown => {
+                tracked.audited >= tracked.first_listed.max(self.searching_since) + doubt || self.is_alone
+            }
+            Verdict::Own | Verdict::Unrelated => true,
+        };
+        let has_quorum = self.timeline.confirmed.is_some_and(|at| self.now < at + timing.takeover);
+        survey.began >= turn && has_quorum && self.histories.values().all(is_settled)
+    }
+
+    fn begin_history(&mut self, log: &mut dyn Log) -> Result<(), String> {
+        let applied = self.timeline.applied();
+        let mut next = (applied + 1).saturating_sub(ANCHOR_ENTRIES).max(1);
+        let mut first = next;
+        while next <= applied {
+            match log.read(next, applied, MAX_SEGMENT_BYTES) {
+                Ok(entries) => {
+                    first = entries.iter().rposition(is_request).map_or(first, |at| next + at as u64);
+                    next += entries.len() as u64;
+                }
+                Err(LogError::Gone { before }) => (first, next) = (before.max(next + 1), before.max(next + 1)),
+                Err(LogError::NotYet) => return Ok(()),
+                Err(LogError::Io(error)) => return Err(error),
+            }
+        }
+        let seed = Sha256::new().chain_update(self.settings.seed.to_be_bytes());
+        let id = short_hash(seed.chain_update(self.now.as_nanos().to_be_bytes()));
+        let newest = self.histories.keys().next_back().map(|name| name.begun.next());
+        let begun = Moment::from_millis(self.timeline.wall(self.now)).max(newest.unwrap_or_default());
+        let (history, meta) = (HistoryName { begun, id }, self.settings.meta);
+        let start = Point {
+            index: first - 1,
+            hash: id,
+        };
+        let request = Request::Target(TargetRequest::Create { history, meta });
+        self.start(Lane::Maintenance, Task::Create { history, start }, request);
+        Ok(())
+    }
+
+    pub(super) fn created(&mut self, name: HistoryName, start: Point) {
+        let remembered = self.state.verified.as_ref().and_then(Bookmark::name);
+        if let Some(lost) = remembered.filter(|name| self.histories.get(name).is_none_or(|t| t.history.is_empty())) {
+            self.failures += 1;
+            let message = "this member's backup history has disappeared from the target: beginning a new one. Check \
+                           that the target is mounted, and that nothing else deletes from it";
+            self.log(Severity::Warning, message, &[("history", &lost)]);
+        }
+        if self.survey.as_ref().is_some_and(|survey| survey.is_missing) {
+            let message = "created the backup's directory: if it should be on a share, check that the share is mounted";
+            self.log(Severity::Warning, message, &[]);
+        }
+        let mut tracked = Tracked::created(name, start, self.now);
+        tracked.add(self.settings.meta.to_string(), self.now);
+        tracked.verdict = Verdict::Own;
+        self.histories.insert(name, tracked);
+        self.switch_to(Some(name));
+        self.segments.is_active = true;
+        self.warn_of_neighbors(name);
+        // Another member may have begun one at the same time.
+        self.audit_within(self.settings.timing.takeover);
+    }
+
+    fn warn_of_neighbors(&mut self, own: HistoryName) {
+        let parents = self.parents();
+        let others = self
+            .histories
+            .values()
+            .map(|tracked| &tracked.history)
+            .filter(|other| other.name != own);
+        let (related, unrelated): (Vec<_>, Vec<_>) = others
+            .filter(|other| !other.is_empty())
+            .partition(|other| parents.contains_key(&other.name));
+        let was_encrypted = related.iter().any(|other| other.meta.is_some_and(|meta| meta.recipients != 0));
+        let unrelated: Vec<String> = unrelated.iter().map(|other| other.name.to_string()).collect();
+        if !unrelated.is_empty() {
+            let message = "the backup's target holds unrelated histories. They are left untouched, and a restore must \
+                           name one. If this member has lost its data, restore one of them";
+            self.log(Severity::Warning, message, &[("histories", &unrelated.join(","))]);
+        }
+        if was_encrypted && self.settings.meta.recipients == 0 {
+            let message = "the backup was encrypted, but this member has no --backup-recipients: writing plain text";
+            self.log(Severity::Warning, message, &[("history", &own)]);
+        }
+    }
+
+    /// The current history's ancestors: the relation, the restored index and the last index that is vouched for.
+    fn parents(&self) -> BTreeMap<HistoryName, (Relation, u64, u64)> {
+        let tip = |name: HistoryName| self.histories.get(&name).map(|tracked| tracked.history.tip());
+        let own = self.histories.values().filter(|tracked| tracked.verdict == Verdict::Own);
+        let mut parents: BTreeMap<_, _> = own
+            .map(|own| (own.history.name, (Relation::Continues, 0, own.history.tip())))
+            .collect();
+        let origin = self
+            .state
+            .restored_from
+            .as_ref()
+            .and_then(|origin| Some((origin.name()?, origin.index)));
+        if let Some((name, index, tip)) = origin.and_then(|(name, index)| Some((name, index, tip(name)?))) {
+            parents.entry(name).or_insert((Relation::Restored, index, tip));
+            // Other records of the old cluster's log are replaced along with it.
+            for other in self.histories.values().map(|tracked| &tracked.history) {
+                let mut links = [other.link_to(name), self.histories[&name].history.link_to(other.name)].into_iter();
+                if links.any(|link| link.is_some_and(|link| link.relation == Relation::Continues)) {
+                    parents.entry(other.name).or_insert((Relation::Replaces, 0, other.tip()));
+                }
+            }
+        }
+        for (name, (relation, ..)) in parents.clone().into_iter().filter(|(name, _)| Some(*name) != self.current) {
+            let history = &self.histories[&name].history;
+            for link in history.links.iter().filter_map(|link| history.link_to(link.parent)) {
+                let continues = relation == Relation::Continues && link.relation == Relation::Continues;
+                let relation = if continues { Relation::Continues } else { Relation::Replaces };
+                parents.entry(link.parent).or_insert((relation, 0, link.tip));
+            }
+        }
+        parents.retain(|name, _| Some(*name) != self.current && self.histories.contains_key(name));
+        parents
+    }
+
+    /// Links that the current history lacks. Only a link to the same Raft log is renewed: a parent that grows after
+    /// a restore belongs to a cluster that is still running.
+    pub(super) fn missing_links(&self, current: &Tracked) -> impl Iterator<Item = Chore> {
+        let clock = current.clock(self.now);
+        self.parents().into_iter().filter_map(move |(parent, (relation, index, tip))| {
+            let is_outdated =
+                |link: &Link| relation == Relation::Continues && link.tip < tip && self.segments.is_active;
+            let link = Link {
+                parent,
+                relation,
+                index,
+                tip,
+                clock,
+            };
+            current.history.link_to(parent).is_none_or(is_outdated).then_some(Chore::Link(link))
+        })
+    }
+
+    /// Saves how far the current history is known to be this member's.
+    pub(super) fn remember(&mut self) {
+        let tracked = self.current.and_then(|name| self.histories.get(&name));
+        let Some(history) = tracked.filter(|tracked| tracked.verdict == Verdict::Own).map(|own| &own.history) else {
+            return;
+        };
+        let verified = Some(Bookmark::new(history.name, history.tip()));
+        if verified != self.state.verified {
+            self.state.verified = verified;
+            self.effects.push(Effect::Save(self.state.clone()));
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! The work that follows an audit: links, repairs, merges and deletions. None of it delays new segments.
+//!
+//! Ages come from monotonic time only, so no wall clock step triggers a deletion.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::segments::Upload;
+use super::timeline::millis;
+use super::tracked::{COMPARED_ENTRIES, Tracked};
+use super::{Lane, Log, LogError, MAX_SEGMENT_BYTES, Request, Severity, TargetRequest, Task, Uploader};
+use crate::HistoryName;
+use crate::object::{Link, SegmentObject};
+
+/// Deletions are batched so that an audit can run between two batches.
+const DELETE_BATCH: usize = 200;
+
+pub enum Chore {
+    Link(Link),
+    /// Upload the entries after `from` again, because the target has lost them.
+    Repair {
+        from: u64,
+        last: u64,
+    },
+    Merge {
+        from: u64,
+        last: u64,
+    },
+    Delete(Vec<String>),
+}
+
+#[derive(Default)]
+pub struct Schedule {
+    /// An audit has finished, and its chores are not planned yet.
+    pub is_due: bool,
+    /// A gap could not be repaired, so only a snapshot makes later entries restorable.
+    pub is_unrepairable: bool,
+    /// The first indexes of gaps that the WAL cannot fill.
+    abandoned: BTreeSet<u64>,
+    delete_at: Duration,
+}
+
+impl Uploader {
+    pub(super) fn has_links_to_write(&self) -> bool {
+        let in_flight = &self.in_flight[Lane::Maintenance as usize];
+        let is_in_flight = matches!(in_flight, Some((Task::Chore { chore: Chore::Link(_), .. }, _)));
+        self.writable().is_some() && (is_in_flight || matches!(self.chores.front(), Some((_, Chore::Link(_)))))
+    }
+
+    pub(super) fn plan_chore(&mut self, log: &mut dyn Log) {
+        if self.writable().is_none() {
+            return;
+        }
+        if std::mem::take(&mut self.maintenance.is_due) {
+            self.plan_after_audit();
+        }
+        let Some((history, chore)) = self.chores.pop_front() else { return };
+        let (upload, request) = match &chore {
+            Chore::Link(link) => {
+                let (file, bytes) = (link.to_string(), format!("{link}\n").into_bytes());
+                (None, Request::Target(TargetRequest::Put { history, file, bytes }))
+            }
+            Chore::Delete(files) => {
+                let files = files.clone();
+                (None, Request::Target(TargetRequest::Delete { history, files }))
+            }
+            Chore::Repair { from, last } | Chore::Merge { from, last } => {
+                let is_merge = matches!(chore, Chore::Merge { .. });
+                let max_bytes = if is_merge { 2 * MAX_SEGMENT_BYTES } else { MAX_SEGMENT_BYTES };
+                let Some(tracked) = self.histories.get_mut(&history) else { return };
+                let from_point = tracked.point_at(log, *from);
+                match from_point.and_then(|from| self.encode(log, history, from, *last, max_bytes)) {
+                    Ok((upload, request)) => (Some(upload), request),
+                    // The small segments stay, and remain restorable.
+                    Err(_) if is_merge => return,
+                    Err(error) => return self.abandon_repair(*from + 1, *last, &error),
+                }
+            }
+        };
+        self.start(Lane::Maintenance, Task::Chore { history, chore, upload }, request);
+    }
+
+    fn abandon_repair(&mut self, first: u64, last: u64, error: &LogError) {
+        self.maintenance.is_unrepairable = true;
+        if matches!(error, LogError::Gone { .. }) && self.maintenance.abandoned.insert(first) {
+            let message = "the backup has lost entries that this member's WAL no longer holds: the time until the next \
+                           snapshot cannot be restored";
+            self.log(Severity::Warning, message, &[("first-index", &first), ("last-index", &last)]);
+        }
+    }
+
+    fn plan_after_audit(&mut self) {
+        self.remember();
+        let Some(current) = self.writable() else { return };
+        let name = current.history.name;
+        let links: Vec<Chore> = self.missing_links(current).collect();
+        // After a partial listing, older gaps may be merges that this member has not seen.
+        let is_complete = current.fully_listed == Some(current.audited);
+        let mut gaps = current.history.gaps();
+        let is_unrepairable = gaps.last().is_some_and(|gap| self.maintenance.abandoned.contains(&gap.first));
+        gaps.retain(|gap| is_complete && !self.maintenance.abandoned.contains(&gap.first));
+        let may_delete = self.segments.is_active && self.now >= self.maintenance.delete_at;
+        let mut deletions = Vec::new();
+        let mut relist = Vec::new();
+        if may_delete && current.restorable.is_some() {
+            deletions.push((name, self.obsolete(current)));
+            for parent in self.expired_parents(current) {
+                // Its listing must be recent enough to show that no cluster still writes to it.
+                match parent
+                    .fully_listed
+                    .is_some_and(|at| self.now < at + self.settings.timing.audit_valid)
+                {
+                    true => deletions.push((parent.history.name, deletion_order(parent))),
+                    false => relist.push(parent.history.name),
+                }
+            }
+        }
+        self.maintenance.is_unrepairable = is_unrepairable;
+        self.chores.retain(|(_, chore)| matches!(chore, Chore::Merge { .. }));
+        for gap in gaps {
+            self.failures += 1;
+            let message = "the backup has lost entries: uploading them again";
+            self.log(
+                Severity::Warning,
+                message,
+                &[("first-index", &gap.first), ("last-index", &gap.last)],
+            );
+            let (from, last) = (gap.first - 1, gap.last);
+            self.chores.push_front((name, Chore::Repair { from, last }));
+        }
+        links.into_iter().for_each(|link| self.chores.push_front((name, link)));
+        for (history, files) in deletions {
+            self.chores
+                .extend(files.chunks(DELETE_BATCH).map(|files| (history, Chore::Delete(files.to_vec()))));
+        }
+        for parent in relist {
+            self.histories.entry(parent).and_modify(|parent| parent.fully_listed = None);
+        }
+    }
+
+    fn is_expired(&self, current: &Tracked, clock: u64) -> bool {
+        current.clock(self.now).saturating_sub(clock) >= millis(self.settings.keep)
+    }
+
+    /// The current history's objects that no restore within `--backup-keep` needs. Snapshots come first, because
+    /// segments before the first snapshot are not a gap.
+    fn obsolete(&self, current: &Tracked) -> Vec<String> {
+        let history = &current.history;
+        let base = history
+            .snapshots
+            .iter()
+            .rposition(|snapshot| self.is_expired(current, snapshot.clock));
+        let mut files: Vec<String> =
+            history.snapshots[..base.unwrap_or(0)].iter().map(|old| old.file.clone()).collect();
+        // The entries just before the oldest snapshot identify the history, and date the snapshot.
+        let needed_from = base.map_or(0, |base| history.snapshots[base].index.saturating_sub(COMPARED_ENTRIES));
+        let is_settled = |segment: &&SegmentObject| {
+            current
+                .first_seen(&segment.file)
+                .is_some_and(|seen| self.now >= seen + self.settings.timing.grace)
+        };
+        // In this order, a segment comes after all that contain it.
+        let mut segments: Vec<&SegmentObject> = history.segments.iter().collect();
+        segments.sort_by_key(|segment| (segment.first, std::cmp::Reverse(segment.last)));
+        let mut widest: Option<&SegmentObject> = None;
+        for segment in segments {
+            // Strict containment, so that two members never delete each other's replacement.
+            let contains = |wide: &SegmentObject| {
+                wide.last >= segment.last && (wide.first, wide.last) != (segment.first, segment.last)
+            };
+            if segment.last < needed_from || widest.is_some_and(contains) {
+                files.push(segment.file.clone());
+            } else if is_settled(&segment) && widest.is_none_or(|wide| segment.last > wide.last) {
+                widest = Some(segment);
+            }
+        }
+        let is_renewed = |link: &&Link| history.link_to(link.parent) != Some(*link);
+        files.extend(history.links.iter().filter(is_renewed).map(Link::to_string));
+        files
+    }
+
+    /// Ancestors that have not changed for `--backup-keep`.
+    fn expired_parents(&self, current: &Tracked) -> impl Iterator<Item = &Tracked> {
+        let has_base = current
+            .history
+            .snapshots
+            .iter()
+            .any(|snapshot| self.is_expired(current, snapshot.clock));
+        let earlier = self.histories.range(..current.history.name).map(|(_, tracked)| tracked);
+        earlier.filter(move |parent| {
+            let is_expired = |link: &Link| parent.history.tip() <= link.tip && self.is_expired(current, link.clock);
+            has_base && current.history.link_to(parent.history.name).is_some_and(is_expired)
+        })
+    }
+
+    pub(super) fn chore_finished(
+        &mut self,
+        history: HistoryName,
+        chore: Chore,
+        upload: Option<Upload>,
+        error: Option<String>,
+    ) {
+        if let Some(error) = error {
+            return self.chore_failed(&chore, error);
+        }
+        if let Some(upload) = &upload {
+            self.record_upload(upload);
+        }
+        let Some(tracked) = self.histories.get_mut(&history) else { return };
+        match (chore, upload) {
+            (Chore::Link(link), _) => tracked.add(link.to_string(), self.now),
+            (Chore::Delete(files), _) => tracked.remove(&files.into_iter().collect()),
+            (Chore::Repair { last, .. }, Some(upload)) if upload.end.index < last && self.current == Some(history) => {
+                let from = upload.end.index;
+                self.chores.push_back((history, Chore::Repair { from, last }));
+            }
+            (Chore::Repair { .. } | Chore::Merge { .. }, _) => {}
+        }
+    }
+
+    fn chore_failed(&mut self, chore: &Chore, error: String) {
+        match chore {
+            Chore::Link(_) => self.fail(error),
+            // Not a failure of the backup: some operators withhold the permission on purpose.
+            Chore::Delete(_) => {
+                self.maintenance.delete_at = self.now + self.settings.timing.audit * 60;
+                self.chores.retain(|(_, chore)| !matches!(chore, Chore::Delete(_)));
+                let message = "failed to delete old backup objects: they stay, and the backup is not affected";
+                self.log(Severity::Warning, message, &[("error", &error)]);
+            }
+            Chore::Repair { .. } | Chore::Merge { .. } => {
+                self.failures += 1;
+                self.maintenance.is_unrepairable |= matches!(chore, Chore::Repair { .. });
+                self.log(Severity::Warning, "failed to merge or repair backup segments", &[("error", &error)]);
+            }
+        }
+    }
+}
+
+/// An interrupted deletion leaves a history that has no snapshot, and still has its meta object.
+fn deletion_order(parent: &Tracked) -> Vec<String> {
+    let mut files: Vec<String> = parent.files().cloned().collect();
+    files.sort_by_key(|file| {
+        ["snapshot-", "log-", "parent-", "meta-"]
+            .iter()
+            .position(|kind| file.starts_with(kind))
+    });
+    files
+}

@@ -1,0 +1,346 @@
+//! The uploader: a state machine that every member with `--backup-to` runs. It reads no clock and does no I/O except
+//! through [`Log`], so the simulator runs the same code as the server.
+//!
+//! Members do not coordinate. Objects are immutable and their names are complete descriptions, so two members that
+//! upload at once only waste bandwidth, and each member can tell from a listing what is restorable.
+//!
+//! | module | its job |
+//! | --- | --- |
+//! | `io` | the interface to the host |
+//! | `timeline` | when entries were applied |
+//! | `tracked` | a history's listing, compared with the WAL |
+//! | `lineage` | auditing the target; choosing, creating and linking histories |
+//! | `segments` | uploading new entries; takeover |
+//! | `snapshots` | when to take a snapshot |
+//! | `maintenance` | merges, repairs and retention |
+
+mod io;
+mod lineage;
+mod maintenance;
+mod segments;
+mod snapshots;
+mod timeline;
+mod tracked;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+pub use io::{
+    Effect, Event, Lane, Log, LogError, Observation, Position, Request, Response, Severity, Status, TargetRequest,
+};
+pub use segments::rank;
+
+use crate::HistoryName;
+use crate::object::{Meta, Point};
+use crate::state::State;
+use crate::target::ENCRYPTED;
+use lineage::Survey;
+use maintenance::Chore;
+use timeline::Timeline;
+use tracked::{Tracked, Verdict};
+
+/// A segment holds about this much of the Raft log at most.
+const MAX_SEGMENT_BYTES: usize = 4 << 20;
+
+/// The simulator shortens these.
+#[derive(Clone, Copy, Debug)]
+pub struct Timing {
+    /// Between two segments.
+    pub upload: Duration,
+    /// For each rank, how long an entry may be missing at the target before a member takes over.
+    pub takeover: Duration,
+    /// How often the uploader checks whether another member uploads too.
+    pub recheck: Duration,
+    pub audit: Duration,
+    /// How long an audit vouches for the target. Shorter than `grace`, so no member relies on a deleted segment.
+    pub audit_valid: Duration,
+    /// How long a member waits for others to show whose an unknown history is.
+    pub doubt: Duration,
+    pub merge: Duration,
+    /// How long a merged segment exists before its parts are deleted.
+    pub grace: Duration,
+    /// The first backoff after a failure.
+    pub retry: Duration,
+}
+
+impl Default for Timing {
+    fn default() -> Timing {
+        Timing {
+            upload: Duration::from_millis(500),
+            takeover: Duration::from_millis(2500),
+            recheck: Duration::from_secs(10),
+            audit: Duration::from_secs(60),
+            audit_valid: Duration::from_secs(150),
+            doubt: Duration::from_secs(30),
+            merge: Duration::from_secs(300),
+            grace: Duration::from_secs(600),
+            retry: Duration::from_secs(1),
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The target's URL without secrets.
+    pub target: String,
+    pub meta: Meta,
+    /// Between two snapshots.
+    pub interval: Duration,
+    pub keep: Duration,
+    pub timing: Timing,
+    /// Random; the source of history IDs.
+    pub seed: u64,
+}
+
+/// What a request in flight is for.
+enum Task {
+    Survey,
+    Audit {
+        history: HistoryName,
+        after: String,
+    },
+    Create {
+        history: HistoryName,
+        start: Point,
+    },
+    Look {
+        history: HistoryName,
+        after: String,
+    },
+    Segment(segments::Upload),
+    Chore {
+        history: HistoryName,
+        chore: Chore,
+        upload: Option<segments::Upload>,
+    },
+    Pin,
+    Snapshot {
+        history: HistoryName,
+        file: String,
+    },
+    Release,
+}
+
+/// An outage of the target or the WAL.
+struct Outage {
+    since: Duration,
+    error: String,
+    retry_at: Duration,
+    backoff: Duration,
+}
+
+pub struct Uploader {
+    settings: Settings,
+    state: State,
+    /// The time of the current step.
+    now: Duration,
+    rank: u32,
+    is_alone: bool,
+    is_stopping: bool,
+    timeline: Timeline,
+    survey: Option<Survey>,
+    histories: BTreeMap<HistoryName, Tracked>,
+    current: Option<HistoryName>,
+    /// Since when there has been no current history.
+    searching_since: Duration,
+    outage: Option<Outage>,
+    in_flight: [Option<(Task, Duration)>; 3],
+    segments: segments::Progress,
+    snapshots: snapshots::Schedule,
+    chores: VecDeque<(HistoryName, Chore)>,
+    maintenance: maintenance::Schedule,
+    failures: u64,
+    segment_bytes: u64,
+    effects: Vec<Effect>,
+}
+
+impl Uploader {
+    /// Times in later calls count from this one.
+    pub fn new(settings: Settings, mut state: State) -> Uploader {
+        if state.target != settings.target {
+            (state.target, state.verified) = (settings.target.clone(), None);
+        }
+        Uploader {
+            settings,
+            state,
+            now: Duration::ZERO,
+            rank: 0,
+            is_alone: false,
+            is_stopping: false,
+            timeline: Timeline::default(),
+            survey: None,
+            histories: BTreeMap::new(),
+            current: None,
+            searching_since: Duration::ZERO,
+            outage: None,
+            in_flight: [None, None, None],
+            segments: segments::Progress::default(),
+            snapshots: snapshots::Schedule::default(),
+            chores: VecDeque::new(),
+            maintenance: maintenance::Schedule::default(),
+            failures: 0,
+            segment_bytes: 0,
+            effects: Vec::new(),
+        }
+    }
+
+    pub fn observe(&mut self, observation: &Observation) {
+        (self.rank, self.is_alone) = (observation.rank, observation.is_alone);
+        self.timeline.observe(observation);
+    }
+
+    /// The member is shutting down: upload what is missing, whatever its rank.
+    pub fn stop(&mut self) {
+        self.is_stopping = true;
+        if let Some(outage) = &mut self.outage {
+            outage.retry_at = Duration::ZERO;
+        }
+    }
+
+    /// Whether a member that is shutting down has uploaded everything, or has failed to.
+    pub fn is_flushed(&self) -> bool {
+        let is_complete = |tracked: &Tracked| {
+            let has_all = tracked.end.is_some_and(|end| end.index >= self.timeline.applied());
+            has_all && (tracked.restorable.is_some() || !self.snapshots.is_running())
+        };
+        self.outage.as_ref().is_some_and(|outage| outage.retry_at > self.now)
+            || self.writable().is_some_and(is_complete)
+    }
+
+    /// Takes the result of a lane's request. Call `step` next.
+    pub fn finish(&mut self, now: Duration, lane: Lane, result: Result<Response, String>) {
+        self.now = now;
+        let (task, began) = self.in_flight[lane as usize].take().expect("a response follows a request");
+        match (task, result) {
+            (Task::Pin, result) => self.pinned(result),
+            (Task::Snapshot { history, file }, result) => self.snapshot_finished(history, file, result.err()),
+            (Task::Release, _) => {}
+            (Task::Chore { history, chore, upload }, result) => {
+                self.chore_finished(history, chore, upload, result.err());
+            }
+            (_, Err(error)) => self.fail(error),
+            (Task::Survey, Ok(Response::Histories(names))) => self.surveyed(names, began),
+            (Task::Audit { history, after }, Ok(Response::Objects(items))) => {
+                self.audited(history, &after, &items, began);
+            }
+            (Task::Look { history, after }, Ok(Response::Objects(items))) => {
+                self.looked(history, &after, &items, began);
+            }
+            (Task::Create { history, start }, Ok(_)) => self.created(history, start),
+            (Task::Segment(upload), Ok(_)) => self.segment_uploaded(upload),
+            (_, Ok(response)) => unreachable!("{response:?} does not answer a listing"),
+        }
+    }
+
+    /// Starts whatever is due. Call it after each input, and at least every 100 ms.
+    pub fn step(&mut self, now: Duration, log: &mut dyn Log) -> Vec<Effect> {
+        self.now = now;
+        if self.timeline.applied() > 0 && self.outage.as_ref().is_none_or(|outage| outage.retry_at <= now) {
+            let stepped = self.choose_history(log).and_then(|()| {
+                self.plan_maintenance_lane(log)?;
+                self.plan_segments(log)
+            });
+            if let Err(error) = stepped {
+                self.fail(error);
+            }
+        }
+        self.plan_snapshot(log);
+        if self.is_stopping {
+            self.remember();
+        }
+        std::mem::take(&mut self.effects)
+    }
+
+    pub fn status(&self) -> Status {
+        let tracked = self.current.and_then(|name| self.histories.get(&name));
+        let restorable = tracked.and_then(|tracked| Some((tracked, tracked.restorable?)));
+        let complete_until = restorable.and_then(|(tracked, index)| {
+            let until = self
+                .timeline
+                .complete_until(index)?
+                .min(tracked.audited + self.settings.timing.audit_valid);
+            Some(self.outage.as_ref().map_or(until, |outage| until.min(outage.since)))
+        });
+        let snapshot = tracked.and_then(|tracked| tracked.history.snapshots.last());
+        Status {
+            history: self.current,
+            is_uploader: self.segments.is_active,
+            restorable: restorable.map(|(tracked, index)| {
+                let last = tracked.history.segments.iter().rfind(|segment| segment.last == index);
+                let revision = last.and_then(|segment| Some(segment.summary()?.revision));
+                let revision = revision.or(snapshot.map(|snapshot| snapshot.revision)).unwrap_or(0);
+                Position { index, revision }
+            }),
+            complete_until,
+            audited: tracked.map(|tracked| tracked.audited),
+            snapshot: snapshot.map(|snapshot| (snapshot.taken, snapshot.revision)),
+            snapshot_due_since: self.snapshots.due_since,
+            needed_index: self.needed_index(),
+            failures: self.failures,
+            segment_bytes: self.segment_bytes,
+            error: self
+                .outage
+                .as_ref()
+                .map(|outage| outage.error.clone())
+                .or_else(|| self.snapshots.error.clone()),
+            served: self.snapshots.served.clone(),
+        }
+    }
+
+    /// The current history, if its listing is recent and compared.
+    fn writable(&self) -> Option<&Tracked> {
+        let tracked = self.histories.get(&self.current?)?;
+        let is_fresh = self.survey.is_some() && self.now < tracked.audited + self.settings.timing.audit_valid;
+        let is_rechecked = self.outage.as_ref().is_none_or(|outage| tracked.audited >= outage.retry_at);
+        (tracked.verdict == Verdict::Own && is_fresh && is_rechecked).then_some(tracked)
+    }
+
+    fn is_busy(&self, lane: Lane) -> bool {
+        self.in_flight[lane as usize].is_some()
+    }
+
+    fn start(&mut self, lane: Lane, task: Task, request: Request) {
+        self.in_flight[lane as usize] = Some((task, self.now));
+        self.effects.push(Effect::Start(lane, request));
+    }
+
+    /// The stored name of a segment or snapshot.
+    fn stored(&self, name: String) -> String {
+        if self.settings.meta.recipients == 0 {
+            name
+        } else {
+            name + ENCRYPTED
+        }
+    }
+
+    fn log(&mut self, severity: Severity, message: &'static str, fields: &[(&'static str, &dyn ToString)]) {
+        let fields = fields.iter().map(|(name, value)| (*name, value.to_string())).collect();
+        self.effects.push(Effect::Log(Event { severity, message, fields }));
+    }
+
+    /// After a failure nothing is known about the target, so uploads resume with an audit.
+    fn fail(&mut self, error: String) {
+        self.failures += 1;
+        if self.outage.is_none() {
+            let message = "failed to write the backup: retrying, and keeping the WAL until it succeeds";
+            self.log(Severity::Warning, message, &[("error", &error)]);
+            self.remember();
+        }
+        let (first, earlier) = (self.settings.timing.retry, self.outage.take());
+        let backoff = earlier.as_ref().map_or(first, |outage| (outage.backoff * 2).min(first * 5));
+        self.outage = Some(Outage {
+            since: earlier.map_or(self.now, |outage| outage.since),
+            error,
+            retry_at: self.now + backoff,
+            backoff,
+        });
+        self.survey = None;
+    }
+
+    /// The target has everything, or has accepted a write.
+    fn recovered(&mut self) {
+        if self.outage.take().is_some() {
+            self.log(Severity::Info, "the backup's target answers again", &[]);
+        }
+    }
+}

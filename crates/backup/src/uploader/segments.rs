@@ -1,0 +1,250 @@
+//! Uploads new entries, and decides which member does.
+//!
+//! The member of rank 0 always uploads. Any other takes over when an entry has been missing for its rank times the
+//! takeover time and no new segment appears, and steps back when it sees another member's segments.
+
+use std::time::Duration;
+
+use super::lineage::offset;
+use super::maintenance::Chore;
+use super::{Lane, Log, LogError, MAX_SEGMENT_BYTES, Request, Severity, TargetRequest, Task, Uploader};
+use crate::HistoryName;
+use crate::object::Point;
+use crate::segment::Segment;
+use crate::target::Item;
+
+/// A segment with more bytes of entries is not worth uploading again in a merge.
+const SMALL_BYTES: usize = 512 << 10;
+
+/// A member's rank: followers by ID, then the leader, which has the most work.
+pub fn rank(own: u64, leader: u64, members: impl Iterator<Item = u64>) -> u32 {
+    let order = |id: u64| (id == leader, id);
+    u32::try_from(members.filter(|id| order(*id) < order(own)).count()).unwrap_or(u32::MAX)
+}
+
+/// A segment in flight.
+pub struct Upload {
+    pub history: HistoryName,
+    pub file: String,
+    from: Point,
+    pub end: Point,
+    entry_bytes: usize,
+    stored_bytes: usize,
+}
+
+/// Consecutive small segments that this member has uploaded. Only it has their marks, so only it merges them.
+struct Run {
+    from: u64,
+    last: u64,
+    count: usize,
+    bytes: usize,
+    began: Duration,
+}
+
+#[derive(Default)]
+pub struct Progress {
+    pub is_active: bool,
+    /// When the last look at the end of the history began, and the first index of its last segment.
+    looked: Option<(Duration, u64)>,
+    next_upload: Duration,
+    run: Option<Run>,
+    /// The end of the history when the WAL first failed to continue it, and the time.
+    stuck: Option<(u64, Duration)>,
+}
+
+impl Progress {
+    pub fn reset(&mut self) {
+        *self = Progress::default();
+    }
+}
+
+impl Uploader {
+    pub(super) fn plan_segments(&mut self, log: &mut dyn Log) -> Result<(), String> {
+        let Some(tracked) = self.writable().filter(|_| !self.is_busy(Lane::Segments)) else {
+            return Ok(());
+        };
+        let (history, Some(end)) = (tracked.history.name, tracked.end) else {
+            return Ok(());
+        };
+        let last_first = tracked.history.last_segment().map(|segment| segment.first);
+        let (looked, from) = self.segments.looked.unwrap_or((tracked.audited, last_first.unwrap_or(0)));
+        let (now, timing) = (self.now, self.settings.timing);
+        self.segments.is_active |= self.rank == 0;
+        if self.segments.run.as_ref().is_some_and(|run| now >= run.began + timing.merge) {
+            self.close_run(history);
+        }
+        // A history without its links would look unrelated to its parents.
+        let is_unlinked = last_first.is_none() && (self.maintenance.is_due || self.has_links_to_write());
+        if end.index >= self.timeline.applied() || is_unlinked {
+            return Ok(());
+        }
+        let is_urgent = self.is_stopping || self.snapshots.is_requested();
+        let must_look = match self.segments.is_active {
+            _ if self.is_stopping => false,
+            true if self.segments.stuck.is_some() => now >= looked + timing.takeover,
+            true => now >= looked + timing.recheck,
+            false => self.is_overdue(end.index) && now >= looked + timing.upload * 2,
+        };
+        if must_look {
+            let after = offset(from);
+            let request = TargetRequest::List {
+                history,
+                after: after.clone(),
+            };
+            self.start(Lane::Segments, Task::Look { history, after }, Request::Target(request));
+        } else if is_urgent || (self.segments.is_active && now >= self.segments.next_upload) {
+            self.upload_after(log, history, end)?;
+        }
+        Ok(())
+    }
+
+    fn is_overdue(&self, end: u64) -> bool {
+        let deadline = |observed| observed + self.settings.timing.takeover * self.rank;
+        self.timeline
+            .observed_after(end)
+            .is_some_and(|observed| self.now >= deadline(observed))
+    }
+
+    fn upload_after(&mut self, log: &mut dyn Log, history: HistoryName, end: Point) -> Result<(), String> {
+        let applied = self.timeline.applied();
+        match self.encode(log, history, end, applied, MAX_SEGMENT_BYTES) {
+            Ok((upload, request)) => {
+                let has_backlog = upload.end.index < applied;
+                self.segments.next_upload = if has_backlog {
+                    self.now
+                } else {
+                    self.now + self.settings.timing.upload
+                };
+                self.segments.stuck = None;
+                self.start(Lane::Segments, Task::Segment(upload), request);
+            }
+            Err(LogError::Gone { .. }) => self.wait_for_others(history, end.index),
+            Err(LogError::NotYet) => {}
+            Err(LogError::Io(error)) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// This member's WAL cannot continue the history, but another member's may.
+    fn wait_for_others(&mut self, history: HistoryName, end: u64) {
+        let (_, since) = self.segments.stuck.filter(|(index, _)| *index == end).unwrap_or((end, self.now));
+        self.segments.stuck = Some((end, since));
+        self.segments.next_upload = self.now + self.settings.timing.takeover;
+        if self.is_alone || self.now >= since + self.settings.timing.doubt {
+            let message = "the WAL no longer holds the entries that the backup lacks: beginning a new history. The \
+                           time between the two cannot be restored";
+            self.log(Severity::Warning, message, &[("history", &history)]);
+            self.histories.entry(history).and_modify(|tracked| tracked.is_exhausted = true);
+        }
+    }
+
+    /// Builds the segment after `from`.
+    pub(super) fn encode(
+        &mut self,
+        log: &mut dyn Log,
+        history: HistoryName,
+        from: Point,
+        last: u64,
+        max_bytes: usize,
+    ) -> Result<(Upload, Request), LogError> {
+        let entries = log.read(from.index + 1, last, max_bytes)?;
+        let entry_bytes = entries.iter().map(prost::Message::encoded_len).sum();
+        let marks = self.timeline.marks(from.index, from.index + entries.len() as u64);
+        let clock = self.histories[&history].clock(self.now);
+        let (name, end, bytes) = Segment { marks, entries }.encode(from, clock);
+        let file = self.stored(name);
+        let upload = Upload {
+            history,
+            file: file.clone(),
+            from,
+            end,
+            entry_bytes,
+            stored_bytes: bytes.len(),
+        };
+        Ok((upload, Request::Target(TargetRequest::Put { history, file, bytes })))
+    }
+
+    pub(super) fn record_upload(&mut self, upload: &Upload) {
+        self.segment_bytes += upload.stored_bytes as u64;
+        if let Some(tracked) = self.histories.get_mut(&upload.history) {
+            tracked.trust(upload.end);
+            tracked.add(upload.file.clone(), self.now);
+        }
+    }
+
+    pub(super) fn segment_uploaded(&mut self, upload: Upload) {
+        self.record_upload(&upload);
+        if self.current != Some(upload.history) {
+            return;
+        }
+        self.recovered();
+        let is_small = upload.entry_bytes < SMALL_BYTES;
+        let extends = |run: &Run| run.last == upload.from.index && run.bytes < MAX_SEGMENT_BYTES;
+        if !is_small || !self.segments.run.as_ref().is_some_and(extends) {
+            self.close_run(upload.history);
+        }
+        if is_small {
+            let run = self.segments.run.get_or_insert(Run {
+                from: upload.from.index,
+                last: 0,
+                count: 0,
+                bytes: 0,
+                began: self.now,
+            });
+            (run.last, run.count, run.bytes) = (upload.end.index, run.count + 1, run.bytes + upload.entry_bytes);
+        }
+    }
+
+    fn close_run(&mut self, history: HistoryName) {
+        if let Some(Run { from, last, .. }) = self.segments.run.take().filter(|run| run.count > 1) {
+            self.chores.push_back((history, Chore::Merge { from, last }));
+        }
+    }
+
+    pub(super) fn segment_in_flight(&self) -> Option<String> {
+        match &self.in_flight[Lane::Segments as usize] {
+            Some((Task::Segment(upload), _)) => Some(upload.file.clone()),
+            _ => None,
+        }
+    }
+
+    pub(super) fn looked(&mut self, history: HistoryName, after: &str, items: &[Item], began: Duration) {
+        let Some(tracked) = self.histories.get_mut(&history).filter(|_| self.current == Some(history)) else {
+            return;
+        };
+        tracked.absorb(after, items, began, self.now, None);
+        let others_upload = std::mem::take(&mut tracked.others_upload);
+        let (first, end) = tracked
+            .history
+            .last_segment()
+            .map_or((0, 0), |segment| (segment.first, segment.last));
+        let has_gap = tracked.history.restorable().is_some_and(|index| index < end);
+        self.segments.looked = Some((began, first));
+        let keeps_turn = !others_upload && (self.segments.is_active || self.is_overdue(end));
+        self.segments.is_active = self.rank == 0 || keeps_turn;
+        if others_upload {
+            self.recovered();
+        }
+        if has_gap {
+            self.audit_within(self.settings.timing.recheck);
+        }
+    }
+
+    /// The first entry that an upload or a merge may still read.
+    pub(super) fn needed_index(&self) -> u64 {
+        let end = self.current.and_then(|name| self.histories.get(&name)?.end).map(|end| end.index);
+        let remembered = self.state.verified.as_ref().map(|bookmark| bookmark.index);
+        let run = self.segments.run.as_ref().map_or(u64::MAX, |run| run.from);
+        end.or(remembered).map_or(0, |index| index.min(run) + 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn followers_rank_before_the_leader() {
+        let ranks = |leader| [3, 1, 2].map(|own| super::rank(own, leader, [3, 1, 2].into_iter()));
+        assert_eq!(ranks(1), [1, 2, 0]);
+        assert_eq!(ranks(0), [2, 0, 1]);
+    }
+}

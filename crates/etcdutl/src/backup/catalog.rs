@@ -1,0 +1,239 @@
+//! A target's histories, their lineage, and which one holds a moment. Where more than one could be meant, the
+//! operator chooses.
+
+use std::collections::BTreeSet;
+
+use ::backup::marks::{Mark, Match};
+use ::backup::name::format_millis;
+use ::backup::object::{FORMAT, Relation};
+use ::backup::segment::is_request;
+use ::backup::{History, HistoryName, Target};
+use api::pb::raftpb::Entry;
+
+use super::download::{self, Unreadable};
+use super::{Until, list, time, unreachable};
+use crate::Failure;
+
+/// At most this many segments of each history are compared to show that two record the same Raft log.
+const COMPARED_SEGMENTS: usize = 8;
+
+pub struct Catalog {
+    pub target: Target,
+    /// Every history of the target, also if the URL names one. Oldest first.
+    pub all: Vec<History>,
+}
+
+/// A history, and a moment in it that is not a time.
+pub struct Selection {
+    pub target: Target,
+    pub history: History,
+    pub until: Until,
+}
+
+impl Catalog {
+    pub fn open(target: Target) -> Result<Catalog, Failure> {
+        let all = History::list_all(&target.with_history(None)).map_err(unreachable)?;
+        let catalog = Catalog { target, all };
+        let histories = catalog.histories();
+        if let Some(later) = histories.iter().find(|history| history.format > FORMAT) {
+            let text = format!("{}/{} has backup format {}", catalog.target, later.name, later.format);
+            return Err(Failure::new(text).advise("Read it with a later release of etcdutl"));
+        }
+        match catalog.target.history() {
+            _ if !histories.is_empty() => Ok(catalog),
+            Some(name) => Err(Failure::new(format!("{}/{name} holds no backup", catalog.target))),
+            None => Err(Failure::new(format!("{} holds no backup", catalog.target))),
+        }
+    }
+
+    /// The histories that the URL refers to and that hold data.
+    pub fn histories(&self) -> Vec<&History> {
+        let is_named = |history: &&History| self.target.history().is_none_or(|name| name == history.name);
+        self.all
+            .iter()
+            .filter(is_named)
+            .filter(|history| !history.is_empty() || history.format > FORMAT)
+            .collect()
+    }
+
+    pub fn select(&self, until: Until) -> Result<Selection, Failure> {
+        let histories = self.histories();
+        if !are_related(&histories) {
+            return Err(self.ambiguous("it holds unrelated histories", &histories));
+        }
+        let (history, until) = match until {
+            Until::Newest => (self.newest(&histories)?, until),
+            Until::Time(time) => self.at_time(&histories, time)?,
+            Until::Revision(revision) => {
+                let begins = |history: &History| history.snapshots.first().is_some_and(|s| s.revision <= revision);
+                (
+                    self.only(&histories, until, |history| {
+                        begins(history) && revision <= history.highest_revision()
+                    })?,
+                    until,
+                )
+            }
+            Until::Index(index) => {
+                let begins = |history: &History| history.snapshots.first().is_some_and(|s| s.index <= index);
+                (
+                    self.only(&histories, until, |history| begins(history) && index <= history.tip())?,
+                    until,
+                )
+            }
+        };
+        Ok(Selection {
+            target: self.target.clone(),
+            history: history.clone(),
+            until,
+        })
+    }
+
+    fn newest<'h>(&self, histories: &[&'h History]) -> Result<&'h History, Failure> {
+        let is_replaced = |old: &History| histories.iter().any(|new| replaces(new, old));
+        let current: Vec<&History> = histories.iter().copied().filter(|history| !is_replaced(history)).collect();
+        match self.without_duplicates(&current)[..] {
+            [only] if only.snapshots.is_empty() => {
+                let text = format!("{}/{} has no snapshot: nothing can be restored from it", self.target, only.name);
+                Err(Failure::new(text).advise(self.describe(histories)))
+            }
+            [only] => Ok(only),
+            ref several => Err(self.ambiguous("more than one history may be the current one", several)),
+        }
+    }
+
+    fn only<'h>(
+        &self,
+        histories: &[&'h History],
+        until: Until,
+        holds: impl Fn(&History) -> bool,
+    ) -> Result<&'h History, Failure> {
+        let holders: Vec<&History> = histories.iter().copied().filter(|history| holds(history)).collect();
+        match self.without_duplicates(&holders)[..] {
+            [] => Err(Failure::new(format!("{until} is not in the backup")).advise(self.describe(histories))),
+            [only] => Ok(only),
+            ref several => Err(self.ambiguous(&format!("{until} is in more than one history"), several)),
+        }
+    }
+
+    fn at_time<'h>(&self, histories: &[&'h History], time: u64) -> Result<(&'h History, Until), Failure> {
+        let mut found = Vec::new();
+        for history in histories {
+            let matches = match time::find(&self.target, history, time) {
+                Err(Unreadable::Missing(_)) => {
+                    time::find(&self.target, &History::list(&self.target, history.name).map_err(unreachable)?, time)
+                }
+                matches => matches,
+            };
+            found.push((history.name, matches?));
+        }
+        let matches = |history: &History| &found.iter().find(|(name, _)| *name == history.name).expect("searched").1;
+        let history = self.only(histories, Until::Time(time), |history| !matches(history).is_empty())?;
+        let (shown, flag) = (format_millis(time), |mark: &Mark| match mark.revision {
+            Some(revision) => format!("--to-index={} (revision {revision}, {})", mark.index, format_millis(mark.time)),
+            None => format!("--to-index={} ({})", mark.index, format_millis(mark.time)),
+        });
+        let (text, choices): (_, Vec<String>) = match &matches(history)[..] {
+            [only] if only.is_certain => return Ok((history, Until::Index(only.before.index))),
+            [Match { before, after, .. }] => (
+                format!("the state at {shown} is not known: the uploader was down or partitioned at that time"),
+                [before].into_iter().chain(after).map(flag).collect(),
+            ),
+            several => (
+                format!("the uploader's clock showed {shown} more than once"),
+                several.iter().map(|found| flag(&found.before)).collect(),
+            ),
+        };
+        Err(Failure::new(text).advise(format!(
+            "Choose a moment of {}/{}, or find a revision with etcdutl backup history:\n  {}",
+            self.target,
+            history.name,
+            choices.join("\n  ")
+        )))
+    }
+
+    /// Of several records of one Raft log, keeps the one that reaches furthest.
+    fn without_duplicates<'h>(&self, histories: &[&'h History]) -> Vec<&'h History> {
+        let order = |history: &History| (history.tip(), !history.snapshots.is_empty(), history.name);
+        let is_covered = |shorter: &History| {
+            histories
+                .iter()
+                .any(|longer| order(longer) > order(shorter) && self.is_prefix(shorter, longer))
+        };
+        histories.iter().copied().filter(|history| !is_covered(history)).collect()
+    }
+
+    /// Whether `longer` records the same Raft log as all of `shorter`.
+    fn is_prefix(&self, shorter: &History, longer: &History) -> bool {
+        let links = [longer.link_to(shorter.name), shorter.link_to(longer.name)];
+        let continued = links.into_iter().flatten().filter(|link| link.relation == Relation::Continues);
+        match continued.map(|link| link.tip).max() {
+            None => false,
+            Some(tip) if shorter.tip() <= tip => true,
+            // Both have grown since, as during a rolling upgrade. A copy of the cluster would look the same.
+            Some(_) => self.last_request(shorter).is_some_and(|request| self.holds(longer, &request)),
+        }
+    }
+
+    fn last_request(&self, history: &History) -> Option<Entry> {
+        let mut history = history.clone();
+        // Members of an earlier release replace their newest segment twice a second.
+        for _ in 0..COMPARED_SEGMENTS {
+            let object = history.last_segment()?.clone();
+            match download::segment(&self.target, history.name, &object) {
+                Ok(segment) => match segment.entries.into_iter().rfind(is_request) {
+                    Some(request) => return Some(request),
+                    None => history.remove(|file| file == object.file),
+                },
+                Err(Unreadable::Missing(_)) => history = History::list(&self.target, history.name).ok()?,
+                Err(_) => return None,
+            }
+        }
+        None
+    }
+
+    fn holds(&self, history: &History, entry: &Entry) -> bool {
+        let index = entry.index.unwrap_or(0);
+        let read = |history: &History| {
+            let object = history
+                .segments
+                .iter()
+                .rfind(|segment| (segment.first..=segment.last).contains(&index))?;
+            download::segment(&self.target, history.name, object).ok()
+        };
+        let segment = read(history).or_else(|| read(&History::list(&self.target, history.name).ok()?));
+        segment.is_some_and(|segment| segment.entries.contains(entry))
+    }
+
+    fn ambiguous(&self, why: &str, candidates: &[&History]) -> Failure {
+        let advice = format!("Use the URL of the history that you want.\n{}", self.describe(candidates));
+        Failure::new(format!("{}: {why}", self.target)).advise(advice)
+    }
+
+    fn describe(&self, histories: &[&History]) -> String {
+        let line = |history: &&History| format!("  {}/{}: {}", self.target, history.name, list::summary(history));
+        format!("The backup holds:\n{}", histories.iter().map(line).collect::<Vec<_>>().join("\n"))
+    }
+}
+
+/// Whether `new` was restored from `old` or its descendants, and `old` has not been written since.
+fn replaces(new: &History, old: &History) -> bool {
+    new.link_to(old.name)
+        .is_some_and(|link| link.relation != Relation::Continues && old.tip() <= link.tip)
+}
+
+/// Whether links connect all of them.
+fn are_related(histories: &[&History]) -> bool {
+    let mut family: BTreeSet<HistoryName> = histories.iter().take(1).map(|history| history.name).collect();
+    loop {
+        let size = family.len();
+        for history in histories {
+            let names = || history.links.iter().map(|link| link.parent).chain([history.name]);
+            if names().any(|name| family.contains(&name)) {
+                family.extend(names());
+            }
+        }
+        if family.len() == size {
+            return histories.iter().all(|history| family.contains(&history.name));
+        }
+    }
+}

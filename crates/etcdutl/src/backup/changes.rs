@@ -1,0 +1,148 @@
+//! `backup history`: when keys changed. A Raft entry does not say what it did, so the backup is replayed into a
+//! temporary database.
+
+use std::ops::ControlFlow;
+
+use ::backup::name::format_millis;
+use api::Revision;
+use backend::{Bucket, RevisionKey};
+use compat::table::{self, Style};
+use compat::zap::{Level, display, field};
+use compat::{fields, gojson};
+use member::bootstrap::at_rest::AtRest;
+use mvcc::kv::Kv;
+use world::DynDisk;
+
+use super::replay::Replay;
+use super::{Catalog, Until};
+use crate::Failure;
+use crate::log::Tell;
+use crate::print::{Format, printable};
+
+/// Which changes to show.
+pub struct Changes<'c> {
+    pub key: &'c [u8],
+    pub is_prefix: bool,
+    /// Milliseconds since 1970.
+    pub since: Option<u64>,
+}
+
+#[derive(serde::Serialize)]
+struct Row {
+    revision: i64,
+    /// `None` for a change that only a snapshot holds.
+    time: Option<String>,
+    operation: &'static str,
+    key: String,
+}
+
+struct Collector<'c> {
+    wanted: &'c Changes<'c>,
+    rows: Vec<Row>,
+    /// The last revision that was examined.
+    revision: i64,
+}
+
+impl Collector<'_> {
+    /// Records the revisions that the database has gained.
+    fn collect(&mut self, database: &AtRest, time: Option<u64>) -> Result<(), Failure> {
+        let from = Revision::new(self.revision + 1, 0).to_key();
+        let is_new = database.revision() > self.revision;
+        self.revision = self.revision.max(database.revision());
+        if !is_new || (self.wanted.since.is_some() && time < self.wanted.since) {
+            return Ok(());
+        }
+        let scanned = database.store().backend().view().scan(Bucket::Key, &from, &[], &mut |at, value| {
+            let key = Kv::parse(value).map(|kv| kv.key).unwrap_or_default();
+            let is_wanted = if self.wanted.is_prefix {
+                key.starts_with(self.wanted.key)
+            } else {
+                key == self.wanted.key
+            };
+            if let Some(at) = RevisionKey::parse(at).filter(|_| is_wanted && !key.is_empty()) {
+                self.rows.push(Row {
+                    revision: at.revision.main,
+                    time: time.map(format_millis),
+                    operation: if at.tombstone { "DELETE" } else { "PUT" },
+                    key: printable(key),
+                });
+            }
+            ControlFlow::Continue(())
+        });
+        scanned.map_err(|error| Failure::new(error.to_string()))
+    }
+}
+
+/// Lists the changes in the current history, oldest first.
+///
+/// # Errors
+/// The backup cannot be read.
+pub fn changes(disk: &DynDisk, url: &str, wanted: &Changes<'_>, format: Format, tell: Tell) -> Result<String, Failure> {
+    let catalog = Catalog::open(super::open(url, tell)?)?;
+    let selection = catalog.select(Until::Newest)?;
+    let history = &selection.history;
+    if catalog.histories().len() > 1 {
+        let message = "showing the current history only: for an earlier one, use its URL from etcdutl backup list";
+        tell(Level::Info, message, &[display("history", &history.name)]);
+    }
+    let directory = tempfile::tempdir().map_err(|error| Failure::new(format!("a temporary directory: {error}")))?;
+    let replay = Replay {
+        selection: &selection,
+        disk,
+        path: &directory.path().join("db"),
+        tell,
+    };
+    let first = wanted
+        .since
+        .and_then(|since| history.snapshots.iter().rposition(|s| s.taken.millis() < since));
+    let (rows, revision, mut index) = (Vec::new(), 0, None);
+    let mut collector = Collector { wanted, rows, revision };
+    // After a gap, the replay resumes at the next snapshot.
+    for snapshot in &history.snapshots[first.unwrap_or(0)..] {
+        if index >= Some(snapshot.index) {
+            continue;
+        }
+        replay.download(snapshot)?;
+        let opened = AtRest::open(disk, replay.path).map_err(|error| Failure::new(error.to_string()));
+        collector.collect(&opened?, None)?;
+        let end = replay.run(&mut snapshot.point(), history.tip(), &mut |database, mark| {
+            collector.collect(database, mark.map(|mark| mark.time)).map(ControlFlow::Continue)
+        })?;
+        if end.index < history.tip() {
+            let message = "the backup has a gap: changes after this revision may be missing or have no time";
+            tell(Level::Warn, message, &[field("revision", end.revision)]);
+        }
+        index = Some(end.index);
+    }
+    if collector.rows.is_empty() {
+        tell(
+            Level::Info,
+            "the backup holds no such change",
+            &[field("key", printable(wanted.key))],
+        );
+    }
+    Ok(print(&collector.rows, format))
+}
+
+fn print(rows: &[Row], format: Format) -> String {
+    let cells = rows.iter().map(|row| {
+        let time = row.time.clone().unwrap_or_else(|| "-".to_owned());
+        vec![row.revision.to_string(), time, row.operation.to_owned(), row.key.clone()]
+    });
+    match format {
+        Format::Simple => cells.map(|row| row.join(", ") + "\n").collect(),
+        Format::Json => gojson::encode(&rows) + "\n",
+        Format::Table => table::draw(
+            &["revision", "time", "operation", "key"],
+            &cells.collect::<Vec<_>>(),
+            Style::from_env(),
+        ),
+        Format::Fields => {
+            let mut out = String::new();
+            for (name, cell) in cells.flat_map(|row| ["Revision", "Time", "Operation", "Key"].into_iter().zip(row)) {
+                fields::plain(&mut out, name, cell);
+            }
+            out
+        }
+    }
+}

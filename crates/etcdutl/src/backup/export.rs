@@ -1,0 +1,48 @@
+//! `backup export`: a moment of a backup as an ordinary snapshot file.
+
+use std::path::{Path, PathBuf};
+
+use ::backup::name::format_millis;
+use world::{DynDisk, OpenMode};
+
+use super::{Catalog, Reached, Selection, Until};
+use crate::log::Tell;
+use crate::{Failure, files, restore};
+
+/// Writes the file, and says which moment it holds.
+///
+/// # Errors
+/// The file exists, or the moment cannot be restored. Nothing is left behind.
+pub fn export(disk: &DynDisk, url: &str, until: Until, file: &Path, tell: Tell) -> Result<String, Failure> {
+    if disk.exists(file).unwrap_or(false) {
+        return Err(Failure::new(format!("{} exists", file.display())).advise("Name a new file, or remove this one"));
+    }
+    let selection = Catalog::open(super::open(url, tell)?)?.select(until)?;
+    let mut part = file.as_os_str().to_owned();
+    part.push(".part");
+    let part = PathBuf::from(part);
+    let reached = write(disk, &selection, &part, file, tell).inspect_err(|_| drop(disk.remove_file(&part)))?;
+    Ok(format!(
+        "Exported revision {} of history {}, written at {}, to {}\n",
+        reached.revision,
+        reached.history,
+        format_millis(reached.time),
+        file.display()
+    ))
+}
+
+fn write(disk: &DynDisk, selection: &Selection, part: &Path, file: &Path, tell: Tell) -> Result<Reached, Failure> {
+    let reached = selection.fetch(disk, part, tell)?;
+    // The file is allocated ahead of the database.
+    let size = files::open_to_read(disk, part)?.begin_read().size();
+    let finish = || {
+        let image = disk.open(part, OpenMode::ReadWrite)?;
+        image.set_len(size)?;
+        image.write_at(&restore::hash(&*image, [size].into_iter())?, size)?;
+        image.sync_data()?;
+        disk.rename(part, file)?;
+        disk.sync_name(file)
+    };
+    finish().map_err(|error| Failure::new(compat::errno::at_path("write", file, &error)))?;
+    Ok(reached)
+}

@@ -1,0 +1,151 @@
+//! `backup list`: what each history can be restored to. Format 2 needs only listings, so no secret key.
+
+use ::backup::target::ENCRYPTED;
+use ::backup::{History, Moment, Target};
+use compat::table::{self, Style};
+use compat::{fields, gojson, sizes};
+
+use super::{Catalog, download};
+use crate::print::Format;
+use crate::{Failure, log};
+
+/// Scripts read these by name and by position, so new ones go last.
+const COLUMNS: [(&str, &str); 12] = [
+    ("chain", "Chain"),
+    ("from", "From"),
+    ("to", "To"),
+    ("from revision", "FromRevision"),
+    ("snapshots", "Snapshots"),
+    ("log pieces", "LogPieces"),
+    ("size", "Size"),
+    ("missing entries", "Missing"),
+    ("to revision", "ToRevision"),
+    ("parent", "Parent"),
+    ("format", "Format"),
+    ("encrypted", "Encrypted"),
+];
+/// `-w simple` is split at commas, and keeps the columns that it was released with.
+const SIMPLE_COLUMNS: usize = 8;
+
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Row {
+    name: String,
+    /// Moments between these two can be restored.
+    from: String,
+    to: String,
+    from_revision: i64,
+    snapshots: usize,
+    log_pieces: usize,
+    size: u64,
+    /// Entries that are missing within it.
+    missing: u64,
+    /// Format 1 does not record it.
+    to_revision: Option<i64>,
+    parent: Option<String>,
+    format: u32,
+    encrypted: bool,
+}
+
+impl Row {
+    fn cells(&self) -> Vec<String> {
+        vec![
+            self.name.clone(),
+            self.from.clone(),
+            self.to.clone(),
+            self.from_revision.to_string(),
+            self.snapshots.to_string(),
+            self.log_pieces.to_string(),
+            sizes::text(self.size),
+            self.missing.to_string(),
+            self.to_revision.map_or_else(|| "-".to_owned(), |revision| revision.to_string()),
+            self.parent.clone().unwrap_or_else(|| "-".to_owned()),
+            self.format.to_string(),
+            self.encrypted.to_string(),
+        ]
+    }
+}
+
+/// Says which moments a backup can be restored to.
+///
+/// # Errors
+/// The target can't be read, or there is nothing.
+pub fn list(url: &str, format: Format) -> Result<String, Failure> {
+    let catalog = Catalog::open(super::open(url, log::line)?)?;
+    let rows = catalog.histories().into_iter().map(|history| row(&catalog.target, history));
+    let rows = rows.collect::<Result<Vec<Row>, _>>()?;
+    let cells: Vec<Vec<String>> = rows.iter().map(Row::cells).collect();
+    Ok(match format {
+        Format::Simple => cells.iter().map(|row| row[..SIMPLE_COLUMNS].join(", ") + "\n").collect(),
+        Format::Json => gojson::encode(&rows) + "\n",
+        Format::Table => table::draw(&COLUMNS.map(|(heading, _)| heading), &cells, Style::from_env()),
+        Format::Fields => {
+            let mut out = String::new();
+            for ((_, name), cell) in cells.iter().flat_map(|row| COLUMNS.iter().zip(row)) {
+                fields::plain(&mut out, name, cell);
+            }
+            out
+        }
+    })
+}
+
+/// The time and revision of the newest restorable entry, as far as names tell.
+fn end(history: &History) -> Option<(Moment, Option<i64>)> {
+    let (snapshot, index) = (history.snapshots.last()?, history.restorable()?);
+    Some(
+        match history
+            .segments
+            .iter()
+            .rfind(|segment| segment.last == index)
+            .map(|last| last.summary())
+        {
+            Some(Some(summary)) => (Moment::rounded_up(summary.times.1), Some(summary.revision)),
+            _ => (snapshot.taken, (index == snapshot.index).then_some(snapshot.revision)),
+        },
+    )
+}
+
+fn row(target: &Target, history: &History) -> Result<Row, Failure> {
+    let (first, mut end) = (history.snapshots.first(), end(history));
+    let last = history.segments.iter().rfind(|segment| Some(segment.last) == history.restorable());
+    // Format 1 has its times only inside the segment.
+    if let Some((last, (time, None))) = last.filter(|_| history.format == 1).zip(end.as_mut()) {
+        let marks = download::segment(target, history.name, last)?.marks;
+        *time = marks.last().map_or(*time, |mark| Moment::rounded_up(mark.time));
+    }
+    let time = |moment: Option<Moment>| moment.map_or_else(|| "no snapshot yet".to_owned(), Moment::rfc3339);
+    Ok(Row {
+        name: history.name.to_string(),
+        from: time(first.map(|first| first.taken)),
+        to: time(end.map(|(time, _)| time)),
+        from_revision: first.map_or(0, |first| first.revision),
+        snapshots: history.snapshots.len(),
+        log_pieces: history.segments.len(),
+        size: history.bytes,
+        missing: history.gaps().iter().map(|gap| gap.last - gap.first + 1).sum(),
+        to_revision: end.and_then(|(_, revision)| revision),
+        parent: history.parent().map(|link| format!("{} ({})", link.parent, link.relation.word())),
+        format: history.format,
+        encrypted: history.snapshots.iter().any(|snapshot| snapshot.file.ends_with(ENCRYPTED)),
+    })
+}
+
+/// One line that helps an operator to tell histories apart.
+pub fn summary(history: &History) -> String {
+    let (Some(first), Some((time, revision))) = (history.snapshots.first(), end(history)) else {
+        return "no snapshot".to_owned();
+    };
+    let to = match revision {
+        Some(revision) => format!("revision {revision} at {}", time.rfc3339()),
+        None => format!("Raft index {}, after {}", history.tip(), time.rfc3339()),
+    };
+    let parent = history
+        .parent()
+        .map(|link| format!(", parent {} ({})", link.parent, link.relation.word()));
+    let (from, size) = (first.taken.rfc3339(), sizes::text(history.bytes));
+    format!(
+        "from revision {} at {from} to {to}, {size}{}",
+        first.revision,
+        parent.unwrap_or_default()
+    )
+}

@@ -1,0 +1,89 @@
+//! Reads continuous backups.
+//!
+//! | module | its job |
+//! | --- | --- |
+//! | `catalog` | a target's histories, their lineage, and which one holds a moment |
+//! | `time` | resolves a time within one history |
+//! | `replay` | builds the database of a moment |
+//! | `download` | reads and checks objects, several at a time |
+//! | `list`, `verify`, `changes`, `export` | the subcommands of `backup` |
+
+mod catalog;
+mod changes;
+mod download;
+mod export;
+mod list;
+mod replay;
+mod time;
+mod verify;
+
+use ::backup::name::format_millis;
+use ::backup::{HistoryName, Target};
+use compat::zap::{Field, Level, display, field};
+
+use crate::Failure;
+use crate::log::Tell;
+pub(crate) use catalog::{Catalog, Selection};
+pub use changes::{Changes, changes};
+pub use export::export;
+pub use list::list;
+pub use verify::{verify, verify_target};
+
+/// Up to where a backup is restored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Until {
+    /// All there is.
+    #[default]
+    Newest,
+    /// The last moment at which this was the newest revision.
+    Revision(i64),
+    /// What was applied at this time, in milliseconds since 1970.
+    Time(u64),
+    /// The entry of the log with this index.
+    Index(u64),
+}
+
+impl std::fmt::Display for Until {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Until::Newest => out.write_str("the newest moment"),
+            Until::Revision(revision) => write!(out, "revision {revision}"),
+            Until::Time(millis) => out.write_str(&format_millis(*millis)),
+            Until::Index(index) => write!(out, "Raft index {index}"),
+        }
+    }
+}
+
+/// The moment that a restore or an export has reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Reached {
+    pub history: HistoryName,
+    pub index: u64,
+    pub revision: i64,
+    /// When its last entry was applied, in milliseconds since 1970.
+    pub time: u64,
+}
+
+impl Reached {
+    pub(crate) fn fields(&self) -> [Field<'static>; 4] {
+        [
+            display("backup", &self.history),
+            field("revision", self.revision),
+            field("raft-index", self.index),
+            display("time", &format_millis(self.time)),
+        ]
+    }
+}
+
+/// Opens a backup's URL, and reports the parts that have no effect.
+pub(crate) fn open(url: &str, tell: Tell) -> Result<Target, Failure> {
+    let target = Target::open(url).map_err(Failure::arguments)?;
+    for warning in target.warnings() {
+        tell(Level::Warn, "part of the backup's URL has no effect", &[field("problem", warning)]);
+    }
+    Ok(target)
+}
+
+fn unreachable(error: std::io::Error) -> Failure {
+    Failure::new(error.to_string())
+}

@@ -1,0 +1,272 @@
+//! Builds the database of a moment: downloads a snapshot, and applies the entries after it as a member does.
+
+use std::ops::ControlFlow;
+use std::path::Path;
+
+use ::backup::History;
+use ::backup::marks::Mark;
+use ::backup::object::{Point, SegmentObject, SnapshotObject};
+use ::backup::segment::Segment;
+use compat::zap::{Level, field};
+use member::bootstrap::at_rest::AtRest;
+use world::{DynDisk, OpenMode};
+
+use super::download::{self, Unreadable};
+use super::{Reached, Selection, Until, time, unreachable};
+use crate::Failure;
+use crate::log::Tell;
+use crate::progress::Progress;
+
+/// How often a history is listed again without progress, because members merge and expire objects meanwhile.
+const RELISTINGS: usize = 3;
+
+/// Is called after each entry with the database and the entry's mark. `Break` ends the replay without committing.
+pub type Visit<'v> = &'v mut dyn FnMut(&AtRest, Option<&Mark>) -> Result<ControlFlow<()>, Failure>;
+
+/// A database file, and the entries that it has.
+pub struct Replay<'r> {
+    pub selection: &'r Selection,
+    pub disk: &'r DynDisk,
+    pub path: &'r Path,
+    pub tell: Tell,
+}
+
+/// The state of one pass over the segments.
+struct Pass<'p, 'v> {
+    database: AtRest,
+    /// The running hash at the last applied entry, and at the last committed one.
+    point: Option<Point>,
+    committed: &'p mut Option<Point>,
+    end: u64,
+    visit: Visit<'v>,
+}
+
+enum Stop {
+    /// The visitor has ended the replay at this index.
+    Visitor(u64),
+    Unreadable(String, Unreadable),
+    Failed(Failure),
+}
+
+/// Where a replay has ended.
+pub struct End {
+    pub index: u64,
+    pub revision: i64,
+    pub is_interrupted: bool,
+    /// The object that was in the way, if the end was not reached.
+    pub obstacle: Option<String>,
+}
+
+impl Selection {
+    /// Creates the database of the selected moment at `path`.
+    pub fn fetch(&self, disk: &DynDisk, path: &Path, tell: Tell) -> Result<Reached, Failure> {
+        let replay = Replay {
+            selection: self,
+            disk,
+            path,
+            tell,
+        };
+        let snapshot = replay.download_newest()?;
+        let (mut point, last) = (snapshot.point(), self.history.tip());
+        let end = match self.until {
+            Until::Index(index) => replay.run(&mut point, index, &mut |_, _| Ok(ControlFlow::Continue(())))?,
+            Until::Revision(wanted) => replay.run_to_revision(&mut point, wanted)?,
+            Until::Newest | Until::Time(_) => {
+                replay.run(&mut point, last, &mut |_, _| Ok(ControlFlow::Continue(())))?
+            }
+        };
+        let is_reached = match self.until {
+            Until::Index(index) => end.index == index,
+            Until::Revision(revision) => end.revision == revision,
+            Until::Newest | Until::Time(_) => end.index >= last,
+        };
+        if !is_reached {
+            return Err(self.not_reached(end));
+        }
+        let time = time::of_index(&self.target, &self.history, end.index).or_else(|_| {
+            let history = History::list(&self.target, self.history.name)?;
+            time::of_index(&self.target, &history, end.index)
+        });
+        let reached = Reached {
+            history: self.history.name,
+            index: end.index,
+            revision: end.revision,
+            time: match time {
+                Ok(Some(time)) => time,
+                // The snapshot has the entry, and was taken after it.
+                Ok(None) | Err(_) if end.index == snapshot.index => snapshot.taken.millis(),
+                Ok(None) => return Err(Failure::new(format!("Raft index {} has expired meanwhile", end.index))),
+                Err(unreadable) => return Err(unreadable.into()),
+            },
+        };
+        tell(Level::Info, "made the database of that moment", &reached.fields());
+        Ok(reached)
+    }
+
+    fn not_reached(&self, end: End) -> Failure {
+        let (name, here) = (self.history.name, format!("revision {} (Raft index {})", end.revision, end.index));
+        let gap = self.history.gaps().into_iter().find(|gap| gap.last > end.index);
+        let missing =
+            gap.map(|gap| format!("{}/{name}: the entries {} to {} are missing", self.target, gap.first, gap.last));
+        match end.obstacle.or(missing) {
+            Some(text) => Failure::new(text).advise(format!(
+                "The last moment before that is {here}: restore it with --to-index={}",
+                end.index
+            )),
+            None => Failure::new(format!("{} is not in the backup: {name} has {here} instead", self.until)),
+        }
+    }
+}
+
+impl Replay<'_> {
+    /// Downloads the newest usable snapshot before the moment. An older one leads to the same state, only slower.
+    fn download_newest(&self) -> Result<&SnapshotObject, Failure> {
+        let Selection { history, until, .. } = self.selection;
+        let is_before = |snapshot: &&SnapshotObject| match *until {
+            Until::Revision(revision) => snapshot.revision <= revision,
+            Until::Index(index) => snapshot.index <= index,
+            Until::Newest | Until::Time(_) => true,
+        };
+        let mut problems = Vec::new();
+        for snapshot in history.snapshots.iter().rev().filter(is_before) {
+            match self.download(snapshot) {
+                Ok(()) => return Ok(snapshot),
+                Err(Unreadable::Fatal(text)) => return Err(Failure::new(text)),
+                Err(Unreadable::Corrupt(text) | Unreadable::Missing(text)) => {
+                    (self.tell)(Level::Warn, "a snapshot of the backup is unusable", &[field("problem", &text)]);
+                    problems.push(text);
+                }
+            }
+        }
+        Err(Failure::new(format!(
+            "{} has no usable snapshot\n{}",
+            history.name,
+            problems.join("\n")
+        )))
+    }
+
+    pub fn download(&self, snapshot: &SnapshotObject) -> Result<(), Unreadable> {
+        let local = |error| Unreadable::Fatal(compat::errno::at_path("create", self.path, &error));
+        let file = self.disk.open(self.path, OpenMode::CreateIfMissing(0o600)).map_err(local)?;
+        file.set_len(0).map_err(local)?;
+        let (mut at, mut progress) = (0, Progress::new("downloading the snapshot"));
+        download::snapshot(&self.selection.target, self.selection.history.name, snapshot, &mut |bytes| {
+            let written = file.write_at(bytes, at);
+            written.map_err(|error| std::io::Error::other(compat::errno::at_path("write", self.path, &error)))?;
+            at += bytes.len() as u64;
+            progress.show_amount(at);
+            Ok(())
+        })
+    }
+
+    /// Only applying an entry shows whether it creates a revision, so the first pass goes one entry too far.
+    fn run_to_revision(&self, point: &mut Option<Point>, wanted: i64) -> Result<End, Failure> {
+        let mut is_beyond = |database: &AtRest, _: Option<&Mark>| {
+            Ok(if database.revision() > wanted {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            })
+        };
+        match self.run(point, self.selection.history.tip(), &mut is_beyond)? {
+            end if end.is_interrupted => self.run(point, end.index - 1, &mut |_, _| Ok(ControlFlow::Continue(()))),
+            end => Ok(end),
+        }
+    }
+
+    /// Applies the entries through `end`, or as far as segments lead. `point` follows what the file holds.
+    pub fn run(&self, point: &mut Option<Point>, end: u64, visit: Visit<'_>) -> Result<End, Failure> {
+        let Selection { target, history, .. } = self.selection;
+        let mut pass = Pass {
+            database: AtRest::open(self.disk, self.path).map_err(|error| failed(&error))?,
+            point: *point,
+            committed: point,
+            end,
+            visit,
+        };
+        let (from, mut progress) = (pass.index(), Progress::new("applying"));
+        let (mut listing, mut corrupt, mut obstacle, mut relistings) = (history.clone(), Vec::new(), None, 0);
+        while pass.index() < end {
+            let (start, mut path) = (pass.index(), listing.path(pass.index()));
+            path.retain(|object| object.first <= end);
+            let stop = download::segments(target, history.name, &path, |object, segment| {
+                progress.show(pass.index() - from, end - from);
+                match segment {
+                    Ok(segment) => pass.apply(object, &segment).map_or_else(ControlFlow::Break, ControlFlow::Continue),
+                    Err(unreadable) => ControlFlow::Break(Stop::Unreadable(object.file.clone(), unreadable)),
+                }
+            });
+            relistings = if pass.index() > start { 0 } else { relistings };
+            match stop.break_value() {
+                Some(Stop::Failed(failure)) => return Err(failure),
+                Some(Stop::Unreadable(_, Unreadable::Fatal(text))) => return Err(Failure::new(text)),
+                Some(Stop::Visitor(index)) => return Ok(pass.ended(index, true, None)),
+                // Overlapping segments may hold the same entries.
+                Some(Stop::Unreadable(file, Unreadable::Corrupt(text))) => {
+                    (self.tell)(Level::Warn, "a segment of the backup is unusable", &[field("problem", &text)]);
+                    corrupt.push(file);
+                    obstacle = Some(text);
+                }
+                _ if pass.index() >= end || relistings == RELISTINGS => break,
+                stop => {
+                    if let Some(Stop::Unreadable(_, missing)) = stop {
+                        obstacle = Some(missing.into_text());
+                    }
+                    relistings += 1;
+                    listing = History::list(target, history.name).map_err(unreachable)?;
+                }
+            }
+            listing.remove(|file| corrupt.iter().any(|name| name == file));
+        }
+        pass.commit()?;
+        Ok(pass.ended(pass.index(), false, obstacle.filter(|_| pass.index() < end)))
+    }
+}
+
+fn failed(error: &dyn std::fmt::Display) -> Failure {
+    Failure::new(format!("replaying the backup: {error}"))
+}
+
+impl Pass<'_, '_> {
+    fn index(&self) -> u64 {
+        self.database.applied().0.0
+    }
+
+    fn ended(&self, index: u64, is_interrupted: bool, obstacle: Option<String>) -> End {
+        End {
+            index,
+            revision: self.database.revision(),
+            is_interrupted,
+            obstacle,
+        }
+    }
+
+    fn commit(&mut self) -> Result<(), Failure> {
+        self.database.commit().map_err(|error| failed(&error))?;
+        *self.committed = self.point;
+        Ok(())
+    }
+
+    fn apply(&mut self, object: &SegmentObject, segment: &Segment) -> Result<(), Stop> {
+        let (known, new) = segment.entries.split_at((self.index() + 1 - object.first) as usize);
+        let point = object.points().map(|[from, _]| known.iter().fold(from, Point::after));
+        if point.zip(self.point).is_some_and(|(its, ours)| its != ours) {
+            let text = format!("{} does not continue the entries before it: another cluster wrote it", object.file);
+            return Err(Stop::Unreadable(object.file.clone(), Unreadable::Corrupt(text)));
+        }
+        self.point = point;
+        for entry in new.iter().take((self.end - self.index()) as usize) {
+            self.database.apply(entry).map_err(|error| Stop::Failed(failed(&error)))?;
+            self.point = self.point.map(|point| point.after(entry));
+            let index = self.index();
+            let mark = segment.marks.get(segment.marks.partition_point(|mark| mark.index < index));
+            if (self.visit)(&self.database, mark).map_err(Stop::Failed)?.is_break() {
+                return Err(Stop::Visitor(index));
+            }
+            if self.database.should_commit() {
+                self.commit().map_err(Stop::Failed)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,138 @@
+//! `backup verify`: reads every object, and checks that the segments and snapshots of a history form one Raft log.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+
+use ::backup::object::{Point, SegmentObject};
+use ::backup::{History, Target};
+use compat::sizes;
+
+use super::download::{self, Unreadable};
+use super::{Catalog, unreachable};
+use crate::progress::Progress;
+use crate::{Failure, log};
+
+/// Names each history that is intact.
+///
+/// # Errors
+/// The objects that are corrupt or missing, each on a line of its own.
+pub fn verify(url: &str) -> Result<String, Failure> {
+    verify_target(super::open(url, log::line)?)
+}
+
+/// As [`verify`].
+///
+/// # Errors
+/// As [`verify`].
+pub fn verify_target(target: Target) -> Result<String, Failure> {
+    let catalog = Catalog::open(target)?;
+    let (mut intact, mut faults) = (String::new(), Vec::new());
+    let histories = catalog.histories();
+    for history in &histories {
+        let mut found = check(&catalog.target, history)?;
+        // A history with a successor may be in the middle of its deletion.
+        let has_successor = catalog
+            .all
+            .iter()
+            .any(|other| other.name > history.name && other.link_to(history.name).is_some());
+        if history.snapshots.is_empty() && !has_successor {
+            found.push(format!(
+                "{}/{} has no snapshot: nothing can be restored from it",
+                catalog.target, history.name
+            ));
+        }
+        if found.is_empty() {
+            let count = history.snapshots.len() + history.segments.len();
+            intact += &format!("{} is whole: {count} pieces, {}\n", history.name, sizes::text(history.bytes));
+        }
+        faults.extend(found);
+    }
+    if faults.is_empty() {
+        return Ok(intact);
+    }
+    Err(Failure::new(format!(
+        "{} pieces are damaged or missing\n{}",
+        faults.len(),
+        faults.join("\n")
+    )))
+}
+
+fn check(target: &Target, history: &History) -> Result<Vec<String>, Failure> {
+    let name = history.name;
+    let (mut faults, mut has_changed) = (Vec::new(), !history.gaps().is_empty());
+    let mut record = |unreadable| match unreadable {
+        Unreadable::Missing(_) => {
+            has_changed = true;
+            ControlFlow::Continue(())
+        }
+        Unreadable::Corrupt(text) => {
+            faults.push(text);
+            ControlFlow::Continue(())
+        }
+        Unreadable::Fatal(text) => ControlFlow::Break(Failure::new(text)),
+    };
+    let (mut done, mut progress) = (0, Progress::new("reading"));
+    let all = (history.snapshots.len() + history.segments.len()) as u64;
+    for snapshot in &history.snapshots {
+        let read = download::snapshot(target, name, snapshot, &mut |_| Ok(()));
+        if let Some(ControlFlow::Break(failure)) = read.err().map(&mut record) {
+            return Err(failure);
+        }
+        done += 1;
+        progress.show(done, all);
+    }
+    let (named, mut conflicts) = (named_hashes(history), BTreeSet::new());
+    let contradicts = |point: &Point| {
+        named
+            .get(&point.index)
+            .is_some_and(|hashes| hashes.iter().any(|h| *h != point.hash))
+    };
+    let objects: Vec<&SegmentObject> = history.segments.iter().collect();
+    let read = download::segments(target, name, &objects, |object, segment| {
+        done += 1;
+        progress.show(done, all);
+        match (segment, object.points()) {
+            (Err(unreadable), _) => record(unreadable)?,
+            (Ok(segment), Some([from, _])) => {
+                let points = segment.entries.iter().scan(from, |point, entry| {
+                    *point = point.after(entry);
+                    Some(*point)
+                });
+                conflicts.extend([from].into_iter().chain(points).find(contradicts).map(|point| point.index));
+            }
+            (Ok(_), None) => {}
+        }
+        ControlFlow::Continue(())
+    });
+    if let ControlFlow::Break(failure) = read {
+        return Err(failure);
+    }
+    faults.extend(
+        conflicts
+            .first()
+            .map(|index| format!("{target}/{name}: two clusters wrote to it, from index {index}")),
+    );
+    // Members merge and expire objects meanwhile. Only what a new listing lacks too is missing.
+    let current = if has_changed {
+        &History::list(target, name).map_err(unreachable)?
+    } else {
+        history
+    };
+    for gap in current.gaps() {
+        faults.push(format!("{target}/{name}: the entries {} to {} are missing", gap.first, gap.last));
+    }
+    for unknown in &history.unknown {
+        faults.push(format!("{target}/{name}/{} is not a backup object", unknown.escape_debug()));
+    }
+    Ok(faults)
+}
+
+/// The running hashes that object names state, by index.
+fn named_hashes(history: &History) -> BTreeMap<u64, Vec<u64>> {
+    let of_segments = history.segments.iter().filter_map(SegmentObject::points).flatten();
+    let mut hashes: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
+    for point in of_segments.chain(history.snapshots.iter().filter_map(|snapshot| snapshot.point())) {
+        hashes.entry(point.index).or_default().push(point.hash);
+    }
+    hashes
+}

@@ -1,0 +1,196 @@
+//! The command line for continuous backups: `backup`, and the flags that choose a moment.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use ::backup::Moment;
+use ::backup::target::with_identity;
+use compat::cobra::{Arguments, Command, Flag, Kind, Values};
+use compat::duration::GoDuration;
+use compat::zap::{Level, field};
+
+use super::{Run, disk};
+use crate::backup::{self, Changes, Until};
+use crate::print::Format;
+use crate::restore::{Restore, restore_backup};
+use crate::{Failure, log};
+
+/// The default of `--bump-revision` for a backup.
+const BUMP: u64 = 1_000_000_000;
+
+pub const IDENTITY: Flag = Flag::new(
+    "identity",
+    Kind::List,
+    "",
+    "Of an encrypted backup: a file or pipe with secret keys, as age-keygen writes them (repeatable)",
+);
+pub const TO_REVISION: Flag = Flag::new(
+    "to-revision",
+    Kind::Int64,
+    "0",
+    "Of a backup: the last moment at which this was the newest revision; 0 for all there is",
+);
+pub const TO_TIME: Flag = Flag::new(
+    "to-time",
+    Kind::Text,
+    "",
+    "Of a backup: the moment as a time such as 2026-12-18T08:00:00Z",
+);
+pub const TO_INDEX: Flag = Flag::new(
+    "to-index",
+    Kind::Uint64,
+    "0",
+    "Of a backup: the moment as a Raft index, as printed by an earlier restore; 0 for all there is",
+);
+
+pub const BACKUP: Command<Run> = Command {
+    commands: &[
+        Command {
+            arguments: Arguments::Exactly(1),
+            flags: &[IDENTITY],
+            run: Some(run_list),
+            ..Command::new(
+                "list <URL>",
+                "Lists the histories of a backup and the moments that each can restore",
+            )
+        },
+        Command {
+            arguments: Arguments::Exactly(1),
+            flags: &[IDENTITY],
+            run: Some(run_verify),
+            ..Command::new("verify <URL>", "Reads all of a backup, and names what is corrupt or missing")
+        },
+        Command {
+            arguments: Arguments::Exactly(2),
+            flags: &[
+                IDENTITY,
+                Flag::new("prefix", Kind::Bool, "false", "Show every key that begins with the given one"),
+                Flag::new(
+                    "since",
+                    Kind::Text,
+                    "",
+                    "Show only changes after this time, or within a duration such as 3h or 2d; empty shows all",
+                ),
+            ],
+            run: Some(run_history),
+            ..Command::new(
+                "history <URL> <key>",
+                "Shows the revision, time and operation of each change of a key",
+            )
+        },
+        Command {
+            arguments: Arguments::Exactly(2),
+            flags: &[IDENTITY, TO_REVISION, TO_TIME, TO_INDEX],
+            run: Some(run_export),
+            ..Command::new(
+                "export <URL> <filename>",
+                "Writes a moment of a backup as an ordinary snapshot file",
+            )
+        },
+    ],
+    ..Command::new("backup <subcommand>", "Works with what `etcd --backup-to` writes")
+};
+
+/// The moment of a backup that is asked for.
+pub fn until(flags: &Values) -> Result<Until, Failure> {
+    // An empty time is an unset shell variable, not a request for the newest state.
+    let time = flags.given("to-time").then(|| flags.text("to-time"));
+    match (flags.int("to-revision"), flags.uint("to-index"), time) {
+        (0, 0, None) => Ok(Until::Newest),
+        (revision, 0, None | Some("")) if revision > 0 => Ok(Until::Revision(revision)),
+        (0, index, None) => Ok(Until::Index(index)),
+        (0, 0, Some(time)) => Moment::read_millis(time).map(Until::Time).ok_or_else(|| {
+            let text = format!("--to-time={time:?}: no time such as 2026-12-18T08:00:00Z or 2026-12-18T10:00:00+02:00");
+            Failure::arguments(text)
+        }),
+        (revision, 0, None) => Err(Failure::arguments(format!("--to-revision={revision}: there is no such revision"))),
+        _ => Err(Failure::arguments("--to-revision, --to-time and --to-index: give one of them")),
+    }
+}
+
+/// A backup's URL, with the keys to it.
+fn url(argument: &std::ffi::OsStr, flags: &Values) -> String {
+    let files = flags.list("identity");
+    // The flag splits at commas, which a file name may contain.
+    let whole = [files.join(",")];
+    let files = if Path::new(&whole[0]).exists() { &whole } else { files };
+    files
+        .iter()
+        .fold(argument.to_string_lossy().into_owned(), |url, file| with_identity(&url, file))
+}
+
+pub fn run_restore(mut what: Restore, flags: &Values) -> Result<(), Failure> {
+    let start_revision = Some(flags.int("start-revision")).filter(|revision| *revision != 0);
+    if start_revision.is_some() && flags.given("bump-revision") {
+        return Err(Failure::arguments("--start-revision and --bump-revision: give one of them"));
+    }
+    if !flags.given("bump-revision") && (start_revision.is_some() || !flags.given("mark-compacted")) {
+        (what.bump_revision, what.mark_compacted) = (BUMP, true);
+    }
+    let target = backup::open(&url(what.snapshot.as_os_str(), flags), log::line)?;
+    let (ready, reached) = restore_backup(&disk(), &what, &target, start_revision, log::line)?;
+    let fields = reached.fields().into_iter().chain([field("start-revision", ready.revision)]);
+    let message = match what.mark_compacted {
+        true => "restored the backup. The revision is raised and earlier ones are compacted, so that clients notice",
+        false => "restored the backup",
+    };
+    log::line(Level::Info, message, &fields.collect::<Vec<_>>());
+    if what.initial_cluster.contains(',') {
+        let start = match what.mark_compacted {
+            true => format!("--start-revision={}", ready.revision),
+            false => "--bump-revision=0".to_owned(),
+        };
+        let arguments = format!("--to-index={} {start}", reached.index);
+        let message = "restore the other members from this history with these flags: a member that is restored to \
+                       another moment gets another cluster ID, and is rejected";
+        let history = format!("{target}/{}", reached.history);
+        log::line(Level::Info, message, &[field("url", history), field("flags", arguments)]);
+    }
+    Ok(())
+}
+
+fn run_list(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
+    let format = Format::parse(flags.text("write-out"))?;
+    backup::list(&url(&arguments[0], flags), format)
+}
+
+fn run_verify(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
+    backup::verify(&url(&arguments[0], flags))
+}
+
+fn run_history(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
+    let format = Format::parse(flags.text("write-out"))?;
+    let wanted = Changes {
+        key: arguments[1].as_bytes(),
+        is_prefix: flags.flag("prefix"),
+        since: since(flags.text("since"))?,
+    };
+    // The database is temporary, so it needs no fsync.
+    let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::without_sync());
+    backup::changes(&disk, &url(&arguments[0], flags), &wanted, format, log::line)
+}
+
+fn since(text: &str) -> Result<Option<u64>, Failure> {
+    let ago = || {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).ok()?;
+        u64::try_from(now.saturating_sub(GoDuration::parse_with_days(text).ok()?.to_std()).as_millis()).ok()
+    };
+    match Moment::read_millis(text).or_else(ago) {
+        None if !text.is_empty() => Err(Failure::arguments(format!(
+            "--since={text:?}: no duration such as 3h or 2d, and no time such as 2026-12-18T08:00:00Z"
+        ))),
+        since => Ok(since),
+    }
+}
+
+fn run_export(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
+    backup::export(
+        &disk(),
+        &url(&arguments[0], flags),
+        until(flags)?,
+        Path::new(&arguments[1]),
+        log::line,
+    )
+}

@@ -1,0 +1,105 @@
+//! The commands that put a recovered data directory in place. They run as printed.
+
+use std::ffi::OsString;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use member::cluster::{Member, State};
+
+use super::called;
+use crate::files;
+use crate::print::shell_word;
+
+/// Whether a directory cannot be renamed: a mount point (bind mounts too), a symbolic link, or `.`.
+pub fn is_fixed(dir: &Path) -> bool {
+    let Ok(real) = dir.canonicalize() else { return false };
+    let device = |path: &Path| std::fs::metadata(path).map(|found| found.dev()).ok();
+    // The kernel escapes spaces in this table.
+    let escaped = real.to_string_lossy().replace(' ', "\\040");
+    let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    dir.is_symlink()
+        || dir.file_name().is_none()
+        || real.parent().is_none_or(|parent| device(parent) != device(&real))
+        || mounts.lines().any(|line| line.split(' ').nth(4) == Some(&escaped))
+}
+
+pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name: OsString = path.into();
+    name.push(suffix);
+    name.into()
+}
+
+/// `mv` would move a directory into one of the same name that an earlier recovery has left.
+fn unused(path: PathBuf) -> PathBuf {
+    let numbered = (2..).map(|number| with_suffix(&path, &format!(".{number}")));
+    [path.clone()]
+        .into_iter()
+        .chain(numbered)
+        .find(|path| !path.exists())
+        .expect("the numbers do not end")
+}
+
+fn word(path: &Path) -> String {
+    // A leading dash would be an option.
+    let is_option = path.as_os_str().as_encoded_bytes().starts_with(b"-");
+    shell_word(if is_option { Path::new(".").join(path) } else { path.to_owned() }.display())
+}
+
+/// `wal_dir` is the member's separate WAL directory.
+pub fn file_commands(data_dir: &Path, wal_dir: Option<&Path>, output: &Path) -> Vec<String> {
+    let (old, new, mut commands) = (word(data_dir), word(output), Vec::new());
+    // Root recovers for a service that has a user of its own.
+    let creator = files::owner(output).or_else(|| files::owner(Path::new("/proc/self")));
+    if files::owner(data_dir) != creator {
+        commands.push(format!("chown -R --reference={old} {new}"));
+    }
+    if wal_dir.is_none() && !is_fixed(data_dir) && !output.starts_with(data_dir) {
+        commands.push(format!("mv {old} {}", word(&unused(with_suffix(data_dir, ".lost")))));
+        commands.push(format!("mv {new} {old}"));
+        return commands;
+    }
+    let (member, default_wal) = (data_dir.join("member"), data_dir.join("member/wal"));
+    let link = std::fs::read_link(&default_wal).ok();
+    if member.exists() {
+        commands.push(format!("mv {} {}", word(&member), word(&unused(data_dir.join("member.lost")))));
+    }
+    commands.push(format!("mv {} {}", word(&output.join("member")), word(&member)));
+    commands.push(format!("rmdir {new}"));
+    if let Some(wal_dir) = wal_dir {
+        // Its files move, because the directory is usually a mount point.
+        let (wal, lost) = (word(wal_dir), word(&unused(wal_dir.join("lost"))));
+        let files = std::fs::read_dir(wal_dir).into_iter().flatten().flatten();
+        if files
+            .into_iter()
+            .any(|file| file.path().extension().is_some_and(|extension| extension == "wal"))
+        {
+            commands.extend([format!("mkdir {lost}"), format!("mv {wal}/*.wal {lost}")]);
+        }
+        commands.push(format!("mv {}/*.wal {wal}", word(&default_wal)));
+        commands.push(format!("rm -r {}", word(&default_wal)));
+        commands.extend(link.map(|link| format!("ln -s {} {}", word(&link), word(&default_wal))));
+    }
+    commands
+}
+
+/// The commands that lead back to a cluster.
+pub fn describe(file_commands: &[String], own: &Member, state: &State) -> String {
+    let mut text = format!(
+        "Next, put it in the place of the old one, and start {} with its usual flags:\n  {}",
+        called(own),
+        file_commands.join("\n  ")
+    );
+    let others = state.members.values().filter(|member| member.id != own.id && !member.is_learner);
+    let add = others.map(|member| {
+        let (name, urls) = (shell_word(called(member)), shell_word(member.peer_urls.join(",")));
+        format!("\n  etcdctl member add {name} --learner --peer-urls={urls}")
+    });
+    let add: String = add.collect();
+    if !add.is_empty() {
+        text += &format!(
+            "\nThen add the others one at a time. Start each with empty data and WAL directories and the settings that \
+             the command prints, and promote it (etcdctl member promote) before the next:{add}"
+        );
+    }
+    text + "\n"
+}

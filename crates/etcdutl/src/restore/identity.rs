@@ -1,0 +1,90 @@
+//! The first revision and the cluster ID of a cluster that is restored from a backup.
+//!
+//! The ID depends on the restored moment and the first revision. Members that differ in either reject each other,
+//! so they cannot form one cluster.
+
+use ::backup::History;
+use ::backup::segment::short_hash;
+use api::ClusterId;
+use compat::zap::{Level, field};
+use member::bootstrap::restore::Beginning;
+use sha2::{Digest, Sha256};
+
+use crate::Failure;
+use crate::backup::Reached;
+use crate::log::Tell;
+
+pub struct Identity<'i> {
+    pub beginning: &'i Beginning,
+    pub reached: &'i Reached,
+    /// Every history of the target.
+    pub histories: &'i [History],
+}
+
+impl Identity<'_> {
+    pub fn cluster_id(&self, start_revision: i64) -> ClusterId {
+        let Reached { history, index, .. } = self.reached;
+        let text = format!("{} {history} {index} {start_revision}", self.beginning.cluster_id);
+        ClusterId(short_hash(Sha256::new().chain_update(text)))
+    }
+
+    /// The highest revision that another cluster has recorded at the target.
+    fn highest_besides(&self, own: Option<ClusterId>) -> i64 {
+        let others = self
+            .histories
+            .iter()
+            .filter(|history| own.is_none_or(|own| history.cluster() != Some(own.0)));
+        others.map(History::highest_revision).fold(self.reached.revision, i64::max)
+    }
+
+    /// Raises the revision by a multiple of `bump`, so that members restored one after another agree although the old
+    /// cluster still writes. Half a bump stays free for revisions that clients saw and the backup lacks.
+    pub fn start_revision(&self, bump: u64, given: Option<i64>, tell: Tell) -> Result<i64, Failure> {
+        let (revision, highest) = (self.reached.revision, self.highest_besides(None));
+        if let Some(start) = given {
+            let highest = self.highest_besides(Some(self.cluster_id(start)));
+            let text = format!("--start-revision={start}: the backup has revisions up to {highest}; give a higher one");
+            return if start > highest {
+                Ok(start)
+            } else {
+                Err(Failure::arguments(text))
+            };
+        }
+        if bump == 0 {
+            if highest > revision {
+                let message = "with --bump-revision=0 the new cluster reissues revisions that the backup records";
+                tell(
+                    Level::Warn,
+                    message,
+                    &[field("revision", revision), field("highest-revision", highest)],
+                );
+            }
+            return Ok(revision);
+        }
+        let too_much = || Failure::arguments(format!("--bump-revision={bump} is too much"));
+        let bump = i64::try_from(bump).map_err(|_| too_much())?;
+        let multiple = (highest - revision).saturating_add(bump / 2) / bump + 1;
+        let start = multiple
+            .checked_mul(bump)
+            .and_then(|raise| revision.checked_add(raise))
+            .ok_or_else(too_much)?;
+        self.check_not_running(bump, start)?;
+        Ok(start)
+    }
+
+    /// If these members were restored to this moment before, this may be the last of them, or a new cluster.
+    fn check_not_running(&self, bump: i64, start: i64) -> Result<(), Failure> {
+        for history in self.histories.iter().rev().filter(|_| self.beginning.members.len() > 1) {
+            let raise = history.snapshots.first().map_or(0, |first| first.revision) - self.reached.revision;
+            let earlier = self.reached.revision + raise / bump * bump;
+            if history.cluster() == Some(self.cluster_id(earlier).0) {
+                let text = format!("these members were already restored to this moment, as history {}", history.name);
+                return Err(Failure::new(text).advise(format!(
+                    "If that cluster is running and this member has never joined it, add --start-revision={earlier}.\n\
+                     To replace that cluster, restore every member with --start-revision={start}"
+                )));
+            }
+        }
+        Ok(())
+    }
+}

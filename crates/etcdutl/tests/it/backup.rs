@@ -1,0 +1,128 @@
+//! Backups of format 1, as commit 95facb95 wrote them: they must stay readable.
+
+use std::fs::File;
+use std::path::Path;
+
+use backup::Moment;
+use backup::target::with_identity;
+use etcdutl::backup::{Changes, changes, export, list, verify};
+use etcdutl::print::Format;
+use etcdutl::restore::{Restore, Until, restore};
+use etcdutl::{hashkv::hashkv, log};
+use flate2::read::GzDecoder;
+use serde_json::Value;
+
+use crate::fixtures::{asked, data, disk};
+
+struct Fixture {
+    folder: tempfile::TempDir,
+    url: String,
+    expected: Value,
+}
+
+impl Fixture {
+    fn unpack(kind: &str) -> Fixture {
+        let folder = tempfile::tempdir().unwrap();
+        let packed = File::open(data(&format!("fixtures/backup-format-1/{kind}.tar.gz"))).unwrap();
+        tar::Archive::new(GzDecoder::new(packed)).unpack(folder.path()).unwrap();
+        let path = |name| folder.path().join(name).display().to_string();
+        let url = with_identity(&format!("file://{}", path("target")), &path("key.txt"));
+        let expected = serde_json::from_reader(File::open(path("expected.json")).unwrap()).unwrap();
+        Fixture { folder, url, expected }
+    }
+
+    fn order(&self, name: &str, until: Until) -> Restore {
+        Restore {
+            until,
+            ..asked(Path::new(&self.url), &self.folder.path().join(name))
+        }
+    }
+
+    fn assert_holds(&self, file: &str, moment: &str) {
+        let found = hashkv(&disk(), &self.folder.path().join(file), 0).unwrap();
+        let expected = ["hash", "revision"].map(|name| self.expected[moment][name].as_i64().unwrap());
+        assert_eq!([i64::from(found.hash), found.revision], expected, "{file}");
+    }
+}
+
+#[test]
+fn format_1_lists_verifies_restores_and_exports() {
+    for kind in ["plain", "encrypted"] {
+        let fixture = Fixture::unpack(kind);
+        assert!(verify(&fixture.url).unwrap().contains("is whole"));
+        let listed: Value = serde_json::from_str(&list(&fixture.url, Format::Json).unwrap()).unwrap();
+        let time = |text: &Value| Until::Time(Moment::read_millis(text.as_str().unwrap()).unwrap());
+        for (name, until, moment) in [
+            ("newest", Until::Newest, "end"),
+            ("listed", time(&listed[0]["to"]), "end"),
+            ("revision", Until::Revision(12), "middle"),
+            ("time", time(&fixture.expected["middle"]["time"]), "middle"),
+        ] {
+            restore(&disk(), &fixture.order(name, until), log::nowhere).unwrap();
+            fixture.assert_holds(&format!("{name}/member/snap/db"), moment);
+        }
+
+        let file = fixture.folder.path().join("exported.db");
+        export(&disk(), &fixture.url, Until::Revision(12), &file, log::nowhere).unwrap();
+        assert!(
+            export(&disk(), &fixture.url, Until::Newest, &file, log::nowhere).is_err(),
+            "it exists"
+        );
+        restore(&disk(), &asked(&file, &fixture.folder.path().join("file")), log::nowhere).unwrap();
+        fixture.assert_holds("file/member/snap/db", "middle");
+    }
+}
+
+#[test]
+fn moments_outside_the_backup_are_refused() {
+    let fixture = Fixture::unpack("plain");
+    let middle = Moment::read_millis(fixture.expected["middle"]["time"].as_str().unwrap()).unwrap();
+    let outside = [
+        Until::Time(middle + 86_400_000),
+        Until::Time(middle - 86_400_000),
+        Until::Revision(15),
+        Until::Index(99),
+    ];
+    for until in outside {
+        let failure = restore(&disk(), &fixture.order("new", until), log::nowhere).unwrap_err();
+        assert!(failure.text.contains("is not in the backup"), "{failure:?}");
+        assert!(!fixture.folder.path().join("new").exists());
+    }
+}
+
+#[test]
+fn the_cluster_id_depends_on_the_moment() {
+    let fixture = Fixture::unpack("plain");
+    let identity = |name: &str, revision| {
+        restore(&disk(), &fixture.order(name, Until::Revision(revision)), log::nowhere).unwrap();
+        let wal = fixture.folder.path().join(name).join("member/wal");
+        wal::read(&disk(), &wal, &Default::default()).unwrap().metadata
+    };
+    assert_eq!(identity("a", 5), identity("b", 5));
+    assert_ne!(identity("c", 5), identity("d", 6));
+}
+
+#[test]
+fn history_shows_each_change_of_a_key() {
+    let fixture = Fixture::unpack("encrypted");
+    let found = |key: &str, is_prefix| {
+        let (key, since) = (key.as_bytes(), None);
+        let text = changes(
+            &disk(),
+            &fixture.url,
+            &Changes { key, is_prefix, since },
+            Format::Json,
+            log::nowhere,
+        );
+        serde_json::from_str::<Vec<Value>>(&text.unwrap()).unwrap()
+    };
+    let rows = found("app/1", false);
+    let summary: Vec<_> = rows
+        .iter()
+        .map(|row| (row["revision"].as_i64().unwrap(), row["operation"].as_str().unwrap()))
+        .collect();
+    assert_eq!(summary, [(3, "PUT"), (13, "DELETE")]);
+    assert!(rows[1]["time"].as_str() > fixture.expected["middle"]["time"].as_str());
+    assert_eq!(found("app/", true).len(), 20);
+    assert_eq!(found("start", false)[0]["time"], Value::Null, "only the first snapshot holds it");
+}

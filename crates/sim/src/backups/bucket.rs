@@ -1,0 +1,73 @@
+//! An object store in memory.
+
+use std::collections::BTreeMap;
+use std::io::{self, Cursor, Read, Write};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use backup::target::{Item, Store, Upload};
+use bytes::Bytes;
+
+#[derive(Clone, Default)]
+pub struct Bucket(Arc<Mutex<BTreeMap<String, Bytes>>>);
+
+impl Bucket {
+    pub fn objects(&self) -> MutexGuard<'_, BTreeMap<String, Bytes>> {
+        self.0.lock().expect("one thread uses it")
+    }
+}
+
+impl Store for Bucket {
+    fn folders(&self) -> io::Result<Vec<String>> {
+        let objects = self.objects();
+        let mut folders: Vec<&str> = objects.keys().filter_map(|path| Some(path.split_once('/')?.0)).collect();
+        folders.dedup();
+        Ok(folders.into_iter().map(str::to_owned).collect())
+    }
+
+    fn list(&self, folder: &str, after: &str) -> io::Result<Vec<Item>> {
+        let (objects, prefix) = (self.objects(), format!("{folder}/"));
+        let items = objects.range(format!("{prefix}{after}\0")..).map_while(|(path, bytes)| {
+            let (name, size) = (path.strip_prefix(&prefix)?.to_owned(), bytes.len() as u64);
+            Some(Item { name, size })
+        });
+        Ok(items.collect())
+    }
+
+    fn read(&self, path: &str) -> io::Result<Box<dyn Read + Send>> {
+        let missing = || io::Error::new(io::ErrorKind::NotFound, format!("{path} does not exist"));
+        Ok(Box::new(Cursor::new(self.objects().get(path).cloned().ok_or_else(missing)?)))
+    }
+
+    fn write(&self, path: &str, _: u64) -> io::Result<Box<dyn Upload>> {
+        Ok(Box::new(Pending(self.clone(), path.to_owned(), Vec::new())))
+    }
+
+    fn remove(&self, path: &str) -> io::Result<()> {
+        self.objects().remove(path);
+        Ok(())
+    }
+
+    fn parallelism(&self) -> usize {
+        1
+    }
+}
+
+struct Pending(Bucket, String, Vec<u8>);
+
+impl Write for Pending {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.2.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Upload for Pending {
+    fn finish(self: Box<Self>) -> io::Result<()> {
+        let Pending(bucket, path, bytes) = *self;
+        bucket.objects().insert(path, bytes.into());
+        Ok(())
+    }
+}

@@ -1,0 +1,137 @@
+//! A member: how much of the log it has, and its uploader.
+
+use std::time::Duration;
+
+use api::pb::raftpb::Entry;
+use backup::object::Meta;
+use backup::state::State;
+use backup::uploader::{Effect, Lane, Log, LogError, Observation, Request, Response, Settings, Uploader};
+
+use super::model::Model;
+use super::{Bug, KEEP, Millis, TIMING};
+use crate::cluster::Chance;
+
+/// A request takes effect at one time, and its response arrives at a later one.
+pub struct InFlight {
+    pub lane: Lane,
+    pub request: Request,
+    pub due: Millis,
+    pub result: Option<Result<Response, String>>,
+}
+
+pub struct Process {
+    pub uploader: Uploader,
+    pub started: Millis,
+    pub in_flight: Vec<InFlight>,
+    pub pinned: Option<Vec<u8>>,
+    /// The deadline of a clean shutdown.
+    pub stops_at: Option<Millis>,
+    /// [`Bug::AgesByWallClock`]: the sum of forward steps.
+    pub leap: Millis,
+}
+
+pub struct Host {
+    pub cluster: usize,
+    pub rank: u32,
+    pub applied: u64,
+    /// The first index in its WAL.
+    pub wal_first: u64,
+    pub state: State,
+    pub partitioned_until: Millis,
+    /// When a member that is down starts; never if its cluster is gone.
+    pub starts_at: Millis,
+    pub process: Option<Process>,
+}
+
+impl Process {
+    pub fn uptime(&self, now: Millis) -> Duration {
+        Duration::from_millis(now - self.started + self.leap)
+    }
+}
+
+impl Host {
+    pub fn new(cluster: usize, rank: u32, model: &Model, state: State, now: Millis) -> Host {
+        Host {
+            cluster,
+            rank,
+            applied: model.base.index,
+            wal_first: model.base.index + 1,
+            state,
+            partitioned_until: 0,
+            starts_at: now,
+            process: None,
+        }
+    }
+
+    pub fn start(&mut self, now: Millis, model: &Model, interval: Duration, bug: Option<Bug>, chance: &mut Chance) {
+        let mut settings = Settings {
+            target: "sim://bucket".to_owned(),
+            meta: Meta {
+                cluster: model.id,
+                recipients: 0,
+            },
+            interval,
+            keep: KEEP,
+            timing: TIMING,
+            seed: chance.number(),
+        };
+        if bug == Some(Bug::NoGracePeriod) {
+            settings.timing.grace = Duration::ZERO;
+        }
+        self.process = Some(Process {
+            uploader: Uploader::new(settings, self.state.clone()),
+            started: now,
+            in_flight: Vec::new(),
+            pinned: None,
+            stops_at: None,
+            leap: 0,
+        });
+    }
+
+    /// Catches up unless partitioned, and tells the uploader.
+    pub fn observe(&mut self, now: Millis, model: &Model, is_alone: bool, bug: Option<Bug>) {
+        let Some(process) = &mut self.process else { return };
+        let (is_connected, at) = (now >= self.partitioned_until, process.uptime(now));
+        if is_connected {
+            self.applied = model.head();
+        }
+        process.uploader.observe(&Observation {
+            at,
+            wall: model.wall(now),
+            applied: model.position(self.applied),
+            confirmed: (is_connected || bug == Some(Bug::ConfirmsWithoutQuorum)).then_some(at),
+            rank: self.rank,
+            is_alone,
+        });
+    }
+
+    pub fn step(&mut self, now: Millis, model: &Model) -> Vec<Effect> {
+        let Some(process) = &mut self.process else { return Vec::new() };
+        let (first, applied) = (self.wal_first, self.applied);
+        process.uploader.step(process.uptime(now), &mut Wal { model, first, applied })
+    }
+}
+
+struct Wal<'w> {
+    model: &'w Model,
+    first: u64,
+    applied: u64,
+}
+
+/// Stands for the size limit, which simulated entries never reach.
+const MAX_ENTRIES_READ: usize = 40;
+
+impl Log for Wal<'_> {
+    fn read(&mut self, first: u64, last: u64, _: usize) -> Result<Vec<Entry>, LogError> {
+        assert!(
+            first <= last && last <= self.applied,
+            "{first} to {last} of {} applied",
+            self.applied
+        );
+        if first < self.first {
+            return Err(LogError::Gone { before: self.first });
+        }
+        let entry = |index| self.model.get(index).expect("an applied entry").entry.clone();
+        Ok((first..=last).take(MAX_ENTRIES_READ).map(entry).collect())
+    }
+}

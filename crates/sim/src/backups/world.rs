@@ -1,0 +1,405 @@
+//! One run: writes and faults, then a calm period in which every backup must recover.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use backup::state::State;
+use backup::uploader::{Effect, Request, Response, TargetRequest};
+use backup::{Target, snapshot};
+
+use super::bucket::Bucket;
+use super::checks::Ledger;
+use super::host::{Host, InFlight};
+use super::model::Model;
+use super::{Bug, Counts, Millis};
+use crate::cluster::Chance;
+
+const TICK: Millis = 100;
+const BUSY: Millis = 60_000;
+/// Longer than the longest backoff of a snapshot, which a run can reach.
+const MAX_CALM: Millis = 150_000;
+const MAX_CLUSTERS: usize = 4;
+const NEVER: Millis = Millis::MAX;
+
+/// Each run draws its own subset, so that some runs are quiet enough for the stricter checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    Crash,
+    CleanStop,
+    Partition,
+    Election,
+    ClockStep,
+    Outage,
+    LostObject,
+    WipedBucket,
+    PurgedWal,
+    WipedMember,
+    Twin,
+    Copy,
+    Restore,
+}
+
+const FAULTS: [(Fault, &str); 13] = [
+    (Fault::Crash, "crashes"),
+    (Fault::CleanStop, "clean stops"),
+    (Fault::Partition, "partitions"),
+    (Fault::Election, "elections"),
+    (Fault::ClockStep, "clock steps"),
+    (Fault::Outage, "outages of the store"),
+    (Fault::LostObject, "lost objects"),
+    (Fault::WipedBucket, "wiped buckets"),
+    (Fault::PurgedWal, "purged WALs"),
+    (Fault::WipedMember, "wiped members"),
+    (Fault::Twin, "twin clusters"),
+    (Fault::Copy, "copied clusters"),
+    (Fault::Restore, "restored clusters"),
+];
+
+pub struct World {
+    pub now: Millis,
+    pub chance: Chance,
+    pub bug: Option<Bug>,
+    pub bucket: Bucket,
+    pub target: Target,
+    pub models: Vec<Model>,
+    pub hosts: Vec<Host>,
+    pub ledger: Ledger,
+    pub counts: Counts,
+    pub faults: Vec<(Fault, &'static str)>,
+    is_verbose: bool,
+    interval: Duration,
+    max_latency: Millis,
+    failure_percent: u64,
+    may_delete: bool,
+    outage_until: Millis,
+    idle_until: Millis,
+}
+
+impl World {
+    pub fn new(seed: u64, bug: Option<Bug>, is_verbose: bool) -> World {
+        let (mut chance, bucket) = (Chance::new(seed), Bucket::default());
+        let share = chance.pick(&[20, 40, 80]);
+        let mut world = World {
+            faults: FAULTS.into_iter().filter(|_| chance.percent(share)).collect(),
+            interval: Duration::from_secs(chance.pick(&[5, 12, 3600])),
+            max_latency: chance.pick(&[0, 200, 700]),
+            failure_percent: chance.pick(&[0, 0, 2, 10]),
+            may_delete: !chance.one_in(6),
+            target: Target::on(Arc::new(bucket.clone()), "sim://bucket"),
+            now: 0,
+            chance,
+            bug,
+            bucket,
+            models: Vec::new(),
+            hosts: Vec::new(),
+            ledger: Ledger::default(),
+            counts: Counts::new(),
+            is_verbose,
+            outage_until: 0,
+            idle_until: 0,
+        };
+        world.add_cluster(Model::new(1, 0, None), &State::default());
+        world
+    }
+
+    pub fn count(&mut self, what: &'static str) {
+        *self.counts.entry(what).or_default() += 1;
+    }
+
+    pub fn trace(&self, text: impl FnOnce() -> String) {
+        if self.is_verbose {
+            println!("{:6} {}", self.now, text());
+        }
+    }
+
+    pub fn run(mut self) -> Result<Counts, String> {
+        self.live().map_err(|violation| format!("at {} ms: {violation}", self.now))?;
+        Ok(self.counts)
+    }
+
+    fn live(&mut self) -> Result<(), String> {
+        while self.now < BUSY {
+            self.tick()?;
+            if self.chance.one_in(100) {
+                self.idle_until = self.now + self.chance.below(8000);
+            }
+            for cluster in 0..self.models.len() {
+                if self.now >= self.idle_until && self.is_alive(cluster) && self.chance.one_in(3) {
+                    self.models[cluster].write(self.now, &mut self.chance);
+                }
+            }
+            if !self.faults.is_empty() && self.chance.one_in(30) {
+                self.inject()?;
+            }
+            if self.chance.one_in(50) {
+                self.spot_check()?;
+            }
+        }
+        self.failure_percent = 0;
+        while !self.has_recovered() {
+            if self.now > BUSY + MAX_CALM {
+                let statuses = self.hosts.iter().filter_map(|host| Some(host.process.as_ref()?.uploader.status()));
+                return Err(format!("the backup has not recovered: {:#?}", statuses.collect::<Vec<_>>()));
+            }
+            self.tick()?;
+            // A member whose WAL begins after the history's end needs a new request to recognize it.
+            for cluster in 0..self.models.len() {
+                if self.now.is_multiple_of(20_000) && self.is_alive(cluster) {
+                    self.models[cluster].write(self.now, &mut self.chance);
+                }
+            }
+        }
+        self.final_check()
+    }
+
+    pub fn is_alive(&self, cluster: usize) -> bool {
+        self.hosts.iter().any(|host| host.cluster == cluster && host.starts_at != NEVER)
+    }
+
+    fn has_recovered(&self) -> bool {
+        let is_healthy = |host: &Host| {
+            let Some(process) = host.process.as_ref().filter(|process| process.stops_at.is_none()) else {
+                return false;
+            };
+            let (status, head) = (process.uploader.status(), self.models[host.cluster].head());
+            let is_current = status
+                .audited
+                .is_some_and(|at| process.uptime(self.now) - at < Duration::from_millis(self.now - BUSY));
+            is_current
+                && status.behind_seconds(process.uptime(self.now)) == 0
+                && status.restorable.is_some_and(|at| at.index == head)
+        };
+        self.now >= BUSY + 10_000 && self.hosts.iter().filter(|host| host.starts_at != NEVER).all(is_healthy)
+    }
+
+    fn add_cluster(&mut self, model: Model, state: &State) {
+        let (cluster, members) = (self.models.len(), self.chance.pick(&[1, 3]));
+        self.hosts
+            .extend((0..members).map(|rank| Host::new(cluster, rank, &model, state.clone(), self.now)));
+        self.models.push(model);
+    }
+
+    fn tick(&mut self) -> Result<(), String> {
+        self.now += TICK;
+        for at in 0..self.hosts.len() {
+            let (now, cluster) = (self.now, self.hosts[at].cluster);
+            if self.hosts[at].process.is_none() && now >= self.hosts[at].starts_at {
+                self.hosts[at].start(now, &self.models[cluster], self.interval, self.bug, &mut self.chance);
+                // Every member publishes its attributes at startup.
+                self.models[cluster].write(now, &mut self.chance);
+            }
+            if (now / TICK + at as u64).is_multiple_of(2) {
+                self.observe(at);
+            }
+            self.advance_requests(at)?;
+            for effect in self.hosts[at].step(now, &self.models[cluster]) {
+                self.carry_out(at, effect);
+            }
+            let process = self.hosts[at].process.as_ref();
+            if process
+                .is_some_and(|process| process.stops_at.is_some_and(|end| now >= end || process.uploader.is_flushed()))
+            {
+                self.halt(at);
+            }
+        }
+        Ok(())
+    }
+
+    fn observe(&mut self, at: usize) {
+        let cluster = self.hosts[at].cluster;
+        let is_alone = self.hosts.iter().filter(|host| host.cluster == cluster).count() == 1;
+        self.hosts[at].observe(self.now, &self.models[cluster], is_alone, self.bug);
+    }
+
+    fn halt(&mut self, at: usize) {
+        self.hosts[at].process = None;
+        self.hosts[at].starts_at = self.now + self.chance.below(6000);
+    }
+
+    fn carry_out(&mut self, at: usize, effect: Effect) {
+        match effect {
+            Effect::Start(lane, request) => {
+                let is_slow = matches!(request, Request::UploadPinned { .. }) && self.chance.one_in(4);
+                let due = self.now + self.chance.between(0, if is_slow { 5000 } else { self.max_latency });
+                let process = self.hosts[at].process.as_mut().expect("it has stepped");
+                process.in_flight.push(InFlight {
+                    lane,
+                    request,
+                    due,
+                    result: None,
+                });
+            }
+            Effect::Save(state) => self.hosts[at].state = state,
+            Effect::Log(event) => self.trace(|| format!("m{at}: {} {:?}", event.message, event.fields)),
+        }
+    }
+
+    fn advance_requests(&mut self, at: usize) -> Result<(), String> {
+        let Some(process) = &mut self.hosts[at].process else {
+            return Ok(());
+        };
+        for mut flight in std::mem::take(&mut process.in_flight) {
+            if flight.result.is_none() && self.now >= flight.due {
+                flight.result = Some(self.execute(at, &flight.request)?);
+                flight.due = self.now + self.chance.between(0, self.max_latency);
+            }
+            let process = self.hosts[at].process.as_mut().expect("it runs");
+            match flight.result.take_if(|_| self.now >= flight.due) {
+                Some(result) => process.uploader.finish(process.uptime(self.now), flight.lane, result),
+                None => process.in_flight.push(flight),
+            }
+        }
+        Ok(())
+    }
+
+    /// The outer error is a violation; the inner one is the store's.
+    fn execute(&mut self, at: usize, request: &Request) -> Result<Result<Response, String>, String> {
+        let cluster = self.hosts[at].cluster;
+        match request {
+            Request::Release => return Ok(Ok(Response::Done)),
+            // The model has a database only at its head.
+            Request::Pin if self.now < self.hosts[at].partitioned_until => return Ok(Err("no view".to_owned())),
+            Request::Pin => {
+                let (host, model) = (&mut self.hosts[at], &mut self.models[cluster]);
+                host.process.as_mut().expect("it runs").pinned = Some(model.image());
+                return Ok(Ok(Response::Pinned(model.position(model.head()))));
+            }
+            Request::Target(TargetRequest::Delete { .. }) if !self.may_delete => return Ok(Err("denied".to_owned())),
+            Request::Target(_) | Request::UploadPinned { .. } => {}
+        }
+        let fails = self.now < self.outage_until || self.chance.percent(self.failure_percent);
+        if fails && (self.now < self.outage_until || self.chance.one_in(2)) {
+            let is_hidden = self.bug == Some(Bug::FailedUploadCounts)
+                && matches!(request, Request::Target(TargetRequest::Put { .. }));
+            return Ok(if is_hidden {
+                Ok(Response::Done)
+            } else {
+                Err("unavailable".to_owned())
+            });
+        }
+        self.check_request(at, request)?;
+        let response = match request {
+            Request::UploadPinned { history, file } => {
+                let image = self.hosts[at].process.as_mut().and_then(|process| process.pinned.take());
+                let upload = self
+                    .target
+                    .create_object(&format!("{history}/{file}"), 0)
+                    .map(snapshot::Writer::new);
+                let written = upload.and_then(|mut writer| writer.write(&image.expect("a pin")).and(writer.finish()));
+                written.map(|()| Response::Done)
+            }
+            Request::Target(request) => request.execute(&self.target),
+            Request::Pin | Request::Release => unreachable!("answered above"),
+        };
+        let response = response.map_err(|error| error.to_string())?;
+        Ok(if fails {
+            Err("the response was lost".to_owned())
+        } else {
+            Ok(response)
+        })
+    }
+
+    fn inject(&mut self) -> Result<(), String> {
+        let (fault, name) = self.chance.pick(&self.faults);
+        let running: Vec<usize> = (0..self.hosts.len()).filter(|at| self.hosts[*at].process.is_some()).collect();
+        let adds_cluster = matches!(fault, Fault::Twin | Fault::Copy | Fault::Restore);
+        if running.is_empty() || (adds_cluster && self.models.len() == MAX_CLUSTERS) {
+            return Ok(());
+        }
+        let (at, now) = (self.chance.pick(&running), self.now);
+        let cluster = self.hosts[at].cluster;
+        let members = self.hosts.iter().filter(|host| host.cluster == cluster).count() as u32;
+        self.trace(|| format!("m{at} of cluster {cluster}: {fault:?}"));
+        self.count(name);
+        match fault {
+            Fault::Crash => self.halt(at),
+            Fault::CleanStop => {
+                self.observe(at);
+                let process = self.hosts[at].process.as_mut().expect("it runs");
+                process.uploader.stop();
+                process.stops_at = Some(now + 5000);
+            }
+            Fault::Partition if members > 1 => self.hosts[at].partitioned_until = now + self.chance.below(12_000),
+            Fault::Partition | Fault::Election => {
+                self.models[cluster].elect(now);
+                let hosts = self.hosts.iter_mut().filter(|host| host.cluster == cluster);
+                hosts.for_each(|host| host.rank = (host.rank + 1) % members);
+            }
+            Fault::ClockStep => self.step_clock(cluster),
+            Fault::Outage => self.outage_until = now + self.chance.below(10_000),
+            Fault::LostObject | Fault::WipedBucket => self.lose_objects(fault == Fault::WipedBucket),
+            Fault::PurgedWal => {
+                let host = &mut self.hosts[at];
+                host.wal_first = host.wal_first.max(host.applied.saturating_sub(self.chance.below(20)));
+            }
+            // It rejoins by a snapshot from the leader.
+            Fault::WipedMember if members > 1 => {
+                self.halt(at);
+                let (host, head) = (&mut self.hosts[at], self.models[cluster].head());
+                (host.state, host.applied, host.wal_first) = (State::default(), head, head + 1);
+            }
+            Fault::WipedMember | Fault::Twin => self.add_twin(cluster, fault == Fault::WipedMember),
+            Fault::Copy => self.add_copy(cluster),
+            Fault::Restore => {
+                let (model, state) = match self.restore_cluster(cluster)? {
+                    Some(restored) => restored,
+                    None => return Ok(()),
+                };
+                // Otherwise it is a rehearsal, with the same --backup-to.
+                if !self.chance.one_in(4) {
+                    self.destroy(cluster);
+                }
+                self.add_cluster(model, &state);
+            }
+        }
+        Ok(())
+    }
+
+    fn step_clock(&mut self, cluster: usize) {
+        let (model, now) = (&mut self.models[cluster], self.now);
+        let before = model.wall(now);
+        // After this tick's observations.
+        model
+            .offsets
+            .push((now + 1, self.chance.pick(&[0, 0, -15_000, 15_000, 30 * 86_400_000])));
+        let leap = model.wall(now + 1).saturating_sub(before + 1) * u64::from(self.bug == Some(Bug::AgesByWallClock));
+        let processes = self
+            .hosts
+            .iter_mut()
+            .filter(|host| host.cluster == cluster)
+            .filter_map(|host| host.process.as_mut());
+        processes.for_each(|process| process.leap += leap);
+    }
+
+    fn lose_objects(&mut self, all: bool) {
+        let mut objects = self.bucket.objects();
+        let lost = objects.keys().nth(self.chance.below(objects.len() as u64 + 1) as usize).cloned();
+        objects.retain(|path, _| !all && Some(path) != lost.as_ref());
+        self.ledger.last_loss = Some(self.now);
+    }
+
+    fn destroy(&mut self, cluster: usize) {
+        for host in self.hosts.iter_mut().filter(|host| host.cluster == cluster) {
+            (host.process, host.starts_at) = (None, NEVER);
+        }
+    }
+
+    /// An empty cluster with the same ID: from the same template, or the same members on new disks.
+    fn add_twin(&mut self, cluster: usize, replaces: bool) {
+        if replaces {
+            self.destroy(cluster);
+        }
+        self.add_cluster(Model::new(self.models[cluster].id, self.models.len(), None), &State::default());
+    }
+
+    fn add_copy(&mut self, cluster: usize) {
+        let (model, copy) = (self.models[cluster].copy(), self.models.len());
+        let copies = self.hosts.iter().filter(|host| host.cluster == cluster).map(|host| Host {
+            applied: host.applied,
+            wal_first: host.wal_first,
+            ..Host::new(copy, host.rank, &model, host.state.clone(), self.now)
+        });
+        self.hosts.extend(copies.collect::<Vec<_>>());
+        self.models.push(model);
+    }
+}
