@@ -7,12 +7,13 @@
 use std::path::{Path, PathBuf};
 
 use api::pb::raftpb::Entry;
+use api::pb::walpb;
 use world::DynDisk;
 
 use crate::codec::kind;
 use crate::names::{SegmentName, choose, segments};
 use crate::records::Records;
-use crate::replay::{entry_of, hard_state_of};
+use crate::replay::{decode, entry_of, hard_state_of};
 use crate::{Record, WalError};
 
 /// Behind a record: where reading goes on.
@@ -76,6 +77,7 @@ impl Tail {
                     let state = hard_state_of(&record, &records)?;
                     found.committed = found.committed.max(state.commit.unwrap_or(0));
                 }
+                kind::SNAPSHOT => found.snapshot(&decode("a snapshot record", &record, &records)?),
                 _ => {}
             }
             if found.is_complete(applied.0) {
@@ -119,6 +121,8 @@ struct Found {
     cut: bool,
     /// Index and term of the entry read last.
     last_seen: (u64, u64),
+    /// The first index of each term that was read.
+    terms: Vec<(u64, u64)>,
     committed: u64,
 }
 
@@ -131,6 +135,7 @@ impl Found {
             most,
             cut: false,
             last_seen: (0, 0),
+            terms: Vec::new(),
             committed: 0,
         }
     }
@@ -139,6 +144,10 @@ impl Found {
     fn add(&mut self, entry: Entry, place: Place, record: &Record, records: &Records) -> Result<(), WalError> {
         let (index, term) = (entry.index.unwrap_or(0), entry.term.unwrap_or(0));
         self.last_seen = (index, term);
+        self.terms.retain(|(first, _)| *first < index);
+        if self.terms.last().is_none_or(|(_, last)| *last != term) {
+            self.terms.push((index, term));
+        }
         let Some(position) = index.checked_sub(self.first) else {
             self.drop_from(0);
             return Ok(());
@@ -165,6 +174,18 @@ impl Found {
         self.bytes += entry.data.as_ref().map_or(0, bytes::Bytes::len);
         self.entries.push((entry, place));
         Ok(())
+    }
+
+    /// A snapshot from the leader replaces the log. The commit index after it does not cover the old entries.
+    fn snapshot(&mut self, snapshot: &walpb::Snapshot) {
+        let index = snapshot.index.unwrap_or(0);
+        let own_term = self.terms.iter().rfind(|(first, _)| *first <= index).map(|(_, term)| *term);
+        if index >= self.first && (index > self.last_seen.0 || own_term != snapshot.term) {
+            self.drop_from(
+                self.entries
+                    .partition_point(|(entry, _)| entry.index.unwrap_or(0) <= self.committed),
+            );
+        }
     }
 
     fn drop_from(&mut self, position: usize) {

@@ -116,3 +116,21 @@ fn goes_through_segments_until_they_are_deleted() {
     assert!(matches!(log.tail(2).read((200, 1), 1), Err(WalError::FileNotFound { .. })));
     assert_eq!(read(&mut log.tail(190), (200, 1), 1 << 20).len(), 11);
 }
+
+#[test]
+fn a_leaders_snapshot_does_not_commit_the_entries_that_it_replaces() {
+    for index in [8, 50] {
+        let mut log = Log::new();
+        log.append(1, 1..=10, 5);
+        let snapshot = walpb::Snapshot {
+            index: Some(index),
+            term: Some(2),
+            conf_state: Some(api::pb::raftpb::ConfState::default()),
+        };
+        log.wal.save_snapshot(&snapshot).unwrap();
+        log.append(2, index + 1..=index, index);
+        assert_eq!(read(&mut log.tail(4), (index, 2), 1 << 20), [(1, 4), (1, 5)]);
+        log.append(2, index + 1..=index + 1, index + 1);
+        assert!(matches!(log.tail(6).read((index + 1, 2), 1 << 20), Err(WalError::Gap { .. })));
+    }
+}
