@@ -203,7 +203,11 @@ impl Tracked {
         if self.verdict != Verdict::Pending {
             return Ok(());
         }
-        let (history, tip) = (&self.history, self.history.tip());
+        // An object may have been lost before it was compared.
+        let (history, tip) = (
+            &self.history,
+            self.history.tip().max(self.unchecked.last().map_or(0, |point| point.index)),
+        );
         let compared = if history.format > FORMAT || history.cluster().is_some_and(|id| id != cluster) {
             Ok(false)
         } else if tip > timeline.applied() {

@@ -89,7 +89,7 @@ impl Host {
     }
 
     /// Catches up unless partitioned, and tells the uploader.
-    pub fn observe(&mut self, now: Millis, model: &Model, is_alone: bool, bug: Option<Bug>) {
+    pub fn observe(&mut self, now: Millis, model: &Model, is_alone: bool, skew: Millis, bug: Option<Bug>) {
         let Some(process) = &mut self.process else { return };
         let (is_connected, at) = (now >= self.partitioned_until, process.uptime(now));
         if is_connected {
@@ -97,7 +97,7 @@ impl Host {
         }
         process.uploader.observe(&Observation {
             at,
-            wall: model.wall(now),
+            wall: model.wall(now) + skew,
             applied: model.position(self.applied),
             confirmed: (is_connected || bug == Some(Bug::ConfirmsWithoutQuorum)).then_some(at),
             rank: self.rank,

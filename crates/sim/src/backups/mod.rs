@@ -25,7 +25,7 @@ use backup::uploader::Timing;
 /// Virtual milliseconds since the start of a run.
 type Millis = u64;
 
-const KEEP: Duration = Duration::from_secs(20);
+const KEEP: Duration = Duration::from_secs(28);
 /// The product's order of durations, short enough for retention to act within a run.
 const TIMING: Timing = Timing {
     upload: Duration::from_millis(500),

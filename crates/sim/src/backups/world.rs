@@ -208,7 +208,7 @@ impl World {
     fn observe(&mut self, at: usize) {
         let cluster = self.hosts[at].cluster;
         let is_alone = self.hosts.iter().filter(|host| host.cluster == cluster).count() == 1;
-        self.hosts[at].observe(self.now, &self.models[cluster], is_alone, self.bug);
+        self.hosts[at].observe(self.now, &self.models[cluster], is_alone, at as Millis, self.bug);
     }
 
     fn halt(&mut self, at: usize) {
