@@ -173,10 +173,11 @@ fn imports_missing_keys_and_overwrites_only_when_asked() {
     for key in ["app/1", "app/2", "app/3", "app/4", "app/line\nbreak", "other"] {
         run(&["put", key, "old"]);
     }
+    run(&["put", "/registry/namespaces/shop", r#"{"status":{"phase":"Terminating"}}"#]);
     let lease = run(&["lease", "grant", "600"]).split(' ').nth(1).unwrap().to_owned();
     run(&["put", "app/lock", "held", "--lease", &lease]);
-    assert!(run(&["backup", "now"]).contains("restorable to revision 8"));
-    assert!(run(&["backup", "status", "-w", "json"]).contains("\"snapshotRevision\":8"));
+    assert!(run(&["backup", "now"]).contains("restorable to revision 9"));
+    assert!(run(&["backup", "status", "-w", "json"]).contains("\"snapshotRevision\":9"));
     let (disk, newest): (world::DynDisk, _) = (std::sync::Arc::new(world::os::OsDisk::default()), Default::default());
     etcdutl::backup::export(&disk, &format!("file://{backup}"), newest, file.as_ref(), etcdutl::log::nowhere).unwrap();
     run(&["lease", "revoke", &lease]);
@@ -185,6 +186,10 @@ fn imports_missing_keys_and_overwrites_only_when_asked() {
 
     let import = |flags: &[&str]| run(&[&["snapshot", "import", &file, "--prefix=app/"], flags].concat());
     let values = || run(&["get", "", "--prefix", "--print-value-only"]);
+    let too_late = ["snapshot", "import", &file, "--prefix=/registry/", "--kubernetes-namespace=shop"];
+    for refused in [&too_late[..], &["backup", "verify"]] {
+        assert!(!begin(&member, refused).wait().unwrap().success(), "{refused:?}");
+    }
     let planned = import(&["--dry-run"]);
     assert!(
         planned.contains("create \"app/line\\nbreak\"") && planned.contains("skip (lease expired) app/lock"),

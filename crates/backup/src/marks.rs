@@ -56,6 +56,30 @@ impl Mark {
     }
 }
 
+/// Appends the next segment's marks. Another uploader may have written it, with another clock: where the two
+/// disagree, the time between their marks is treated as a clock step, so that it matches no request.
+pub fn append(marks: &mut Vec<Mark>, mut next: Vec<Mark>) {
+    let Some(last) = marks.last() else { return marks.extend(next) };
+    let known = next.partition_point(|mark| mark.index <= last.index);
+    let own_previous = next.drain(..known).next_back();
+    match (own_previous, next.first_mut()) {
+        (Some(previous), Some(first)) if previous.index == last.index => {
+            if previous.time.abs_diff(last.time) > RESOLUTION {
+                first.steps.insert(0, (last.time, previous.time));
+            }
+        }
+        // `first` also covers the entry at `last`, so both clocks have dated that entry.
+        (Some(_), Some(first)) => {
+            let earliest = first.window.map_or(0, |window| first.time.saturating_sub(window + RESOLUTION));
+            if !first.steps.is_empty() || last.time < earliest {
+                first.steps = vec![(last.time, first.time)];
+            }
+        }
+        _ => {}
+    }
+    marks.extend(next);
+}
+
 /// The clock showed the wanted time between two marks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Match {
@@ -136,6 +160,18 @@ mod tests {
         assert_eq!(found(&marks, 12), [], "the clock never showed it");
         assert_eq!(found(&marks, 14), [(2, true)]);
         assert_eq!(found(&marks, 16), [(3, true)]);
+    }
+
+    #[test]
+    fn the_time_between_two_uploaders_with_different_clocks_matches_nothing() {
+        let joined = |previous: Mark, first: Mark| {
+            let mut marks = vec![mark(10, Some(200), 5, &[])];
+            append(&mut marks, vec![previous, first]);
+            found(&marks, 50)
+        };
+        assert_eq!(joined(mark(10, None, 5, &[]), mark(100, Some(200), 6, &[])), [(5, true)]);
+        assert_eq!(joined(mark(90, None, 5, &[]), mark(100, Some(200), 6, &[])), []);
+        assert_eq!(joined(mark(90, None, 4, &[]), mark(100, Some(200), 6, &[])), []);
     }
 
     #[test]

@@ -63,7 +63,7 @@ impl Segment {
         let mut body = Vec::new();
         self.entries.iter().for_each(|entry| piece::encode(entry, &mut body));
         let end = self.entries.iter().fold(from, Point::after);
-        let times = || self.marks.iter().flat_map(Mark::times);
+        let times = || self.marks.iter().filter(|mark| mark.index > from.index).flat_map(Mark::times);
         let summary = Summary {
             hash_before: from.hash,
             hash_after: end.hash,

@@ -71,6 +71,25 @@ fn is_in_namespace(key: &[u8], namespace: &str) -> bool {
     }
 }
 
+/// Kubernetes would delete a namespace again that was imported in the phase `Terminating`.
+fn check_not_terminating(file: &Keys, keys: &[KeyValue], namespace: &str) -> Result<(), Exit> {
+    // `status.phase` in protobuf and in JSON. A value that is encrypted at rest shows neither.
+    const PHASES: [&[u8]; 2] = [b"\x0a\x0bTerminating", b"\"phase\":\"Terminating\""];
+    let suffix = format!("/namespaces/{namespace}");
+    let Some(object) = keys.iter().find(|kv| kv.key.ends_with(suffix.as_bytes())) else {
+        return Ok(());
+    };
+    let value = file.range(get(&object.key)).map_err(unreadable)?.pop().unwrap_or_default().value;
+    if !PHASES.iter().any(|phase| value.windows(phase.len()).any(|window| window == *phase)) {
+        return Ok(());
+    }
+    let advice = format!("export a revision before {}", object.mod_revision);
+    Err(Exit::new(
+        ERROR,
+        format!("in this snapshot, namespace {namespace} is already being deleted: {advice}"),
+    ))
+}
+
 async fn import(mut context: Context) -> Result<(), Exit> {
     context.expect(1, "snapshot import expects one argument <filename>")?;
     if !context.flags.given("prefix") {
@@ -100,6 +119,9 @@ async fn import(mut context: Context) -> Result<(), Exit> {
             ERROR,
             format!("the snapshot has no such key under {}: {advice}", printable(&prefix)),
         ));
+    }
+    if let Some(namespace) = namespace {
+        check_not_terminating(&file, &keys, namespace)?;
     }
     // Owners come before their dependents, so that a garbage collector does not delete the dependents again.
     keys.sort_by_key(|kv| kv.create_revision);

@@ -94,6 +94,9 @@ impl Target {
     pub fn open(text: &str) -> Result<Target, String> {
         let wanted = "a backup's URL is file:///path, s3://bucket/prefix, gs://bucket/prefix or az://container/prefix";
         let shown = redact(text);
+        if text.starts_with('/') {
+            return Err(format!("{shown}: write a directory as file://{shown}: {wanted}"));
+        }
         let mut location = Location::parse(text).map_err(|error| format!("{shown}: {error}: {wanted}"))?;
         let identities = Arc::new(Identities::new(location.take_all("identity")));
         let store: Arc<dyn Store> = match location.url.scheme() {

@@ -123,7 +123,7 @@ impl HttpService for Transport {
             Method::POST if completes => COMPLETION_TIMEOUT,
             _ => SILENCE_TIMEOUT,
         };
-        let route = self.route(&head.uri, is_metadata);
+        let (secrets, route) = (secrets(&head), self.route(&head.uri, is_metadata));
         let request = Request::from_parts(head, Full::new(body));
         let exchange = async {
             match &*route {
@@ -138,7 +138,7 @@ impl HttpService for Transport {
         if response.status().is_success() {
             return Ok(response.map(|body| until_silent(body, limit.max(SILENCE_TIMEOUT))));
         }
-        error_response(response).await
+        error_response(response, &secrets).await
     }
 }
 
@@ -153,8 +153,27 @@ fn until_silent(body: Incoming, limit: Duration) -> HttpResponseBody {
     HttpResponseBody::new(StreamBody::new(frames))
 }
 
-/// Reduces an error response to its code and message. The rest can echo the signed request, with its session token.
-async fn error_response(response: Response<Incoming>) -> Result<HttpResponse, HttpError> {
+/// The tokens and signatures in a request.
+fn secrets(request: &http::request::Parts) -> Vec<String> {
+    let is_secret = |name: &str| {
+        ["token", "authorization", "sig"]
+            .iter()
+            .any(|word| name.to_lowercase().contains(word))
+    };
+    let headers = request.headers.iter().filter(|(name, _)| is_secret(name.as_str()));
+    let in_headers = headers.filter_map(|(_, value)| value.to_str().ok()?.rsplit(' ').next().map(str::to_owned));
+    let query = request.uri.query().unwrap_or_default();
+    let encoded = query
+        .split('&')
+        .filter_map(|pair| pair.split_once('='))
+        .map(|(name, value)| (name.into(), value.into()));
+    let parameters = url::form_urlencoded::parse(query.as_bytes()).chain(encoded);
+    let in_query = parameters.filter(|(name, _)| is_secret(name)).map(|(_, value)| value.into_owned());
+    in_headers.chain(in_query).filter(|secret| !secret.is_empty()).collect()
+}
+
+/// Reduces an error response to its code and message, without the secrets that it may echo from the request.
+async fn error_response(response: Response<Incoming>, secrets: &[String]) -> Result<HttpResponse, HttpError> {
     let (mut head, body) = response.into_parts();
     if let Some(region) = head.headers.get("x-amz-bucket-region").filter(|_| head.status.is_redirection()) {
         let region = region.to_str().unwrap_or_default();
@@ -163,11 +182,13 @@ async fn error_response(response: Response<Incoming>) -> Result<HttpResponse, Ht
     }
     let body = Limited::new(until_silent(body, SILENCE_TIMEOUT), MAX_ERROR_BYTES).collect().await;
     let body = body.map(|body| body.to_bytes()).unwrap_or_default();
-    let text = String::from_utf8_lossy(&body);
+    let text = secrets.iter().fold(String::from_utf8_lossy(&body).into_owned(), |text, secret| {
+        text.replace(secret, "REDACTED")
+    });
     let element = |name: &str| Some(text.split_once(&format!("<{name}>"))?.1.split_once("</")?.0);
     let summary = match element("Code") {
         Some(code) => format!("{code} {}", element("Message").unwrap_or_default()),
-        None => text.to_string(),
+        None => text.clone(),
     };
     // S3 reports this transient error with status 400, which the library does not retry.
     if element("Code") == Some("RequestTimeout") {

@@ -37,6 +37,7 @@ impl Uploader {
         if self.is_busy(Lane::Maintenance) {
             return Ok(());
         }
+        self.await_turn();
         let survey = self.survey.as_ref();
         let unlisted = survey.and_then(|survey| survey.names.iter().rfind(|name| self.needs_audit(**name, survey)));
         if let Some(&history) = unlisted {
@@ -168,10 +169,30 @@ impl Uploader {
         }
     }
 
+    /// When this member may begin a history, if a listing after that time still shows none.
+    fn turn(&self) -> Duration {
+        self.searching_since + self.settings.timing.takeover * self.rank
+    }
+
+    /// Ranks count from when there is a quorum. Otherwise all members would begin a history at that moment.
+    fn await_turn(&mut self) {
+        let has_quorum = self
+            .timeline
+            .confirmed
+            .is_some_and(|at| self.now < at + self.settings.timing.takeover);
+        match &self.survey {
+            _ if self.current.is_some() => {}
+            _ if !has_quorum => self.searching_since = self.now + Duration::from_millis(1),
+            Some(survey) if survey.began < self.turn() && self.turn() <= self.now => {
+                self.audit_within(Duration::ZERO);
+            }
+            _ => {}
+        }
+    }
+
     fn may_begin_history(&self) -> bool {
         let Some(survey) = &self.survey else { return false };
         let timing = &self.settings.timing;
-        let turn = self.searching_since + timing.takeover * self.rank;
         let doubt = if self.is_alone { Duration::ZERO } else { timing.doubt };
         let is_settled = |tracked: &Tracked| match tracked.verdict {
             Verdict::Pending => false,
@@ -180,8 +201,7 @@ impl Uploader {
             }
             Verdict::Own | Verdict::Unrelated => true,
         };
-        let has_quorum = self.timeline.confirmed.is_some_and(|at| self.now < at + timing.takeover);
-        survey.began >= turn && has_quorum && self.histories.values().all(is_settled)
+        survey.began >= self.turn() && self.histories.values().all(is_settled)
     }
 
     fn begin_history(&mut self, log: &mut dyn Log) -> Result<(), String> {

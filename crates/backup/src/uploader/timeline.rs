@@ -85,9 +85,11 @@ impl Timeline {
             .range(self.samples.partition_point(|sample| sample.mark.index <= index)..)
     }
 
-    /// The marks of the entries after `from`, through `last`.
+    /// The marks of the entries after `from`, through `last`. The mark before them comes first, so that a reader can
+    /// compare this member's clock with the previous uploader's.
     pub fn marks(&self, from: u64, last: u64) -> Vec<Mark> {
-        let mut marks = Vec::new();
+        let previous = self.samples.partition_point(|sample| sample.mark.index <= from).checked_sub(1);
+        let mut marks = Vec::from_iter(previous.map(|at| self.samples[at].mark.clone()));
         for Sample { mark, .. } in self.after(from) {
             let index = mark.index.min(last);
             marks.push(Mark { index, ..mark.clone() });

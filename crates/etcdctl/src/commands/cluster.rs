@@ -200,5 +200,6 @@ pub const BACKUP: Command<Run> = Command {
             ..Command::new("status", "Shows what is restorable; fails if the backup is more than 60 s behind")
         },
     ],
+    run: Some(backup::UNKNOWN),
     ..Command::new("backup <subcommand>", "Continuous backups (etcd --backup-to)")
 };

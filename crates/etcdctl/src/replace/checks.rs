@@ -31,6 +31,9 @@ pub fn check_arguments(
         pair.old.is_some_and(|old| old.id == member.id)
             || pair.new.is_some_and(|new| new.id == member.id && is_successor(new))
     };
+    if let Some(other) = members.iter().find(|member| name == Some(&member.name) && !is_involved(member)) {
+        return Err(format!("--name is that of another member, {}", called(other)));
+    }
     let has_url = |member: &&Member| member.peer_ur_ls.iter().any(|url| urls.contains(url));
     let holder = members.iter().filter(has_url).find(|member| !is_involved(member));
     match (pair.old, holder) {

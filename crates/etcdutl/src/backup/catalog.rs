@@ -109,7 +109,10 @@ impl Catalog {
     ) -> Result<&'h History, Failure> {
         let holders: Vec<&History> = histories.iter().copied().filter(|history| holds(history)).collect();
         match self.without_duplicates(&holders)[..] {
-            [] => Err(Failure::new(format!("{until} is not in the backup")).advise(self.describe(histories))),
+            [] => Err(Failure::new(format!("{until} is not in the backup")).advise(format!(
+                "Without a --to flag, the newest moment is used. {}",
+                self.describe(histories)
+            ))),
             [only] => Ok(only),
             ref several => Err(self.ambiguous(&format!("{until} is in more than one history"), several)),
         }
@@ -205,7 +208,10 @@ impl Catalog {
     }
 
     fn ambiguous(&self, why: &str, candidates: &[&History]) -> Failure {
-        let advice = format!("Use the URL of the history that you want.\n{}", self.describe(candidates));
+        let advice = format!(
+            "Use the URL of the history that you want. Delete the directory of one that is no longer needed.\n{}",
+            self.describe(candidates)
+        );
         Failure::new(format!("{}: {why}", self.target)).advise(advice)
     }
 

@@ -2,6 +2,8 @@
 //! temporary database.
 
 use std::ops::ControlFlow;
+use std::os::fd::AsRawFd;
+use std::path::PathBuf;
 
 use ::backup::name::format_millis;
 use api::Revision;
@@ -85,11 +87,12 @@ pub fn changes(disk: &DynDisk, url: &str, wanted: &Changes<'_>, format: Format, 
         let message = "showing the current history only: for an earlier one, use its URL from etcdutl backup list";
         tell(Level::Info, message, &[display("history", &history.name)]);
     }
-    let directory = tempfile::tempdir().map_err(|error| Failure::new(format!("a temporary directory: {error}")))?;
+    // It has no name, so an interrupted command leaves no copy of the data.
+    let file = tempfile::tempfile().map_err(|error| Failure::new(format!("a temporary file: {error}")))?;
     let replay = Replay {
         selection: &selection,
         disk,
-        path: &directory.path().join("db"),
+        path: &PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd())),
         tell,
     };
     let first = wanted

@@ -3,9 +3,11 @@
 use ::backup::target::ENCRYPTED;
 use ::backup::{History, Moment, Target};
 use compat::table::{self, Style};
+use compat::zap::{Level, field};
 use compat::{fields, gojson, sizes};
 
-use super::{Catalog, download};
+use super::Catalog;
+use super::download::{self, Unreadable};
 use crate::print::Format;
 use crate::{Failure, log};
 
@@ -110,8 +112,18 @@ fn row(target: &Target, history: &History) -> Result<Row, Failure> {
     let last = history.segments.iter().rfind(|segment| Some(segment.last) == history.restorable());
     // Format 1 has its times only inside the segment.
     if let Some((last, (time, None))) = last.filter(|_| history.format == 1).zip(end.as_mut()) {
-        let marks = download::segment(target, history.name, last)?.marks;
-        *time = marks.last().map_or(*time, |mark| Moment::rounded_up(mark.time));
+        match download::segment(target, history.name, last) {
+            Ok(segment) => *time = segment.marks.last().map_or(*time, |mark| Moment::rounded_up(mark.time)),
+            // An upgraded target must list without the secret key.
+            Err(Unreadable::Fatal(text)) if last.file.ends_with(ENCRYPTED) => {
+                log::line(
+                    Level::Warn,
+                    "showing the last snapshot's time as the end",
+                    &[field("problem", text)],
+                );
+            }
+            Err(unreadable) => return Err(unreadable.into()),
+        }
     }
     let time = |moment: Option<Moment>| moment.map_or_else(|| "no snapshot yet".to_owned(), Moment::rfc3339);
     Ok(Row {

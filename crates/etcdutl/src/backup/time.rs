@@ -62,6 +62,7 @@ pub fn find(target: &Target, history: &History, time: u64) -> Result<Vec<Match>,
         }
     }
     matches.retain(|found| found.before.index >= oldest);
+    matches.dedup_by_key(|found| found.before.index);
     Ok(matches)
 }
 
@@ -75,8 +76,7 @@ fn read_marks(target: &Target, history: &History, objects: &[&SegmentObject]) ->
     marks.extend(undated.map(|oldest| Mark::of_format_1(oldest.taken.millis(), oldest.index)));
     let read = download::segments(target, history.name, objects, |_, segment| match segment {
         Ok(segment) => {
-            let last = marks.last().map_or(0, |mark| mark.index);
-            marks.extend(segment.marks.into_iter().filter(|mark| mark.index > last));
+            marks::append(&mut marks, segment.marks);
             ControlFlow::Continue(())
         }
         Err(unreadable) => ControlFlow::Break(unreadable),

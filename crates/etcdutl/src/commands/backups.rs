@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ::backup::Moment;
 use ::backup::target::with_identity;
@@ -19,12 +19,14 @@ use crate::{Failure, log};
 
 /// The default of `--bump-revision` for a backup.
 const BUMP: u64 = 1_000_000_000;
+/// A history with a write this recent may belong to a running cluster.
+const RECENT: Duration = Duration::from_secs(60);
 
 pub const IDENTITY: Flag = Flag::new(
     "identity",
     Kind::List,
     "",
-    "Of an encrypted backup: a file or pipe with secret keys, as age-keygen writes them (repeatable)",
+    "File or pipe with the secret age keys of an encrypted backup (repeatable)",
 );
 pub const TO_REVISION: Flag = Flag::new(
     "to-revision",
@@ -42,7 +44,7 @@ pub const TO_INDEX: Flag = Flag::new(
     "to-index",
     Kind::Uint64,
     "0",
-    "Of a backup: the moment as a Raft index, as printed by an earlier restore; 0 for all there is",
+    "Of a backup: the moment as a Raft index, as printed by an earlier restore",
 );
 
 pub const BACKUP: Command<Run> = Command {
@@ -90,6 +92,7 @@ pub const BACKUP: Command<Run> = Command {
             )
         },
     ],
+    run: Some(run_unknown),
     ..Command::new("backup <subcommand>", "Works with what `etcd --backup-to` writes")
 };
 
@@ -98,11 +101,18 @@ pub fn until(flags: &Values) -> Result<Until, Failure> {
     // An empty time is an unset shell variable, not a request for the newest state.
     let time = flags.given("to-time").then(|| flags.text("to-time"));
     match (flags.int("to-revision"), flags.uint("to-index"), time) {
-        (0, 0, None) => Ok(Until::Newest),
+        (0, 0, None) if flags.given("to-index") => Err(Failure::arguments("--to-index=0: there is no such index")),
+        (0, 0, None) => {
+            if flags.given("to-revision") {
+                log::line(Level::Warn, "--to-revision=0 means the newest moment", &[]);
+            }
+            Ok(Until::Newest)
+        }
         (revision, 0, None | Some("")) if revision > 0 => Ok(Until::Revision(revision)),
         (0, index, None) => Ok(Until::Index(index)),
         (0, 0, Some(time)) => Moment::read_millis(time).map(Until::Time).ok_or_else(|| {
-            let text = format!("--to-time={time:?}: no time such as 2026-12-18T08:00:00Z or 2026-12-18T10:00:00+02:00");
+            let text =
+                format!("--to-time={time:?}: give a time with its zone: 2026-12-18T08:00:00Z or ...T10:00:00+02:00");
             Failure::arguments(text)
         }),
         (revision, 0, None) => Err(Failure::arguments(format!("--to-revision={revision}: there is no such revision"))),
@@ -138,6 +148,11 @@ pub fn run_restore(mut what: Restore, flags: &Values) -> Result<(), Failure> {
     };
     log::line(Level::Info, message, &fields.collect::<Vec<_>>());
     if what.initial_cluster.contains(',') {
+        if Some(reached.time) > millis_ago(RECENT) {
+            let message = "this history was written moments ago. If its cluster still runs, this member cannot join it: \
+                           use etcdctl member replace, or the flags that its first member's restore printed";
+            log::line(Level::Warn, message, &[]);
+        }
         let start = match what.mark_compacted {
             true => format!("--start-revision={}", ready.revision),
             false => "--bump-revision=0".to_owned(),
@@ -149,6 +164,14 @@ pub fn run_restore(mut what: Restore, flags: &Values) -> Result<(), Failure> {
         log::line(Level::Info, message, &[field("url", history), field("flags", arguments)]);
     }
     Ok(())
+}
+
+/// A scheduled job with a mistyped subcommand must not succeed.
+fn run_unknown(_: &[OsString], _: &Values) -> Result<String, Failure> {
+    Err(
+        Failure::arguments("etcdutl backup needs a subcommand: list, verify, history or export")
+            .advise("See also etcdutl snapshot restore, etcdctl backup status and etcdctl backup now"),
+    )
 }
 
 fn run_list(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
@@ -172,11 +195,13 @@ fn run_history(arguments: &[OsString], flags: &Values) -> Result<String, Failure
     backup::changes(&disk, &url(&arguments[0], flags), &wanted, format, log::line)
 }
 
+fn millis_ago(time: Duration) -> Option<u64> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).ok()?;
+    u64::try_from(now.saturating_sub(time).as_millis()).ok()
+}
+
 fn since(text: &str) -> Result<Option<u64>, Failure> {
-    let ago = || {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).ok()?;
-        u64::try_from(now.saturating_sub(GoDuration::parse_with_days(text).ok()?.to_std()).as_millis()).ok()
-    };
+    let ago = || millis_ago(GoDuration::parse_with_days(text).ok()?.to_std());
     match Moment::read_millis(text).or_else(ago) {
         None if !text.is_empty() => Err(Failure::arguments(format!(
             "--since={text:?}: no duration such as 3h or 2d, and no time such as 2026-12-18T08:00:00Z"

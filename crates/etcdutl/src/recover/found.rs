@@ -77,9 +77,14 @@ impl Found {
         let database = database(disk, &path).map_err(|failure| failure.text);
         let held = database.as_ref().ok().map(|database| database.last.index);
         let wal_dir = separate_wal.map_or_else(|| wal_dir(dir), Path::to_owned);
+        let (identity, own) = (identity(disk, &wal_dir), identity(disk, &self::wal_dir(dir)));
+        if identity.zip(own).is_some_and(|(given, own)| given != own) {
+            let text = format!("{} is another member's WAL: {} has its own", wal_dir.display(), dir.display());
+            return Err(Failure::new(text));
+        }
         Ok(Found {
             dir: dir.to_owned(),
-            identity: identity(disk, &wal_dir),
+            identity,
             log: log(disk, &wal_dir, held),
             wal_dir,
             database,
@@ -101,6 +106,10 @@ impl Found {
 
 pub fn wal_dir(dir: &Path) -> PathBuf {
     dir.join("member/wal")
+}
+
+pub fn has_wal(disk: &DynDisk, wal_dir: &Path) -> bool {
+    wal::segments(disk, wal_dir).is_ok_and(|names| !names.is_empty())
 }
 
 fn database(disk: &DynDisk, path: &Path) -> Result<Database, Failure> {
@@ -139,7 +148,7 @@ fn newest(read: &ReadTx) -> Result<i64, PageError> {
 }
 
 fn identity(disk: &DynDisk, wal_dir: &Path) -> Option<(ClusterId, MemberId)> {
-    let names = wal::segments(disk, wal_dir).ok()?;
+    let names = wal::segments(disk, wal_dir).ok().filter(|names| !names.is_empty())?;
     // The first record behind the checksum that each segment begins with.
     let mut records = wal::Records::open(disk, wal_dir, &names).ok()?;
     loop {
@@ -181,8 +190,8 @@ pub fn entries(disk: &DynDisk, wal_dir: &Path, held: Option<u64>) -> Result<(Pla
 }
 
 fn log(disk: &DynDisk, wal_dir: &Path, held: Option<u64>) -> Result<Log, String> {
-    if !disk.exists(wal_dir).unwrap_or(false) {
-        return Err(format!("{} is missing", wal_dir.display()));
+    if !has_wal(disk, wal_dir) {
+        return Err(format!("{} is missing, or holds no WAL file", wal_dir.display()));
     }
     let (start, read) = entries(disk, wal_dir, held)?;
     let (committed, mut entries) = (read.hard_state.commit.unwrap_or(0), read.entries);

@@ -19,7 +19,7 @@ use member::cluster::{Member, State};
 use world::{DynDisk, OpenMode};
 
 use self::choice::{Choice, of_one_cluster};
-use self::found::{Found, entries, wal_dir};
+use self::found::{Found, entries, has_wal, wal_dir};
 use crate::log::Tell;
 use crate::print::shell_word;
 use crate::progress::Progress;
@@ -129,6 +129,13 @@ pub fn recover_with(disk: &DynDisk, what: &Recover, options: &Options, tell: Tel
         true => what.data_dir.join("recovered"),
         false => steps::with_suffix(&what.data_dir, ".recovered"),
     });
+    if disk.list(&output).is_ok_and(|entries| !entries.is_empty()) {
+        return Err(Failure::new(format!(
+            "data-dir {:?} not empty or could not be read",
+            output.display().to_string()
+        ))
+        .advise("It may be the result of an earlier recovery: use it, remove it, or give another --output-dir"));
+    }
     let outcome = match options.is_dry_run {
         true => format!("Dry run: {} would hold a new cluster of one: {}", output.display(), called(own)),
         false => build(disk, &choice, own, &output, what.bump_revision, tell)?,
@@ -220,7 +227,7 @@ fn build(
 fn doubts(disk: &DynDisk, found: &[Found], own: &Member, options: &Options) -> String {
     let without_wal = found
         .iter()
-        .filter(|found| found.database.is_ok() && !disk.exists(&found.wal_dir).unwrap_or(true));
+        .filter(|found| found.database.is_ok() && !has_wal(disk, &found.wal_dir));
     let warn = |found: &Found| {
         format!(
             "Warning: {} has no WAL, so its newest writes are missing. If the member has a --wal-dir, do not use this \

@@ -401,6 +401,11 @@ fn the_printed_commands_run_with_a_separate_wal_and_odd_names() {
     };
     says(&plan(&all, &data, &[], &options).unwrap(), &["has no WAL", "--name"]);
 
+    options.wal_dir = Some(data.clone());
+    says(&plan(&all, &data, &[], &options).unwrap(), &["holds no WAL file", "has no WAL"]);
+    options.wal_dir = Some(wal.clone());
+    refused(plan(&all, &all.dir(1), &[], &options), &["another member's WAL"]);
+
     (options.wal_dir, options.is_dry_run) = (Some(wal.clone()), false);
     let said = plan(&all, &data, &[], &options).unwrap();
     assert_eq!(all.kept(), 4);

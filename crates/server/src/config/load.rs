@@ -220,7 +220,10 @@ fn report(arguments: &[String], result: Result<(), Failure>) -> Result<(), Exit>
         }
         other => other.err(),
     };
-    log::info("Running: ", &[field("args", arguments)]);
+    log::info(
+        "Running: ",
+        &[field("args", super::shown_arguments(arguments.iter().cloned()).as_slice())],
+    );
     let Some(failure) = failure else { return Ok(()) };
     log::warn("failed to verify flags", &[error_field(&failure)]);
     if matches!(failure, Failure::Invalid(Invalid::AdvertiseClientUrls)) {

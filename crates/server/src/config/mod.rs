@@ -28,3 +28,13 @@ pub use retention::Retention;
 pub use settings::Config;
 pub use validate::{check_tls_versions, tls_version};
 pub use yaml::{FileError, parse as parse_file};
+
+/// A command line for the log and `/debug/vars`: a backup's URL may hold credentials.
+pub fn shown_arguments(arguments: impl Iterator<Item = String>) -> Vec<String> {
+    let mut follows_flag = false;
+    let show = |word: String| {
+        let is_url = std::mem::replace(&mut follows_flag, word.ends_with("-backup-to")) || word.contains("-backup-to=");
+        if is_url { backup::target::redact(&word) } else { word }
+    };
+    arguments.map(show).collect()
+}

@@ -116,18 +116,6 @@ pub trait Pages: Send + Sync + 'static {
     fn raft_status(&self) -> String;
     /// The command line, for `/debug/vars`.
     fn command_line(&self) -> Vec<String> {
-        // The endpoint needs no authentication, and a backup's URL may hold credentials.
-        let is_backup_url = |word: &str| {
-            word.contains("backup-to") || ["s3://", "gs://", "az://"].iter().any(|scheme| word.starts_with(scheme))
-        };
-        std::env::args()
-            .map(|word| {
-                if is_backup_url(&word) {
-                    backup::target::redact(&word)
-                } else {
-                    word
-                }
-            })
-            .collect()
+        crate::config::shown_arguments(std::env::args())
     }
 }
