@@ -12,12 +12,17 @@ fn descriptors() -> FileDescriptorSet {
     FileDescriptorSet::decode(api::pb::DESCRIPTORS).expect("the committed descriptor set decodes")
 }
 
+/// Our own services are not part of the contract.
+fn is_etcds(package: &str) -> bool {
+    !package.starts_with("quorate.")
+}
+
 /// Calls back with the package and the full name inside it of each message and enum.
 fn walk(
     each_message: &mut dyn FnMut(&FileDescriptorProto, &str, &DescriptorProto),
     each_enum: &mut dyn FnMut(&str, &str, &EnumDescriptorProto),
 ) {
-    for file in &descriptors().file {
+    for file in descriptors().file.iter().filter(|file| is_etcds(file.package())) {
         let package = file.package();
         for item in &file.enum_type {
             each_enum(package, item.name(), item);
@@ -110,7 +115,7 @@ fn every_method_is_etcds() {
         .map(|row| row.join(" "))
         .collect();
     let mut ours = BTreeSet::new();
-    for file in &descriptors().file {
+    for file in descriptors().file.iter().filter(|file| is_etcds(file.package())) {
         for service in &file.service {
             for method in &service.method {
                 let streaming = match (method.client_streaming(), method.server_streaming()) {

@@ -111,7 +111,7 @@ fn row(target: &Target, history: &History) -> Result<Row, Failure> {
     let (first, mut end) = (history.snapshots.first(), end(history));
     let last = history.segments.iter().rfind(|segment| Some(segment.last) == history.restorable());
     // Format 1 has its times only inside the segment.
-    if let Some((last, (time, None))) = last.filter(|_| history.format == 1).zip(end.as_mut()) {
+    if let Some((last, (time, _))) = last.filter(|_| history.format == 1).zip(end.as_mut()) {
         match download::segment(target, history.name, last) {
             Ok(segment) => *time = segment.marks.last().map_or(*time, |mark| Moment::rounded_up(mark.time)),
             // An upgraded target must list without the secret key.
