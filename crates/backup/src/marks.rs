@@ -64,9 +64,8 @@ pub fn append(marks: &mut Vec<Mark>, mut next: Vec<Mark>) {
     let own_previous = next.drain(..known).next_back();
     match (own_previous, next.first_mut()) {
         (Some(previous), Some(first)) if previous.index == last.index => {
-            if previous.time.abs_diff(last.time) > RESOLUTION {
-                first.steps.insert(0, (last.time, previous.time));
-            }
+            let step = (previous.time.abs_diff(last.time) > RESOLUTION).then_some((last.time, previous.time));
+            first.steps.splice(..0, step);
         }
         // `first` also covers the entry at `last`, so both clocks have dated that entry.
         (Some(_), Some(first)) => {

@@ -274,9 +274,9 @@ mod tests {
 
     #[test]
     fn profiles_are_read_as_people_save_them() {
-        let config = "\u{feff}[default]\r\nregion = eu-1\r\n# a comment\r\n\r\n[profile Other]\nREGION: eu-2\nservices = \
-                      own\naws_session_token = stale\ns3 =\n  region = no\n  addressing_style = virtual\n[services \
-                      own]\ns3 =\n  endpoint_url = http://127.0.0.1:9000\n";
+        let config = "\u{feff}[default]\r\nregion = eu-1\r\n# a comment\r\n\r\n[profile Other]\nREGION: eu-2\n\
+                      services = own\naws_session_token = stale\ns3 =\n  region = no\n  addressing_style = virtual\n\
+                      [services own]\ns3 =\n  endpoint_url = http://127.0.0.1:9000\n";
         let keys = "[ Other ]\naws_access_key_id=B#=:;\n";
         let profile = |name| Profile::select(name, parse(config).unwrap(), parse(keys).unwrap());
         assert_eq!(profile("default").get(&[], "region").as_deref(), Some("eu-1"));

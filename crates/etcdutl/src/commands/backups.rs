@@ -149,7 +149,7 @@ pub fn run_restore(mut what: Restore, flags: &Values) -> Result<(), Failure> {
     log::line(Level::Info, message, &fields.collect::<Vec<_>>());
     if what.initial_cluster.contains(',') {
         if Some(reached.time) > millis_ago(RECENT) {
-            let message = "this history was written moments ago. If its cluster still runs, this member cannot join it: \
+            let message = "this history was written moments ago. If its cluster runs, this member cannot join it: \
                            use etcdctl member replace, or the flags that its first member's restore printed";
             log::line(Level::Warn, message, &[]);
         }
