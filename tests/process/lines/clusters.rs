@@ -149,19 +149,22 @@ pub async fn lose_database(folder: &Path) {
 }
 
 /// Members whose certificates are for this address only, told more of what they are to be.
-async fn refuse(folder: &Path, address: &str, more: &[(&'static str, &str)], told: &str) {
+async fn refuse(folder: &Path, address: &str, more: &[(&'static str, &str)], told: &[&str]) {
     let authority = Authority::new();
     authority.issue_for("member", &[address], vec![ServerAuth, ClientAuth], 1);
     let cluster = Cluster::start_with(folder, Some(authority), more);
-    let look = async || so((0..3).any(|place| cluster.log(place).contains(told)), told);
+    let is_told = |text: &&str| (0..3).any(|place| cluster.log(place).contains(text));
+    let look = async || so(told.iter().all(is_told), "a line is missing");
     until(look, || cluster.log(0)).await;
 }
 
 pub async fn mistake_address(folder: &Path) {
-    refuse(folder, "127.0.0.2", &[], "x509: certificate is valid for").await;
+    refuse(folder, "127.0.0.2", &[], &["x509: certificate is valid for"]).await;
 }
 
 pub async fn mistake_name(folder: &Path) {
     let name = [("peer-cert-allowed-hostname", "other.example")];
-    refuse(folder, "127.0.0.1", &name, "client certificate authentication failed").await;
+    // The rejected member logs the alert after the other has logged the rejection.
+    let told = ["client certificate authentication failed", "remote error: tls: bad certificate"];
+    refuse(folder, "127.0.0.1", &name, &told).await;
 }
