@@ -1,6 +1,6 @@
 //! The work that follows an audit: links, repairs, merges and deletions. None of it delays new segments.
 //!
-//! Ages come from monotonic time only, so no wall clock step triggers a deletion.
+//! A deletion requires an age in monotonic time, so no wall clock step triggers one.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::timeline::millis;
 use super::tracked::{COMPARED_ENTRIES, Tracked};
 use super::{Lane, Log, LogError, MAX_SEGMENT_BYTES, Request, Severity, TargetRequest, Task, Uploader};
 use crate::HistoryName;
-use crate::object::{Link, SegmentObject};
+use crate::object::{Link, SegmentObject, SnapshotObject};
 
 /// Deletions are batched so that an audit can run between two batches.
 const DELETE_BATCH: usize = 200;
@@ -142,6 +142,19 @@ impl Uploader {
         current.clock(self.now).saturating_sub(clock) >= millis(self.settings.keep)
     }
 
+    /// A member that has restarted stamps objects with a history clock that lags until it sees another member's. So
+    /// a snapshot is no older than any segment that leads to it, and the wall clock must agree.
+    fn is_past_retention(&self, current: &Tracked, snapshot: &SnapshotObject) -> bool {
+        let by_wall_clock = self.timeline.wall(self.now).saturating_sub(snapshot.taken.millis());
+        let earlier = current
+            .history
+            .segments
+            .iter()
+            .take_while(|segment| segment.first <= snapshot.index);
+        let stamps = earlier.filter_map(SegmentObject::summary).map(|summary| summary.clock);
+        by_wall_clock >= millis(self.settings.keep) && self.is_expired(current, stamps.fold(snapshot.clock, u64::max))
+    }
+
     /// The current history's objects that no restore within `--backup-keep` needs. Snapshots come first, because
     /// segments before the first snapshot are not a gap.
     fn obsolete(&self, current: &Tracked) -> Vec<String> {
@@ -149,7 +162,7 @@ impl Uploader {
         let base = history
             .snapshots
             .iter()
-            .rposition(|snapshot| self.is_expired(current, snapshot.clock));
+            .rposition(|snapshot| self.is_past_retention(current, snapshot));
         let mut files: Vec<String> =
             history.snapshots[..base.unwrap_or(0)].iter().map(|old| old.file.clone()).collect();
         // The entries just before the oldest snapshot identify the history, and date the snapshot.
@@ -185,7 +198,7 @@ impl Uploader {
             .history
             .snapshots
             .iter()
-            .any(|snapshot| self.is_expired(current, snapshot.clock));
+            .any(|snapshot| self.is_past_retention(current, snapshot));
         let earlier = self.histories.range(..current.history.name).map(|(_, tracked)| tracked);
         earlier.filter(move |parent| {
             let is_expired = |link: &Link| parent.history.tip() <= link.tip && self.is_expired(current, link.clock);

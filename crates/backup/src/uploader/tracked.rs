@@ -131,7 +131,9 @@ impl Tracked {
         };
         self.unchecked.extend(points.unwrap_or_default());
         if let Some(clock) = clock.filter(|clock| *clock > self.clock.0) {
-            self.clock = (clock, now);
+            // This member's own upload must not set its clock back by the time in flight.
+            let stamped = self.clock.1 + Duration::from_millis(clock - self.clock.0);
+            self.clock = (clock, if size.is_none() { stamped.min(now) } else { now });
         }
         if self.verdict != Verdict::Unrelated {
             self.verdict = Verdict::Pending;
