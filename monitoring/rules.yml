@@ -124,7 +124,7 @@ groups:
           summary: "The backup of {{ $labels.job }} at {{ $labels.target }} has lacked a due snapshot for over an hour"
           action: "Run etcdctl backup now to see the error. Check permissions for multipart uploads, and the target's free space."
       - alert: EtcdBackupFailing
-        expr: sum by (job, target) (increase(quorate_backup_failures_total[15m])) > 0
+        expr: sum by (job, target) (increase(quorate_backup_failures_total[10m])) > 0
         for: 30m
         labels: {severity: warning}
         annotations:
