@@ -318,6 +318,9 @@ impl Uploader {
     pub(super) fn missing_links(&self, current: &Tracked) -> impl Iterator<Item = Chore> {
         let clock = current.clock(self.now);
         self.parents().into_iter().filter_map(move |(parent, (relation, index, tip))| {
+            // A copy of this cluster may continue the current history, so a link vouches only for what both hold.
+            let is_capped = relation == Relation::Continues && !current.history.is_empty();
+            let tip = if is_capped { tip.min(current.history.tip()) } else { tip };
             let is_outdated =
                 |link: &Link| relation == Relation::Continues && link.tip < tip && self.segments.is_active;
             let link = Link {
