@@ -49,12 +49,17 @@ impl Uploader {
             self.start(Lane::Maintenance, Task::Audit { history, after }, Request::Target(request));
         } else if self.current.is_none() && self.may_begin_history() {
             self.begin_history(log)?;
-        } else if self.has_links_to_write() || self.survey.as_ref().is_some_and(|survey| self.now < survey.expires) {
+        } else if self.has_urgent_chores() || self.survey.as_ref().is_some_and(|survey| self.now < survey.expires) {
             self.plan_chore(log);
         } else {
             self.start(Lane::Maintenance, Task::Survey, Request::Target(TargetRequest::ListHistories));
         }
         Ok(())
+    }
+
+    /// These come before the next audit, which would starve them if audits took longer than their period.
+    fn has_urgent_chores(&self) -> bool {
+        self.has_links_to_write() || (self.maintenance.is_due && self.writable().is_some())
     }
 
     /// Brings the next audit forward.
