@@ -28,6 +28,8 @@ pub struct Selection {
     pub target: Target,
     pub history: History,
     pub until: Until,
+    /// The revision that the marks give for the requested time. The replay must arrive at it.
+    pub dated_revision: Option<i64>,
 }
 
 impl Catalog {
@@ -61,9 +63,14 @@ impl Catalog {
         if !are_related(&histories) {
             return Err(self.ambiguous("it holds unrelated histories", &histories));
         }
+        let mut dated_revision = None;
         let (history, until) = match until {
             Until::Newest => (self.newest(&histories)?, until),
-            Until::Time(time) => self.at_time(&histories, time)?,
+            Until::Time(time) => {
+                let (history, mark) = self.at_time(&histories, time)?;
+                dated_revision = mark.revision;
+                (history, Until::Index(mark.index))
+            }
             Until::Revision(revision) => {
                 let begins = |history: &History| history.snapshots.first().is_some_and(|s| s.revision <= revision);
                 (
@@ -85,6 +92,7 @@ impl Catalog {
             target: self.target.clone(),
             history: history.clone(),
             until,
+            dated_revision,
         })
     }
 
@@ -118,7 +126,7 @@ impl Catalog {
         }
     }
 
-    fn at_time<'h>(&self, histories: &[&'h History], time: u64) -> Result<(&'h History, Until), Failure> {
+    fn at_time<'h>(&self, histories: &[&'h History], time: u64) -> Result<(&'h History, Mark), Failure> {
         let mut found = Vec::new();
         for history in histories {
             let matches = match time::find(&self.target, history, time) {
@@ -136,7 +144,7 @@ impl Catalog {
             None => format!("--to-index={} ({})", mark.index, format_millis(mark.time)),
         });
         let (text, choices): (_, Vec<String>) = match &matches(history)[..] {
-            [only] if only.is_certain => return Ok((history, Until::Index(only.before.index))),
+            [only] if only.is_certain => return Ok((history, only.before.clone())),
             [Match { before, after, .. }] => (
                 format!("the state at {shown} is not known: the uploader was down or partitioned at that time"),
                 [before].into_iter().chain(after).map(flag).collect(),

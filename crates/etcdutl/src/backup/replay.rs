@@ -83,6 +83,12 @@ impl Selection {
         if !is_reached {
             return Err(self.not_reached(end));
         }
+        // A backlog is uploaded in several segments, which all carry the time at which its end was observed.
+        if let Some(dated) = self.dated_revision.filter(|dated| *dated != end.revision) {
+            let text = format!("the backup lacks part of revision {dated}, the state at that time");
+            let advice = format!("Restore revision {} with --to-index={}", end.revision, end.index);
+            return Err(Failure::new(text).advise(advice));
+        }
         let time = time::of_index(&self.target, &self.history, end.index).or_else(|_| {
             let history = History::list(&self.target, self.history.name)?;
             time::of_index(&self.target, &history, end.index)

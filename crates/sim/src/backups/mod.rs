@@ -86,7 +86,7 @@ mod tests {
     #[test]
     fn the_invariants_hold_and_runs_repeat() {
         // The later seeds once found bugs in the uploader.
-        for seed in (1..=40).chain([242, 5784, 7468, 7791, 10655, 11964]) {
+        for seed in (1..=40).chain([242, 5784, 7468, 7791, 10655, 11964, 18793]) {
             run(seed, None, false).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
         }
         assert_eq!(run(1, None, false), run(1, None, false));
