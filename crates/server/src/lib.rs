@@ -6,7 +6,13 @@ mod backup;
 pub mod config;
 pub mod discovery;
 pub mod grpc;
-pub mod host;
+pub mod host {
+    //! The process and its host.
+
+    pub use ::host::*;
+
+    pub use crate::upkeep::files::warn_of_open_files;
+}
 pub mod http;
 pub mod log;
 pub mod metrics;

@@ -26,7 +26,7 @@ pub fn describe(prepared: &Prepared) -> Vec<Field<'_>> {
         field("go-version", "none"),
         field("go-os", std::env::consts::OS),
         field("go-arch", arch()),
-        field("max-cpu-set", crate::host::processors()),
+        field("max-cpu-set", host::processors()),
         field("max-cpu-available", processors),
         field("member-initialized", *member_initialized),
         field("name", &config.name),

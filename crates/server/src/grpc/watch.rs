@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use api::pb::etcdserverpb::{ResponseHeader, WatchRequest};
 use api::{Code, Error, Status};
+use host::failpoint;
 use http2::Encoded;
 use mvcc::watch::{HistoryError, Polled, WatchAnswer, WatchStream, progress_interval};
 use tokio::sync::Notify;
@@ -15,7 +16,6 @@ use super::rights::Rights;
 use super::streams::{Answers, Requests};
 use super::{Method, decode};
 use crate::auth::Caller;
-use crate::host::failpoint;
 use crate::metrics::Metrics;
 use crate::node::Node;
 

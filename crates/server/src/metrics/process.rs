@@ -211,7 +211,7 @@ pub(super) fn collect(metrics: &Metrics, out: &mut Vec<Metric>) {
 fn go_value(name: &str, process: &Process) -> f64 {
     match name {
         "go_threads" => process.threads,
-        "go_sched_gomaxprocs_threads" => crate::host::processors() as f64,
+        "go_sched_gomaxprocs_threads" => host::processors() as f64,
         "go_gc_gomemlimit_bytes" => i64::MAX as f64,
         "go_memstats_sys_bytes" => process.resident_bytes,
         "go_memstats_alloc_bytes"

@@ -64,7 +64,7 @@ impl Committer {
 impl Node {
     /// Whether the applier has to wait for the database file.
     pub(crate) fn is_database_behind(&self) -> bool {
-        self.backend.is_behind() || self.backend.pending_bytes() as u64 >= crate::host::memory_budget(MAX_PENDING_BYTES)
+        self.backend.is_behind() || self.backend.pending_bytes() as u64 >= host::memory_budget(MAX_PENDING_BYTES)
     }
 
     /// Waits until everything handed over so far is in the database file.

@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use api::pb::etcdserverpb as pb;
 use api::{Error, LeaseId, Status};
+use host::failpoint;
 use member::lessor::LeaseError;
 use member::propose::Body;
 use prost::Message;
 
 use super::Node;
 use super::leadership::{FORWARD_PAUSE, time_left};
-use crate::host::failpoint;
 use crate::peers::Forwarded;
 
 /// How long another member's question waits for what is committed to be applied here.

@@ -115,7 +115,7 @@ impl Peers {
             client: Arc::new(Client::new(dialler.clone())),
             dialler,
             renewals: Arc::default(),
-            lease_calls: Arc::new(Semaphore::new(crate::host::lease_connections())),
+            lease_calls: Arc::new(Semaphore::new(host::lease_connections())),
         }
     }
 

@@ -131,7 +131,7 @@ impl Client {
 
     fn new_pool(&self, url: &Url) -> Arc<Pool<Body>> {
         let (dialler, url) = (self.dialler.clone(), url.clone());
-        Arc::new(Pool::new(crate::host::lease_connections(), move || {
+        Arc::new(Pool::new(host::lease_connections(), move || {
             let (dialler, url) = (dialler.clone(), url.clone());
             async move { dialler.dial_within(&url, DIAL_TIMEOUT).await }
         }))

@@ -9,6 +9,7 @@ use api::pb::etcdserverpb as pb;
 use api::pb::leasepb;
 use api::{ClusterId, LeaseId, MemberId};
 use bytes::{Bytes, BytesMut};
+use host::failpoint;
 use http::header::{self, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use member::cluster::Member;
@@ -18,7 +19,6 @@ use serde::Deserialize;
 
 use super::calls::{Promotion, RemoteHash};
 use super::{CLUSTER_ID, renewals};
-use crate::host::failpoint;
 use crate::http::{Body, BoxFuture, Versions, answer, version_json};
 
 /// The longest request to `/leases`.

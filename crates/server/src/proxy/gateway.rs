@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use compat::cobra::Values;
 use compat::strconv::quote;
 use compat::url::split_host_port;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -18,9 +19,7 @@ use tokio::sync::watch;
 use super::discover;
 use crate::accept::{self, Arrival, Listener, Places};
 use crate::config::{Exit, arguments, say};
-use crate::host;
 use crate::log::{self, error_field, field};
-use compat::cobra::Values;
 
 /// Where etcd listens when an endpoint does not say.
 const DEFAULT_PORT: &str = "2379";

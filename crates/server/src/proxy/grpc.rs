@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Client, Options as ClientOptions};
+use compat::cobra::Values;
 use compat::url::{self, split_host_port};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -18,7 +19,6 @@ use super::services::{Options, Services};
 use super::upstream::Upstream;
 use crate::accept::{Admission, Listener, Places};
 use crate::config::{Exit, check_tls_versions, tls_version};
-use crate::host;
 use crate::http::Doors;
 use crate::log::{self, Level, error_field, field};
 use crate::metrics::Metrics;
@@ -26,7 +26,6 @@ use crate::peers::{Dialler, Fetcher};
 use crate::serve::{Door, Workers};
 use crate::tls::{self, ServerTls, TlsSettings, Trust};
 use crate::upstream;
-use compat::cobra::Values;
 
 const DIAL_LIMIT: Duration = Duration::from_secs(5);
 /// How long open calls may take to end after SIGTERM.
@@ -96,7 +95,7 @@ async fn serve(values: &Values) -> Result<(), String> {
         .map(Places::new)
         .map_err(|limit| format!("file descriptor limit of {limit} is too low"))?;
     let (stop, shutdown) = watch::channel(false);
-    let threads = crate::host::workers();
+    let threads = host::workers();
     let workers = Workers::start(threads, shutdown).map_err(|error| error.to_string())?;
     let door = Door {
         services: Services::new(cluster.upstream, options, metrics),

@@ -17,7 +17,6 @@ use super::open::Opened;
 use crate::auth::Proofs;
 use crate::config::Config;
 use crate::config::startup::Prepared;
-use crate::host;
 use crate::log::{self, field};
 use crate::metrics::Metrics;
 use crate::node::{Committer, Leadership, LearnerLimit, Limits, Node, Proposals, Reads};

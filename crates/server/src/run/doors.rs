@@ -32,7 +32,7 @@ pub struct Doors {
 impl Doors {
     pub fn new(member: &Working, places: Places) -> Result<Doors, RunError> {
         let (node, config) = (&member.node, &member.prepared.config);
-        let cores = crate::host::workers();
+        let cores = host::workers();
         let workers = Workers::start(cores, node.leaving.subscribe())?;
         for runtime in workers.runtimes() {
             node.metrics.watch_runtime(runtime.clone());

@@ -14,7 +14,6 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use crate::config;
 use crate::config::startup::{Prepared, Refusal};
 use crate::discovery::DiscoveryError;
-use crate::host;
 use crate::log;
 use crate::peers::join;
 use doors::Doors;

@@ -13,7 +13,6 @@ use crate::accept::{Listener, Places};
 use crate::config::Config;
 use crate::config::startup::Prepared;
 use crate::discovery;
-use crate::host;
 use crate::log::{self, field};
 use crate::peers::{Dialler, Peers, beside, join};
 use crate::upkeep::corruption;

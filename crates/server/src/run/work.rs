@@ -17,7 +17,6 @@ use crate::accept::Places;
 use crate::backup::{self, Backup};
 use crate::config::Config;
 use crate::config::startup::Prepared;
-use crate::host;
 use crate::log::{self, field};
 use crate::node::Node;
 use crate::peers::{NodeMember, PeerPages, beside, lookout};

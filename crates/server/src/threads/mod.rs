@@ -107,7 +107,7 @@ pub struct Pools {
 
 impl Pools {
     pub fn start() -> Pools {
-        let cores = crate::host::workers();
+        let cores = host::workers();
         Pools {
             reads: Pool::start("read", cores.max(2), true),
             exports: Pool::start("export", cores.div_ceil(2).max(2), true),

@@ -35,7 +35,7 @@ pub async fn give_back(node: Arc<Node>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         node.store.watch_hub().tidy();
-        node.store.sweep_cursors(crate::host::memory_budget(CURSOR_BYTES) as usize);
+        node.store.sweep_cursors(host::memory_budget(CURSOR_BYTES) as usize);
         http2::sweep_responses();
         let watching = node.store.watch_hub().metrics();
         let counted = watching.streams as usize * STREAM_BYTES

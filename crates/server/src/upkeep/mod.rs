@@ -3,6 +3,7 @@
 
 mod compactor;
 pub mod corruption;
+pub(crate) mod files;
 mod memory;
 mod nospace;
 mod stall;
@@ -11,7 +12,6 @@ mod versions;
 use std::sync::Arc;
 
 use crate::config::startup::Prepared;
-use crate::host;
 use crate::node::{self, Node};
 
 /// Starts it all. It runs as long as the process.
@@ -23,7 +23,7 @@ pub fn start(node: &Arc<Node>, prepared: &Prepared) {
     if config.auto_compact_on_nospace {
         tokio::spawn(nospace::recover(node.clone(), config.auto_defrag));
     }
-    tokio::spawn(host::warn_of_open_files());
+    tokio::spawn(files::warn_of_open_files());
     tokio::spawn(versions::monitor(node.clone()));
     tokio::spawn(versions::end_downgrades(node.clone(), config.downgrade_check_time.to_std()));
     tokio::spawn(compactor::run(node.clone(), prepared.retention));

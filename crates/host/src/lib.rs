@@ -1,15 +1,12 @@
-//! What the process asks of the machine around it: the service manager's ear, how many files it may open, where a name
-//! listens, and failpoints in builds for tests.
+//! The process and its host: systemd notification, resource limits, sizing, and failpoints in test builds.
 
 mod sizing;
 
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::time::Duration;
 
 pub use self::sizing::{lease_connections, memory_budget, memory_limit, processors, reserved_files, workers};
-use crate::log::{self, field};
 
 /// The minimum of [`reserved_files`]: for the WAL, the database and peers.
 pub const RESERVED_FILES: u64 = 150;
@@ -78,20 +75,6 @@ pub fn raise_file_limit() -> u64 {
         let _ = rustix::process::setrlimit(rustix::process::Resource::Nofile, limit);
     }
     file_limit()
-}
-
-/// Says so when files get scarce: now, and every ten minutes, as etcd does.
-pub async fn warn_of_open_files() {
-    const INTERVAL: Duration = Duration::from_secs(600);
-    loop {
-        let limit = file_limit();
-        // Where that can't be read, nothing is known.
-        let used = std::fs::read_dir("/proc/self/fd").map_or(0, |files| files.count() as u64);
-        if used >= limit / 5 * 4 {
-            log::warn("80% of file descriptors are used", &[field("used", used), field("limit", limit)]);
-        }
-        tokio::time::sleep(INTERVAL).await;
-    }
 }
 
 /// Keeps all memory of the process, and what it maps later, from being swapped out once it was touched. What was never

@@ -1,0 +1,21 @@
+//! Warns when the process is about to run out of file descriptors.
+
+use std::time::Duration;
+
+use host::file_limit;
+
+use crate::log::{self, field};
+
+/// Checks now and every ten minutes, as etcd does.
+pub async fn warn_of_open_files() {
+    const INTERVAL: Duration = Duration::from_secs(600);
+    loop {
+        let limit = file_limit();
+        // Where that can't be read, nothing is known.
+        let used = std::fs::read_dir("/proc/self/fd").map_or(0, |files| files.count() as u64);
+        if used >= limit / 5 * 4 {
+            log::warn("80% of file descriptors are used", &[field("used", used), field("limit", limit)]);
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
