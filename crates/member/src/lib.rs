@@ -26,6 +26,7 @@ pub mod database;
 pub mod duties;
 pub mod lessor;
 pub mod limits;
+pub mod methods;
 pub mod nospace;
 pub mod propose;
 pub mod quota;

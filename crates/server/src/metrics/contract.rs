@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use member::methods::METHODS;
+
 use super::sample::{Metric, Type, Value};
 use super::{Metrics, is_idle, text};
-use crate::grpc::METHODS;
 
 fn table(name: &str) -> Vec<BTreeMap<String, String>> {
     let path = format!("{}/../../tests/data/contract/{name}", env!("CARGO_MANIFEST_DIR"));

@@ -25,6 +25,7 @@ use bytes::Bytes;
 use client::{Client, Watch};
 use futures_util::future::try_join_all;
 use http2::{Context, Status};
+use member::methods::{METHODS, Method};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Notify;
@@ -33,7 +34,6 @@ use tokio::time::{Instant, timeout};
 use super::cache::{Interval, overlap};
 use super::namespace::Namespace;
 use super::upstream::{Upstream, malformed};
-use crate::grpc::{METHODS, Method};
 use crate::log::{self, error_field};
 
 /// Owner keys that are revoked or released concurrently, so that they share Raft round trips.

@@ -9,9 +9,8 @@ use api::pb::etcdserverpb::{
 };
 use api::pb::mvccpb::KeyValue;
 use bytes::Bytes;
+use member::methods::Method;
 use prost::{DecodeError, Message};
-
-use crate::grpc::Method;
 
 /// The end of a range that has none.
 const OPEN_END: &[u8] = &[0];

@@ -9,6 +9,7 @@ use api::pb::etcdserverpb::request_op::Request;
 use api::pb::etcdserverpb::{MemberListResponse, RangeRequest, RangeResponse};
 use bytes::Bytes;
 use http2::{BoxFuture, CallEvent, Context, Encoded, MessageReceiver, MessageSender, MethodId, Reply, Route, Status};
+use member::methods::{METHODS, Method};
 use prost::{DecodeError, Message};
 
 use super::cache::{Cache, Found, Interval};
@@ -17,7 +18,7 @@ use super::namespace::operation;
 use super::registry::Registry;
 use super::upstream::{Upstream, malformed, path, refused, transport};
 use super::watch::Watches;
-use crate::grpc::{METHODS, Method, count, route};
+use crate::grpc::{count, route};
 use crate::log::{self, field};
 use crate::metrics::Metrics;
 

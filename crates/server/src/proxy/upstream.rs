@@ -8,11 +8,11 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use client::Client;
 use http2::{Code, Context, Encoded, MessageReceiver, MessageSender, Metadata, Status};
+use member::methods::METHODS;
 use prost::DecodeError;
 use tokio::time::Instant;
 
 use super::namespace::{Namespace, NamespaceError};
-use crate::grpc::METHODS;
 use crate::log::{self, error_field, field};
 
 /// Between tries of a call that has certainly reached nobody; each goes to the next member.

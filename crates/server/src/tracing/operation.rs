@@ -3,10 +3,10 @@
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::request_op::Request as Op;
 use bytes::Bytes;
+use member::methods::Method;
 use prost::Message;
 
 use super::otlp::KeyValue;
-use crate::grpc::Method;
 
 type Operation = (&'static str, Vec<KeyValue>);
 

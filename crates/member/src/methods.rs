@@ -1,6 +1,6 @@
 //! Every method of etcd 3.7.4 and our own, in one list, for routes and counters; a test checks it against the contract.
 
-use member::propose::Body;
+use crate::propose::Body;
 
 /// Who answers a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn the_list_is_the_contracts() {
-        let table = include_str!("../../../../tests/data/contract/grpc-services.tsv");
+        let table = include_str!("../../../tests/data/contract/grpc-services.tsv");
         let mut lines = table.lines();
         let head: Vec<&str> = lines.next().expect("a head").split('\t').collect();
         let column = |name: &str| head.iter().position(|cell| *cell == name).expect("a column");
