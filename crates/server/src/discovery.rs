@@ -11,10 +11,10 @@ use api::pb::mvccpb::KeyValue;
 use api::{Code, Error, Status};
 use client::{Client, Options, Watch};
 use member::cluster::id::member_id;
+use telemetry::log::{self, Field, error_field, field};
 
 use crate::config::startup::Prepared;
 use crate::config::{Config, InitialCluster};
-use crate::log::{self, Field, error_field, field};
 use crate::tls::{TlsSettings, Trust};
 use crate::upstream::{self, UpstreamError};
 

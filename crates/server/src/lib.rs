@@ -14,8 +14,6 @@ pub mod host {
     pub use crate::upkeep::files::warn_of_open_files;
 }
 pub mod http;
-pub mod log;
-pub mod metrics;
 pub mod node;
 pub mod peers;
 mod proxy;
@@ -31,6 +29,7 @@ pub mod upstream;
 
 use backend::BackendError;
 use member::bootstrap::OpenError;
+pub use telemetry::{log, metrics};
 
 /// Runs the server with these arguments (its own name first) and variables; the exit status.
 pub fn main(arguments: &[String], environment: &[(String, String)]) -> u8 {

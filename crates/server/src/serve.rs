@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use telemetry::log::{self, error_field};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{mpsc, watch};
 
 use crate::accept::{self, Admission, Arrival, Listener, Places, Stream};
 use crate::grpc::Services;
 use crate::http::{Doors, Peer, Site};
-use crate::log::{self, error_field};
 use crate::threads;
 
 /// Less than any time-out of a request.

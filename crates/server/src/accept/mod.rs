@@ -14,10 +14,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use telemetry::log::{self, Level, error_field, field};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
 
-use crate::log::{self, Level, error_field, field};
 use crate::tls::{self, ClientIdentity, ServerTls};
 use listener::Accepted;
 pub use listener::Listener;

@@ -16,8 +16,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use member::auth::Asker;
 use serde::{Deserialize, Serialize};
-
-use crate::log::{self, error_field, field};
+use telemetry::log::{self, error_field, field};
 
 pub const INVALID_OPTIONS: &str = "auth: invalid auth options";
 

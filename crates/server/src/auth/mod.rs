@@ -13,10 +13,10 @@ use api::{Error, Status};
 use member::apply::Response;
 use member::auth::{Asker, Auth, AuthAnswer, ROOT, password};
 use member::propose::Body;
+use telemetry::log::{self, field};
 
 use crate::config::Config;
 use crate::config::startup::Refusal;
-use crate::log::{self, field};
 use crate::node::{Node, encode};
 pub use caller::Caller;
 use jwt::Jwt;

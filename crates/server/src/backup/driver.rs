@@ -10,12 +10,12 @@ use backup::Target;
 use backup::object::Meta;
 use backup::state::State;
 use backup::uploader::{self, Effect, Event, Lane, Observation, Request, Response, Severity, Timing, Uploader};
+use telemetry::log::{self, field};
 use tokio::sync::oneshot;
 
 use super::entries::WalEntries;
 use super::snapshots::Pinned;
 use super::{Handle, Settings, WalHold};
-use crate::log::{self, field};
 use crate::node::Node;
 
 const STEP_INTERVAL: Duration = Duration::from_millis(100);

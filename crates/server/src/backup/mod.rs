@@ -22,10 +22,10 @@ use ::backup::Target;
 use ::backup::uploader::{self, Observation, Position, Status};
 use api::pb::quorate::BackupStatusResponse;
 use parking_lot::Mutex;
+use telemetry::log::{self, field};
 use tokio::sync::oneshot;
 use world::DynDisk;
 
-use crate::log::{self, field};
 use crate::node::Node;
 use driver::{Driver, Input};
 pub use hold::WalHold;

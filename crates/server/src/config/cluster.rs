@@ -1,8 +1,8 @@
 //! `--initial-cluster`, checked against the rest of the configuration.
 
 use super::Config;
-use crate::log;
 use compat::zap::{Field, Level};
+use telemetry::log;
 
 pub use compat::initial_cluster::{InitialCluster, RESOLVE_DEADLINE};
 

@@ -3,9 +3,9 @@
 use super::Retention;
 use super::help::{ETCD_VERSION, arch};
 use super::startup::Prepared;
-use crate::log::{Field, display, field};
 use compat::url::Url;
 use std::time::Duration;
+use telemetry::log::{Field, display, field};
 
 pub(super) fn texts(urls: &[Url]) -> Vec<String> {
     urls.iter().map(Url::to_string).collect()

@@ -5,10 +5,10 @@
 
 use super::startup::{Refusal, start};
 use super::{Config, Exit};
-use crate::log::{self, Level, error_field, field};
 use crate::tls::{self, ClientTls, ServerTls, TlsSettings, Trust};
 use compat::url::Url;
 use std::sync::Arc;
+use telemetry::log::{self, Level, error_field, field};
 
 /// How TLS is spoken.
 #[derive(Clone)]

@@ -6,9 +6,9 @@
 use super::validate::{self, Invalid};
 use super::variables::{self, EnvironmentError};
 use super::{Config, flags, help, subcommands, yaml};
-use crate::log::{self, error_field, field};
 use compat::goflag::{self, ParseError};
 use std::io::Write;
+use telemetry::log::{self, error_field, field};
 
 /// The process ends here, with this status; all that is to be said has been said.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,13 +73,13 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Co
 
 /// Prints to stdout. Whoever closed it (`etcd --help | head`) has read enough.
 pub(crate) fn say(text: &str) {
-    crate::log::flush();
+    telemetry::log::flush();
     let _ = std::io::stdout().lock().write_all(text.as_bytes());
 }
 
 /// Prints to stderr, likewise.
 pub(super) fn complain(text: &str) {
-    crate::log::flush();
+    telemetry::log::flush();
     let _ = std::io::stderr().lock().write_all(text.as_bytes());
 }
 

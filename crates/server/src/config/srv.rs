@@ -7,10 +7,10 @@
 use super::Config;
 use super::cluster::InitialCluster;
 use super::describe::texts;
-use crate::log::{self, error_field, field};
 use client::srv::{self, Record, Resolver};
 use compat::url::Url;
 use std::net::SocketAddr;
+use telemetry::log::{self, error_field, field};
 
 /// Asks for the cluster's members.
 ///

@@ -7,12 +7,12 @@
 use super::cluster::{self, InitialCluster};
 use super::listeners::{self, Tls};
 use super::{Config, Exit, Retention, srv};
-use crate::log::{self, Level, error_field, field};
 use client::srv::Resolver;
 use compat::{errno, initial_cluster, url};
 use std::net::UdpSocket;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path};
+use telemetry::log::{self, Level, error_field, field};
 
 /// Everything the server needs to begin.
 #[derive(Clone)]

@@ -3,10 +3,10 @@
 //! The order is etcd's, because the first failure is the one that is reported, and so are the words.
 
 use super::Config;
-use crate::log::{self, Format, Level, Logger, Rotation, Sinks, field};
 use compat::duration::GoDuration;
 use compat::strconv::quote;
 use compat::url::{self, Url};
+use telemetry::log::{self, Format, Level, Logger, Rotation, Sinks, field};
 
 /// The longest election timeout, in milliseconds.
 const MAX_ELECTION_MS: u64 = 50_000;

@@ -5,8 +5,8 @@
 
 use super::Config;
 use super::flags;
-use crate::log::{self, field};
 use std::collections::BTreeSet;
+use telemetry::log::{self, field};
 
 /// A variable that can't be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

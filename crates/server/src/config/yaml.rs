@@ -15,10 +15,10 @@ use compat::errno;
 use compat::strconv::quote;
 use compat::url::{self, UrlError};
 use compat::yaml::{self, Node, Value};
+use telemetry::log::{self, field};
 
 use super::flags::{self, Bind, Flag, YamlForm};
 use super::{Config, feature_gates::GateError};
-use crate::log::{self, field};
 use values::{boolean, kind, list, number, text, wrong};
 
 /// A configuration file that can't be used; prints in Go's words.

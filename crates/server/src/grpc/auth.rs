@@ -11,11 +11,11 @@ use member::apply::Response;
 use member::auth::{AuthAnswer, check_name, password};
 use member::propose::Body;
 use member::request::{AuthRequest, Request};
+use telemetry::log::{self, error_field, field};
 
 use super::decode;
 use super::kv::unexpected;
 use crate::auth::Caller;
-use crate::log::{self, error_field, field};
 use crate::node::{Node, encode};
 
 /// Answers every method that needs nothing done before or after its entry.

@@ -12,9 +12,9 @@ use http2::Encoded;
 use member::cluster::Version;
 use member::duties::set_downgrade;
 use member::propose::Body;
+use telemetry::log::{self, error_field};
 
 use super::decode;
-use crate::log::{self, error_field};
 use crate::node::Node;
 
 /// Answers a Downgrade.

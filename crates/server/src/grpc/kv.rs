@@ -12,12 +12,12 @@ use member::auth::{Asker, Auth};
 use member::propose::Body;
 use member::quota;
 use prost::encoding::{WireType, encode_key, encode_varint};
+use telemetry::metrics::RequestType;
 
 use super::slow::Watched;
 use super::streams::{Answers, Requests};
 use super::{Method, decode, later, ready, to_transport};
 use crate::auth::Caller;
-use crate::metrics::RequestType;
 use crate::node::{Node, store_error};
 use crate::threads::{Client, Pool};
 

@@ -14,12 +14,12 @@ use http2::Encoded;
 use member::apply::Response;
 use member::propose::Body;
 use sha2::{Digest, Sha256};
+use telemetry::log::{self, field};
 
 use super::decode;
 use super::kv::unexpected;
 use super::streams::{Answers, Requests};
 use crate::auth::Caller;
-use crate::log::{self, field};
 use crate::node::{Node, store_error};
 
 fn internal(error: impl std::fmt::Display) -> Status {

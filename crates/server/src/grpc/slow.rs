@@ -12,13 +12,13 @@ use api::{Code, Status};
 use bytes::{Buf, Bytes};
 use compat::requests;
 use http2::Encoded;
+use member::methods::{Entry, Method};
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
+use telemetry::log::{self, Level, field};
+use telemetry::metrics::RequestType;
 
-use super::methods::{Entry, Method};
 use crate::auth::Caller;
-use crate::log::{self, Level, field};
-use crate::metrics::RequestType;
 use crate::node::Node;
 use crate::report::applied::{self, TooLong};
 use crate::tracing::Traced;

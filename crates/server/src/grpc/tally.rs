@@ -6,8 +6,7 @@ use std::time::Instant;
 
 use api::{Code, Status};
 use http2::CallEvent;
-
-use crate::metrics::Metrics;
+use telemetry::metrics::Metrics;
 
 /// Counts what happens to a call of any door.
 pub fn count(metrics: &Metrics, number: usize, event: CallEvent) {

@@ -8,6 +8,7 @@ use api::{Code, Error, Status};
 use host::failpoint;
 use http2::Encoded;
 use mvcc::watch::{HistoryError, Polled, WatchAnswer, WatchStream, progress_interval};
+use telemetry::metrics::Metrics;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 use world::Rng;
@@ -16,7 +17,6 @@ use super::rights::Rights;
 use super::streams::{Answers, Requests};
 use super::{Method, decode};
 use crate::auth::Caller;
-use crate::metrics::Metrics;
 use crate::node::Node;
 
 /// While so many answers wait, no further request of the stream is read.

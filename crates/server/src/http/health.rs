@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use http::{Request, Response, StatusCode};
+use telemetry::log::{self, field};
 
 use super::{Body, Http, answer};
-use crate::log::{self, field};
 
 const NOSPACE: i32 = 1;
 const CORRUPT: i32 = 2;

@@ -36,7 +36,7 @@ use http::{Request, Response};
 pub use http2::Body;
 use tokio::sync::watch;
 
-use crate::metrics::Metrics;
+use telemetry::metrics::Metrics;
 
 /// Which pages a listener shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,10 +7,10 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::header::{self, HeaderValue};
 use http::{HeaderMap, Request, Response, StatusCode};
+use telemetry::metrics::{Format, Value, render};
 
 use super::body::chunked;
 use super::{Body, Http, Versions, answer};
-use crate::metrics::{Format, Value, render};
 
 fn quoted(text: &str) -> String {
     let mut out = Vec::new();

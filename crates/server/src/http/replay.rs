@@ -14,11 +14,11 @@ use compat::protojson::{self, Next, Values};
 use http2::Encoded;
 use parking_lot::Mutex;
 use serde_json::Value as Json;
+use telemetry::metrics::Metrics;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::{mpsc, watch};
 
 use super::{Access, Alarm, BoxFuture, Call, Doors, Http, Options, Pages, Peer, Rpc, Versions, serve};
-use crate::metrics::Metrics;
 
 /// What the fake is to do.
 #[derive(Clone, Debug)]

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use http::header::{self, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
+use telemetry::log::{self, field};
 
 use super::access::host_name;
 use super::{Body, Doors, Http, Peer, answer, gateway, health, pages};
-use crate::log::{self, field};
 
 pub(super) async fn handle(http: &Arc<Http>, doors: Doors, peer: &Peer, mut request: Request<Body>) -> Response<Body> {
     let head = request.method() == Method::HEAD;

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use http::{Request, Response};
 use http2::Encoded;
 use parking_lot::Mutex;
+use telemetry::metrics::Metrics;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{Alarm, Body, BoxFuture, Call, Doors, Http, Options, Pages, Peer, Rpc, Versions, gateway, serve};
-use crate::metrics::Metrics;
 
 /// Remembers what came; never ends a call whose messages it has not all got.
 #[derive(Default)]

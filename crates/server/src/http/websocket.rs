@@ -19,6 +19,7 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Version};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use telemetry::log::{self, error_field};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::watch;
 use tokio_tungstenite::WebSocketStream;
@@ -31,7 +32,6 @@ use tokio_tungstenite::tungstenite::{Error, Message, Utf8Bytes};
 use super::body::{self, Chunks};
 use super::serve::Afterwards;
 use super::{Body, Http, Peer, answer, gateway};
-use crate::log::{self, error_field};
 
 /// What a session holds while nothing comes.
 const READ_BYTES: usize = 4 << 10;

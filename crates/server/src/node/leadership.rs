@@ -10,10 +10,10 @@ use api::{Code, Error, MemberId, Status};
 use member::cluster::Member;
 use member::replicate::Input;
 use parking_lot::Mutex;
+use telemetry::log::{self, field};
 use tokio::sync::{Notify, watch};
 
 use super::Node;
-use crate::log::{self, field};
 use crate::peers::Forwarded;
 use crate::threads::RaftCommand;
 

@@ -9,12 +9,12 @@ use api::{Code, Error, MemberId, Status};
 use member::apply::Response;
 use member::cluster::{Member, MemberChange};
 use member::replicate::{EntryKind, ReplicationStatus};
+use telemetry::log::{self, error_field, field};
 use tokio::sync::oneshot;
 
 use super::Node;
 use super::leadership::{FORWARD_PAUSE, time_left};
 use crate::auth::Caller;
-use crate::log::{self, error_field, field};
 use crate::peers::{Own, Promotion, Who};
 use crate::threads::RaftCommand;
 

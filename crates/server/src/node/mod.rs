@@ -18,11 +18,11 @@ use api::{ClusterId, MemberId, Status};
 use bytes::Bytes;
 use member::propose::{RequestIds, Waiters};
 use prost::Message;
+use telemetry::metrics::{Counter, Metrics};
 use tokio::sync::watch;
 use world::Clock;
 
 use crate::auth::Proofs;
-use crate::metrics::{Counter, Metrics};
 use crate::peers::Peers;
 use crate::threads::{ApplyMachine, Baton, LogMachine, Pools, RaftMachine};
 use crate::tracing::Tracer;

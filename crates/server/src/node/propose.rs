@@ -11,10 +11,10 @@ use member::apply::Response;
 use member::limits::{MAX_UNAPPLIED, MAX_UNAPPLIED_URGENT};
 use member::propose::{Body, Waiters, wrapped_len};
 use member::replicate::{EntryKind, Input, Proposal, ProposalId};
+use telemetry::metrics::Metrics;
 
 use super::{Node, Registered};
 use crate::auth::Caller;
-use crate::metrics::Metrics;
 use crate::threads::{ApplyCommand, RaftCommand, Waiter};
 
 /// The proposals that wait for their answers.

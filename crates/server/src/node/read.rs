@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use api::{Error, LeaseId, Status};
 use member::propose::Waiters;
 use member::replicate::{Input, ReadContext};
+use telemetry::log::{self, field};
 use tokio::sync::oneshot;
 
 use super::{Node, Registered};
-use crate::log::{self, field};
 use crate::threads::{LogCommand, Post, RaftCommand, Waiter};
 
 /// The reads that wait for their read index.

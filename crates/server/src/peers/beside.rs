@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use api::ClusterId;
 use member::cluster::{Cluster, Member};
+use telemetry::log::{self, field};
 use tokio::task::JoinSet;
 
 use super::Peers;
 use super::who::Own;
-use crate::log::{self, field};
 
 /// How long a process may take to say that it is this very member. As a rule it is this process, which does so at once.
 const TWIN_LIMIT: Duration = Duration::from_secs(1);

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use api::MemberId;
 use member::bootstrap::ExistingCluster;
 use member::cluster::{Member, Version};
+use telemetry::log::{self, error_field, field};
 
 use super::calls::{Peers, RemoteCluster, RemoteVersions};
 use super::client::CallError;
 use crate::config::{Config, InitialCluster};
-use crate::log::{self, error_field, field};
 
 /// How long a member may take to answer one who begins a cluster.
 const NEW_LIMIT: Duration = Duration::from_secs(1);

@@ -16,11 +16,11 @@ use api::MemberId;
 use member::cluster::Member;
 use parking_lot::Mutex;
 use peer::{PeerUrl, Reception};
+use telemetry::log::{self, field};
 use tokio::sync::Notify;
 
 use super::client::CallError;
 use super::who::{Own, Who};
-use crate::log::{self, field};
 use crate::node::Node;
 
 /// How long an answer may take.

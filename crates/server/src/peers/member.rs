@@ -8,12 +8,12 @@ use api::{ClusterId, Error, LeaseId, MemberId, Status};
 use bytes::Bytes;
 use member::cluster::Member;
 use member::lessor::LeaseError;
+use telemetry::log::{self, error_field, field};
 
 use super::calls::{Promotion, RemoteHash, RemoteHeader};
 use super::pages::PeerMember;
 use crate::auth::Caller;
 use crate::http::{BoxFuture, Metadata, Pages, Versions};
-use crate::log::{self, error_field, field};
 use crate::node::Node;
 use crate::report::MemberPages;
 use crate::threads::Client;

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use api::LeaseId;
 use http::StatusCode;
 use parking_lot::Mutex;
+use telemetry::log::{self, field};
 use tokio::sync::oneshot;
 
 use super::client::Call;
 use super::{Forwarded, Peers};
-use crate::log::{self, field};
 
 pub(super) const PATH: &str = "/leases/batch";
 pub(super) const CONTENT_TYPE: &str = "application/octet-stream";

@@ -13,13 +13,13 @@ use compat::cobra::Values;
 use compat::strconv::quote;
 use compat::url::split_host_port;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use telemetry::log::{self, error_field, field};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
 use super::discover;
 use crate::accept::{self, Arrival, Listener, Places};
 use crate::config::{Exit, arguments, say};
-use crate::log::{self, error_field, field};
 
 /// Where etcd listens when an endpoint does not say.
 const DEFAULT_PORT: &str = "2379";

@@ -7,6 +7,8 @@ use std::time::Duration;
 use client::{Client, Options as ClientOptions};
 use compat::cobra::Values;
 use compat::url::{self, split_host_port};
+use telemetry::log::{self, Level, error_field, field};
+use telemetry::metrics::Metrics;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
@@ -20,8 +22,6 @@ use super::upstream::Upstream;
 use crate::accept::{Admission, Listener, Places};
 use crate::config::{Exit, check_tls_versions, tls_version};
 use crate::http::Doors;
-use crate::log::{self, Level, error_field, field};
-use crate::metrics::Metrics;
 use crate::peers::{Dialler, Fetcher};
 use crate::serve::{Door, Workers};
 use crate::tls::{self, ServerTls, TlsSettings, Trust};

@@ -28,13 +28,13 @@ use http2::{Context, Status};
 use member::methods::{METHODS, Method};
 use parking_lot::Mutex;
 use prost::Message;
+use telemetry::log::{self, error_field};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use super::cache::{Interval, overlap};
 use super::namespace::Namespace;
 use super::upstream::{Upstream, malformed};
-use crate::log::{self, error_field};
 
 /// Owner keys that are revoked or released concurrently, so that they share Raft round trips.
 const CONCURRENT_RELEASES: usize = 256;

@@ -17,10 +17,10 @@ mod watch;
 use std::time::Duration;
 
 use client::srv::{self, Found, Resolver};
-
-use crate::log::{self, error_field, field};
-use crate::tls::{ClientTls, TlsSettings, Trust};
 use compat::cobra::Values;
+use telemetry::log::{self, error_field, field};
+
+use crate::tls::{ClientTls, TlsSettings, Trust};
 
 /// How long a discovered member may take to be reached.
 const REACH_LIMIT: Duration = Duration::from_secs(5);

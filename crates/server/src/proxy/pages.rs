@@ -10,11 +10,11 @@ use api::{Error, Status};
 use client::Client;
 use compat::url;
 use http::{Method, Request, Response, StatusCode};
+use telemetry::metrics::{Format, Metrics, render};
 
 use super::upstream::Upstream;
 use crate::config::arguments;
 use crate::http::{Body, BoxFuture, Doors, Peer, Site, answer, health, profile};
-use crate::metrics::{Format, Metrics, render};
 use crate::peers::{Call, Fetcher};
 
 /// The key that is asked for; whether it exists does not matter.

@@ -9,9 +9,9 @@ use api::Status;
 use api::pb::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, Member, PutRequest, RangeRequest};
 use client::Client;
 use serde::{Deserialize, Serialize};
+use telemetry::log::{self, error_field, field};
 
 use super::upstream::Upstream;
-use crate::log::{self, error_field, field};
 
 const RETRY: Duration = Duration::from_secs(1);
 

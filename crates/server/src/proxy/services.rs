@@ -11,6 +11,8 @@ use bytes::Bytes;
 use http2::{BoxFuture, CallEvent, Context, Encoded, MessageReceiver, MessageSender, MethodId, Reply, Route, Status};
 use member::methods::{METHODS, Method};
 use prost::{DecodeError, Message};
+use telemetry::log::{self, field};
+use telemetry::metrics::Metrics;
 
 use super::cache::{Cache, Found, Interval};
 use super::leasing::Leasing;
@@ -19,8 +21,6 @@ use super::registry::Registry;
 use super::upstream::{Upstream, malformed, path, refused, transport};
 use super::watch::Watches;
 use crate::grpc::{count, route};
-use crate::log::{self, field};
-use crate::metrics::Metrics;
 
 /// What the flags ask for.
 pub struct Options {

@@ -10,10 +10,10 @@ use client::Client;
 use http2::{Code, Context, Encoded, MessageReceiver, MessageSender, Metadata, Status};
 use member::methods::METHODS;
 use prost::DecodeError;
+use telemetry::log::{self, error_field, field};
 use tokio::time::Instant;
 
 use super::namespace::{Namespace, NamespaceError};
-use crate::log::{self, error_field, field};
 
 /// Between tries of a call that has certainly reached nobody; each goes to the next member.
 const BACKOFF: Duration = Duration::from_millis(25);

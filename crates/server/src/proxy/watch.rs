@@ -22,10 +22,10 @@ use futures_util::stream::{FuturesOrdered, StreamExt};
 use http2::{Code, Context, Encoded, MessageReceiver, MessageSender, Metadata, Status};
 use parking_lot::Mutex;
 use prost::Message;
+use telemetry::metrics::Metrics;
 use tokio::sync::Notify;
 
 use super::upstream::{Upstream, malformed};
-use crate::metrics::Metrics;
 use stream::{NO_WATCH, Progress, Stream, Wants, at, revision};
 
 /// Before a lost watch upstream is made anew.

@@ -8,9 +8,9 @@ use compat::requests;
 use member::apply::{Applied, Observer, Response};
 use member::propose::Body;
 use prost::Message;
+use telemetry::log::{self, error_field, field};
+use telemetry::metrics::{Histogram, Kept, Metrics};
 
-use crate::log::{self, error_field, field};
-use crate::metrics::{Histogram, Kept, Metrics};
 use crate::report::facts;
 
 /// Watches the applier.

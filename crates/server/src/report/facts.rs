@@ -6,8 +6,8 @@ use compat::sizes;
 use member::apply::Fact;
 use member::cluster::{Member, Version};
 use prost::Message;
+use telemetry::log::{self, Field, error_field, field};
 
-use crate::log::{self, Field, error_field, field};
 use crate::node::Node;
 
 /// Writes the line of something that was applied.

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use api::pb::etcdserverpb::AlarmType;
+use telemetry::metrics::{Metrics, RUNTIME_VERSION};
 
 use crate::config::feature_gates::{FeatureGates, GATES};
-use crate::metrics::{Metrics, RUNTIME_VERSION};
 use crate::node::Node;
 
 /// Has the gauges of a node set whenever the metrics are shown.
@@ -50,7 +50,7 @@ fn refresh(metrics: &Metrics, node: &Node) {
     let progress = &node.progress;
     metrics.write_queue_bytes.set(progress.queued_write_bytes() as i64);
     metrics.write_window_bytes.set(progress.write_window_bytes() as i64);
-    raise(&metrics.log_dropped_lines_total, crate::log::dropped_lines());
+    raise(&metrics.log_dropped_lines_total, telemetry::log::dropped_lines());
     let leader = progress.leader();
     metrics.server_has_leader.set(i64::from(leader != 0));
     metrics.server_is_leader.set(i64::from(leader == node.member_id.0));
@@ -68,7 +68,7 @@ fn refresh(metrics: &Metrics, node: &Node) {
 }
 
 /// Brings a counter up to a count that is kept elsewhere.
-fn raise(counter: &crate::metrics::Counter, count: u64) {
+fn raise(counter: &telemetry::metrics::Counter, count: u64) {
     counter.add(count.saturating_sub(counter.get()));
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use compat::url::Url;
+use telemetry::log::{self, field};
 
 use super::RunError;
 use super::open::Listeners;
@@ -12,7 +13,6 @@ use crate::accept::{Admission, Places};
 use crate::config::Config;
 use crate::grpc::Services;
 use crate::http::{Access, Http, Options};
-use crate::log::{self, field};
 use crate::report::MemberPages;
 use crate::serve::{Door, Workers};
 use crate::tls::ServerTls;

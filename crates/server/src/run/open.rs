@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use compat::url::Url;
 use member::bootstrap::{self, ExistingCluster, OpenError};
+use telemetry::log::{self, field};
 use world::os::{OsClock, OsDisk};
 use world::{Clock, DynDisk};
 
@@ -13,7 +14,6 @@ use crate::accept::{Listener, Places};
 use crate::config::Config;
 use crate::config::startup::Prepared;
 use crate::discovery;
-use crate::log::{self, field};
 use crate::peers::{Dialler, Peers, beside, join};
 use crate::upkeep::corruption;
 

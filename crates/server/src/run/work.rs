@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use compat::url::Url;
 use peer::Transport;
+use telemetry::log::{self, field};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
@@ -17,7 +18,6 @@ use crate::accept::Places;
 use crate::backup::{self, Backup};
 use crate::config::Config;
 use crate::config::startup::Prepared;
-use crate::log::{self, field};
 use crate::node::Node;
 use crate::peers::{NodeMember, PeerPages, beside, lookout};
 use crate::threads::{self, Settings, Threads};

@@ -13,6 +13,7 @@ use member::apply::{Applier, ApplyOutcome, is_short};
 use member::duties::Duties;
 use member::replicate::{Committed, Input, ReadContext};
 use member::snapshot::Incoming;
+use telemetry::log::{self, field};
 use tokio::sync::oneshot;
 use world::Clock;
 
@@ -22,7 +23,6 @@ use super::compact::Upcoming;
 use super::fatal;
 use super::post::Post;
 use super::raft::RaftCommand;
-use crate::log::{self, field};
 use crate::node::Node;
 use crate::report::facts;
 

@@ -3,11 +3,11 @@
 //! Never touches the log that is written: what it prepares is handed to the log thread.
 
 use crossbeam_channel::Receiver;
+use telemetry::log::{self, field};
 
 use super::Settings;
 use super::baton::Baton;
 use super::log::{LogCommand, LogMachine};
-use crate::log::{self, field};
 
 pub(super) enum Chore {
     PrepareSegment(wal::PrepareJob),

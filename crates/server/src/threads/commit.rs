@@ -13,13 +13,13 @@ use compat::sizes;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use member::replicate::Input;
 use member::snapshot::{DiskSnapshot, Outgoing};
+use telemetry::log::{self, Field, display, field};
 use tokio::sync::oneshot;
 
 use super::raft::RaftCommand;
 use super::shrink::Shrinking;
 use super::times::{CommitTimes, SnapshotTimes};
 use super::{Settings, fatal, spawn};
-use crate::log::{self, Field, display, field};
 use crate::node::Node;
 
 /// To the thread that owns the database file.

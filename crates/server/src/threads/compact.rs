@@ -6,11 +6,11 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use mvcc::CompactJob;
 use parking_lot::{Condvar, Mutex};
+use telemetry::log::{self, field};
 use tokio::sync::oneshot;
 
 use super::commit::{CommitCommand, db_sizes};
 use super::fatal;
-use crate::log::{self, field};
 use crate::node::Node;
 
 /// The compaction that is next. A newer one deletes what those before it would have, so only the newest waits.

@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 
 use api::MemberId;
 use api::pb::raftpb::{Message, MessageType};
-
-use crate::log::{self, field};
-use crate::metrics::Metrics;
+use telemetry::log::{self, field};
+use telemetry::metrics::Metrics;
 
 /// When each member was last sent one.
 pub(super) struct Heartbeats {

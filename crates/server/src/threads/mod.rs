@@ -26,6 +26,7 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use member::apply::{Applier, ApplyOutcome};
 use member::duties::Duties;
 use member::replicate::{Effects, Input, Replicator};
+use telemetry::log::field;
 use world::DynDisk;
 
 use self::apply::DUTY_INTERVAL;
@@ -37,7 +38,6 @@ use self::heartbeats::Heartbeats;
 use self::log::Gathered;
 use self::shrink::Shrinking;
 use crate::backup::WalHold;
-use crate::log::field;
 use crate::node::Node;
 use crate::report::applied::Told;
 
@@ -156,7 +156,7 @@ pub struct Threads {
 
 /// Ends the process: what was to be made durable may not be.
 fn fatal(message: &str, error: &dyn std::fmt::Display) -> ! {
-    crate::log::fatal(message, &[field("error", error.to_string())]);
+    telemetry::log::fatal(message, &[field("error", error.to_string())]);
 }
 
 fn spawn(name: &str, run: impl FnOnce() + Send + 'static) {

@@ -10,6 +10,7 @@ use crossbeam_channel::Sender;
 use member::admission::Submission;
 use member::limits::READ_RETRY;
 use member::replicate::{Effect, Effects, Input, Proposal, ProposalId, ReadContext, ReplicationStatus, Replicator};
+use telemetry::log::{self, field};
 use tokio::sync::oneshot;
 
 use super::apply::{ApplyCommand, ApplyMachine};
@@ -20,7 +21,6 @@ use super::fatal;
 use super::heartbeats::Heartbeats;
 use super::log::{LogCommand, LogMachine};
 use super::post::Post;
-use crate::log::{self, field};
 use crate::node::Node;
 
 /// To the thread that owns the replicator.

@@ -5,9 +5,10 @@
 
 use std::time::{Duration, Instant};
 
+use telemetry::log::{self, field};
+
 use super::commit::{CommitThread, db_sizes};
 use super::fatal;
-use crate::log::{self, field};
 use crate::node::Node;
 
 /// Between two looks at whether there is something to give back.

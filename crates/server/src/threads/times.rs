@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 
 use backend::Stage;
 use member::snapshot::Saved;
-
-use crate::log::{self, field};
-use crate::metrics::Metrics;
+use telemetry::log::{self, field};
+use telemetry::metrics::Metrics;
 
 /// A disk that takes longer to make something durable is told of.
 const SLOW: Duration = Duration::from_secs(1);

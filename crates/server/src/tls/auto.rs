@@ -1,7 +1,6 @@
 //! `--auto-tls`: a certificate this server signs for itself, kept in the data directory and used again at the next
 //! start.
 
-use crate::log::{self, error_field, field};
 use compat::errno;
 use rcgen::{
     CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
@@ -11,6 +10,7 @@ use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
+use telemetry::log::{self, error_field, field};
 
 /// A year, as etcd counts it for certificates.
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);

@@ -1,7 +1,6 @@
 //! Certificates and keys from files, read again for a handshake when the files have changed.
 
 use super::TlsError;
-use crate::log::{self, error_field, field};
 use client::tls::read_pair;
 use parking_lot::Mutex;
 use rustls::SignatureScheme;
@@ -10,6 +9,7 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
+use telemetry::log::{self, error_field, field};
 
 /// What tells a file from the one that stood there before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -21,7 +21,6 @@ pub use reasons::reason;
 pub(crate) use sni::HelloFilter;
 
 use crate::config::Config;
-use crate::log::{self, error_field, field};
 use certificates::{ReloadingCertificate, Stamp};
 use client::tls::{Authorities, FileError, Trusted};
 use compat::errno;
@@ -34,6 +33,7 @@ use rustls::server::NoServerSessionStorage;
 use rustls::{ServerConfig, SupportedProtocolVersion};
 use std::path::Path;
 use std::sync::Arc;
+use telemetry::log::{self, error_field, field};
 
 /// The settings of one kind of listener, as the flags give them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

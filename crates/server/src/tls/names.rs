@@ -2,12 +2,12 @@
 //! it.
 
 use super::{ClientIdentity, TlsError, TlsSettings};
-use crate::log::{self, error_field};
 use client::tls::Rule;
 use compat::strconv::quote;
 use futures_util::future::{BoxFuture, select_ok};
 use rustls::{CertificateError, Error};
 use std::net::IpAddr;
+use telemetry::log::{self, error_field};
 use x509::{Certificate, Refusal};
 
 /// Whose certificates are taken, among those that trusted authorities have signed.

@@ -1,8 +1,7 @@
 //! The transport's lines in the server's log.
 
 use peer::{Level, Log, Value};
-
-use crate::log::{self, Field, field};
+use telemetry::log::{self, Field, field};
 
 pub(super) struct Lines;
 

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use compat::url::Url;
 use http::{Request, Response, StatusCode};
 use peer::{BoxFuture, RequestBody, Transport};
+use telemetry::log::{self, error_field, field};
 use tokio::sync::watch;
 
 use crate::accept::{self, Admission, Arrival, Listener, Places};
 use crate::http::Body;
-use crate::log::{self, error_field, field};
 use crate::peers::PeerPages;
 use crate::tls::ServerTls;
 

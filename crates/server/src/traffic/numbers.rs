@@ -7,8 +7,8 @@ use std::time::Duration;
 use api::MemberId;
 use member::replicate::Input;
 use parking_lot::RwLock;
+use telemetry::metrics::{Counter, Histogram};
 
-use crate::metrics::{Counter, Histogram};
 use crate::node::Node;
 use crate::threads::RaftCommand;
 

@@ -12,9 +12,9 @@ use api::pb::etcdserverpb::CompactionRequest;
 use api::{Error, Status};
 use member::propose::Body;
 use prost::Message;
+use telemetry::log::{self, Field, error_field, field};
 
 use crate::config::Retention;
-use crate::log::{self, Field, error_field, field};
 use crate::node::Node;
 
 /// Between two looks in revision mode.

@@ -15,9 +15,9 @@ use member::cluster::{Cluster, Version};
 use member::propose::Body;
 use mvcc::HashKv;
 use prost::Message;
+use telemetry::log::{self, Field, error_field, field};
 use tokio::task::JoinSet;
 
-use crate::log::{self, Field, error_field, field};
 use crate::node::{Node, store_error};
 use crate::peers::{Peers, RemoteHash};
 use crate::threads::Client;

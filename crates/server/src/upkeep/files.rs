@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use host::file_limit;
-
-use crate::log::{self, field};
+use telemetry::log::{self, field};
 
 /// Checks now and every ten minutes, as etcd does.
 pub async fn warn_of_open_files() {

@@ -7,8 +7,8 @@ use api::pb::etcdserverpb::{AlarmType, CompactionRequest};
 use api::{Error, Status};
 use member::nospace::{Recovery, recovery};
 use member::propose::Body;
+use telemetry::log::{self, error_field, field};
 
-use crate::log::{self, error_field, field};
 use crate::node::{Node, encode, store_error};
 use crate::threads::Client;
 

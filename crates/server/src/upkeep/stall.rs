@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use member::replicate::Input;
+use telemetry::log::{self, display, field};
 
-use crate::log::{self, display, field};
 use crate::node::Node;
 use crate::threads::RaftCommand;
 

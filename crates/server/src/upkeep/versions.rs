@@ -9,9 +9,9 @@ use api::MemberId;
 use member::cluster::{Member, Version};
 use member::duties::{self, Agreement};
 use member::propose::Body;
+use telemetry::log::{self, error_field, field};
 use tokio::task::JoinSet;
 
-use crate::log::{self, error_field, field};
 use crate::node::Node;
 use crate::peers::CallError;
 

@@ -1,0 +1,4 @@
+//! The server's log and Prometheus metrics, in etcd's formats.
+
+pub mod log;
+pub mod metrics;
