@@ -20,7 +20,7 @@ pub const USAGE: &str = "Usage:
     Print all flags.
 
   etcd --config-file FILE
-    Start a server with the settings of a file; flags and variables are then ignored.
+    Start a server from a YAML configuration file; other flags and environment variables are ignored.
 ";
 
 /// All flags, by groups.

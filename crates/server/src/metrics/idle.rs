@@ -5,7 +5,7 @@
 /// dashboards made for Go etcd find their names.
 pub const IDLE: &[(&str, &[&str])] = &[
     (
-        "there is no garbage collector, and so neither its goal nor its pauses nor memory of its own",
+        "Quorate has no garbage collector",
         &[
             "go_gc_duration_seconds",
             "go_gc_gogc_percent",
@@ -22,8 +22,8 @@ pub const IDLE: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "single allocations are not counted: that would cost each of them; what the process holds is in the other \
-         go_memstats_*",
+        "allocations are not counted, because that would slow each one; the other go_memstats_* metrics report memory \
+         use",
         &[
             "go_memstats_alloc_bytes_total",
             "go_memstats_frees_total",
@@ -34,7 +34,7 @@ pub const IDLE: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "there is no v2 store; those with labels are not served, as in a Go etcd whose v2 store is not used",
+        "Quorate has no v2 store; metrics with labels are not exported, as in an etcd whose v2 store is unused",
         &[
             "etcd_debugging_store_expires_total",
             "etcd_debugging_store_reads_failed_total",
@@ -46,7 +46,7 @@ pub const IDLE: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "a member is no proxy; Go etcd serves them at zero too",
+        "only the gRPC proxy updates these; a member exports zero, as in etcd",
         &[
             "etcd_grpc_proxy_cache_hits_total",
             "etcd_grpc_proxy_cache_keys_total",

@@ -207,11 +207,11 @@ list! {
     snap_db_fsync_duration_seconds: histogram(&FROM_1MS) = "etcd_snap_db_fsync_duration_seconds", "The latency distributions of fsyncing .snap.db file";
     snap_db_save_total_duration_seconds: histogram(&SNAP_DB) = "etcd_snap_db_save_total_duration_seconds", "The total latency distributions of v3 snapshot save";
     snap_fsync_duration_seconds: histogram(&FROM_1MS) = "etcd_snap_fsync_duration_seconds", "The latency distributions of fsync called by snap.";
-    backup_behind_seconds: gauge(&["target"]) = "quorate_backup_behind_seconds", "The age of the oldest acknowledged write that may not be restorable from the backup.";
-    backup_failures_total: counter(&["target"]) = "quorate_backup_failures_total", "The total number of failed backup operations, and of losses found at the target.";
-    backup_snapshot_overdue_seconds: gauge(&["target"]) = "quorate_backup_snapshot_overdue_seconds", "For how long a snapshot of the backup has been due; 0 if none is.";
+    backup_behind_seconds: gauge(&["target"]) = "quorate_backup_behind_seconds", "The age in seconds of the oldest acknowledged write that may not be restorable from the backup.";
+    backup_failures_total: counter(&["target"]) = "quorate_backup_failures_total", "The total number of failed backup operations and of data losses detected at the backup target.";
+    backup_snapshot_overdue_seconds: gauge(&["target"]) = "quorate_backup_snapshot_overdue_seconds", "The number of seconds by which the next backup snapshot is overdue; 0 if it is not.";
     backup_snapshot_time_seconds: gauge(&["target"]) = "quorate_backup_snapshot_time_seconds", "The Unix time of the newest snapshot in the backup.";
-    backup_written_bytes_total: counter(&["target"]) = "quorate_backup_written_bytes_total", "The total number of bytes of the log that this member wrote for the backup.";
+    backup_written_bytes_total: counter(&["target"]) = "quorate_backup_written_bytes_total", "The total number of bytes of backup segments that this member uploaded.";
     log_dropped_lines_total: counter = "quorate_log_dropped_lines_total", "The total number of log lines lost because an output was blocked or failed.";
     write_queue_bytes: gauge = "quorate_write_queue_bytes", "Bytes of writes that wait for admission to the Raft log.";
     write_window_bytes: gauge = "quorate_write_window_bytes", "Bytes of writes that the measured drain rate allows between admission and apply.";

@@ -8,169 +8,184 @@ pub(super) const MEMBER: &[Flag] = &[
         "backend-batch-interval",
         Duration(|c| &mut c.backend_batch_interval),
         "0s",
-        "Longest time before the database commits; 0 means 100ms.",
+        "Maximum time between commits of the backend database; 0 means 100ms.",
     ),
     flag(
         "backend-batch-limit",
         Int(|c| &mut c.backend_batch_limit),
         "0",
-        "Most operations before the database commits; 0 means 10000.",
+        "Maximum number of operations per commit of the backend database; 0 means 10000.",
     ),
     flag(
         "backend-bbolt-freelist-type",
         Text(|c| &mut c.backend_bbolt_freelist_type),
         "",
-        "How free pages are kept in memory: array or map. Accepted, without effect here.",
+        "No effect: Quorate has one freelist implementation. Accepted for compatibility (array or map).",
     ),
     flag(
         "data-dir",
         Text(|c| &mut c.data_dir),
         "",
-        "Where the data lives; empty means NAME.etcd.",
+        "Data directory; empty means NAME.etcd, where NAME is the value of --name.",
     ),
     flag(
         "election-timeout",
         Uint(|c| &mut c.election_timeout),
         "1000",
-        "Milliseconds without a leader before a member stands for election.",
+        "Time without contact with a leader before a member starts an election, in milliseconds. At least 5 times \
+         --heartbeat-interval, at most 50000.",
     ),
     flag(
         "enable-grpc-gateway",
         Bool(|c| &mut c.enable_grpc_gateway),
         "true",
-        "Serve the JSON gateway.",
+        "Serve the v3 API as JSON over HTTP (the gRPC gateway).",
     ),
     flag(
         "feature-gates",
         Gates(|c| &mut c.feature_gates),
         "",
-        "Features to switch, as NAME=true or NAME=false, comma-separated:",
+        "Feature gates, as NAME=true or NAME=false, comma-separated. FastLeaseKeepAlive, StopGRPCServiceOnDefrag and \
+         TxnModeWriteWithSharedBuffer have no effect. Unless set to false, CompactHashCheck runs once every member is \
+         3.6 or newer.",
     ),
     flag(
         "grpc-keepalive-interval",
         Duration(|c| &mut c.grpc_keepalive_interval),
         "2h0m0s",
-        "Time between pings to idle clients; 0 turns them off.",
+        "Interval between keepalive pings to idle clients; 0 disables them.",
     ),
     flag(
         "grpc-keepalive-min-time",
         Duration(|c| &mut c.grpc_keepalive_min_time),
         "5s",
-        "Shortest time between pings a client may leave.",
+        "Minimum interval allowed between a client's keepalive pings.",
     ),
     flag(
         "grpc-keepalive-timeout",
         Duration(|c| &mut c.grpc_keepalive_timeout),
         "20s",
-        "Longest wait for the answer to a ping; 0 turns the limit off.",
+        "Close a client connection if a keepalive ping gets no response within this time; 0 disables the timeout.",
     ),
     flag(
         "heartbeat-interval",
         Uint(|c| &mut c.heartbeat_interval),
         "100",
-        "Milliseconds between heartbeats.",
+        "Interval between the leader's heartbeats, in milliseconds.",
     ),
     flag(
         "initial-election-tick-advance",
         Bool(|c| &mut c.initial_election_tick_advance),
         "true",
-        "Shorten the first election timeout after start-up.",
+        "Shorten the first election timeout after startup, so that a leader is elected sooner.",
     ),
     flag(
         "listen-client-http-urls",
         Urls(|c| &mut c.listen_client_http_urls),
         "",
-        "Where to serve HTTP only; listen-client-urls then serve gRPC only.",
+        "URLs to listen on for HTTP client requests, comma-separated. If set, --listen-client-urls serves only gRPC; \
+         if empty, it serves both.",
     ),
     flag(
         "listen-client-urls",
         Urls(|c| &mut c.listen_client_urls),
         "http://localhost:2379",
-        "Where to serve clients, comma-separated.",
+        "URLs to listen on for client traffic, comma-separated.",
     ),
     flag(
         "listen-peer-urls",
         Urls(|c| &mut c.listen_peer_urls),
         "http://localhost:2380",
-        "Where to serve peers, comma-separated.",
+        "URLs to listen on for peer traffic, comma-separated.",
     ),
     flag(
         "max-concurrent-streams",
         Uint32(|c| &mut c.max_concurrent_streams),
         "4294967295",
-        "Most open streams of one client connection.",
+        "Maximum number of concurrent streams per client connection.",
     ),
     flag(
         "max-request-bytes",
         Uint(|c| &mut c.max_request_bytes),
         "1572864",
-        "Most bytes of a request.",
+        "Maximum size of a client request, in bytes.",
     ),
     flag(
         "max-snapshots",
         Uint(|c| &mut c.max_snapshots),
         "5",
-        "Most snapshot files kept; 0 means all. Deprecated, to be removed in v3.8.",
+        "Keep at most this many snapshot (.snap) files; 0 disables purging. Deprecated, to be removed in v3.8.",
     ),
     flag(
         "max-txn-ops",
         Uint(|c| &mut c.max_txn_ops),
         "128",
-        "Most operations of a transaction.",
+        "Maximum number of operations in a transaction.",
     ),
-    flag("max-wals", Uint(|c| &mut c.max_wals), "5", "Most log files kept; 0 means all."),
+    flag(
+        "max-wals",
+        Uint(|c| &mut c.max_wals),
+        "5",
+        "Keep at most this many WAL segments, unless more are still needed; 0 disables purging.",
+    ),
     flag(
         "memory-mlock",
         Bool(|c| &mut c.memory_mlock),
         "false",
-        "Keep all memory from being swapped out.",
+        "Lock the process's memory in RAM, so that it is never swapped out.",
     ),
-    flag("name", Text(|c| &mut c.name), "default", "Name of this member."),
+    flag(
+        "name",
+        Text(|c| &mut c.name),
+        "default",
+        "Name of this member, as used in --initial-cluster.",
+    ),
     flag(
         "quota-backend-bytes",
         Int64(|c| &mut c.quota_backend_bytes),
         "0",
-        "Size at which the database takes no more writes; 0 means 2 GiB, negative turns it off.",
+        "Database size, in bytes, above which the NOSPACE alarm is raised and writes are rejected; 0 means 2 GiB, and \
+         a negative value disables the quota.",
     ),
     flag(
         "raft-read-timeout",
         Duration(|c| &mut c.raft_read_timeout),
         "5s",
-        "Longest read from a peer connection; at least 5s.",
+        "No effect: the read timeout of peer connections is always 5s.",
     )
     .no_yaml(),
     flag(
         "raft-write-timeout",
         Duration(|c| &mut c.raft_write_timeout),
         "5s",
-        "Longest write to a peer connection; at least 5s.",
+        "No effect: the write timeout of peer connections is always 5s.",
     )
     .no_yaml(),
     flag(
         "snapshot-count",
         Uint64(|c| &mut c.snapshot_count),
         "10000",
-        "Applied entries between snapshots.",
+        "Number of applied Raft entries between snapshots; 0 means 10000.",
     ),
     flag(
         "socket-reuse-address",
         Bool(|c| &mut c.socket_reuse_address),
         "false",
-        "Set SO_REUSEADDR on listeners.",
+        "No effect: SO_REUSEADDR is always set on TCP listeners.",
     )
     .yaml("socket-options.reuse-address"),
     flag(
         "socket-reuse-port",
         Bool(|c| &mut c.socket_reuse_port),
         "false",
-        "Set SO_REUSEPORT on listeners.",
+        "Set SO_REUSEPORT on listeners, so that several processes can bind the same port.",
     )
     .yaml("socket-options.reuse-port"),
     flag(
         "wal-dir",
         Text(|c| &mut c.wal_dir),
         "",
-        "Where the log lives; empty means below data-dir.",
+        "Directory for the write-ahead log (WAL); empty means member/wal in the data directory.",
     ),
 ];
 
@@ -179,162 +194,171 @@ pub(super) const CLUSTERING: &[Flag] = &[
         "advertise-client-urls",
         Urls(|c| &mut c.advertise_client_urls),
         "http://localhost:2379",
-        "Client URLs this member tells the others and its clients.",
+        "Client URLs that this member advertises to the cluster and to clients, comma-separated.",
     ),
     flag(
         "auto-compaction-mode",
         Text(|c| &mut c.auto_compaction_mode),
         "periodic",
-        "What auto-compaction-retention counts: periodic (hours or a duration) or revision.",
+        "Unit of --auto-compaction-retention: periodic (time) or revision (number of revisions).",
     ),
     flag(
         "auto-compaction-retention",
         Text(|c| &mut c.auto_compaction_retention),
         "0",
-        "How much history automatic compaction keeps; 0 turns it off.",
+        "History that automatic compaction keeps: hours or a duration such as 30m in periodic mode, a number of \
+         revisions in revision mode; 0 disables automatic compaction.",
     ),
-    removed("discovery", "Removed with the second version of the API."),
+    removed(
+        "discovery",
+        "Removed with the v2 API. Use --discovery-endpoints and --discovery-token.",
+    ),
     flag(
         "discovery-cacert",
         Text(|c| &mut c.discovery_cacert),
         "",
-        "Certificate authority of the discovery service.",
+        "CA file for verifying the discovery service's certificate.",
     )
     .yaml("discovery-config.client.secure.cacert"),
     flag(
         "discovery-cert",
         Text(|c| &mut c.discovery_cert),
         "",
-        "Certificate shown to the discovery service.",
+        "Client certificate file for connections to the discovery service.",
     )
     .yaml("discovery-config.client.secure.cert"),
     flag(
         "discovery-dial-timeout",
         Duration(|c| &mut c.discovery_dial_timeout),
         "2s",
-        "Longest time to connect to the discovery service.",
+        "Timeout for connecting to the discovery service.",
     )
     .yaml("discovery-config.client.dial-timeout"),
     flag(
         "discovery-endpoints",
         Set(|c| &mut c.discovery_endpoints),
         "",
-        "Members of the discovery service, comma-separated.",
+        "Endpoints of the v3 discovery service, comma-separated; requires --discovery-token. Empty disables it.",
     )
     .yaml("discovery-config.client.endpoints"),
     flag(
         "discovery-fallback",
         Choice(&["exit", "proxy"], |c| &mut c.discovery_fallback),
         "exit",
-        "What to do when discovery fails; only exit is left.",
+        "Action when discovery fails. Only exit is supported; proxy was removed with the v2 API.",
     )
     .no_yaml(),
     flag(
         "discovery-insecure-skip-tls-verify",
         Bool(|c| &mut c.discovery_insecure_skip_tls_verify),
         "false",
-        "Trust any certificate of the discovery service.",
+        "Do not verify the discovery service's certificate (insecure; for tests only).",
     )
     .yaml("discovery-config.client.secure.insecure-skip-tls-verify"),
     flag(
         "discovery-insecure-transport",
         Bool(|c| &mut c.discovery_insecure_transport),
         "true",
-        "Speak to the discovery service without TLS.",
+        "Connect to the discovery service without TLS, unless another discovery TLS flag is set.",
     )
     .yaml("discovery-config.client.secure.insecure-transport"),
     flag(
         "discovery-keepalive-time",
         Duration(|c| &mut c.discovery_keepalive_time),
         "2s",
-        "Time between keep-alive probes to the discovery service.",
+        "Interval between keepalive pings to the discovery service; 0 disables them.",
     )
     .yaml("discovery-config.client.keepalive-time"),
     flag(
         "discovery-keepalive-timeout",
         Duration(|c| &mut c.discovery_keepalive_timeout),
         "6s",
-        "Longest wait for the answer to such a probe.",
+        "Timeout for the discovery service's response to a keepalive ping.",
     )
     .yaml("discovery-config.client.keepalive-timeout"),
-    flag("discovery-key", Text(|c| &mut c.discovery_key), "", "Key of discovery-cert.")
-        .yaml("discovery-config.client.secure.key"),
+    flag(
+        "discovery-key",
+        Text(|c| &mut c.discovery_key),
+        "",
+        "Private key file for --discovery-cert.",
+    )
+    .yaml("discovery-config.client.secure.key"),
     flag(
         "discovery-password",
         Text(|c| &mut c.discovery_password),
         "",
-        "Password for the discovery service.",
+        "Password for --discovery-user.",
     )
     .yaml("discovery-config.client.auth.password"),
-    removed("discovery-proxy", "Removed with the second version of the API."),
+    removed("discovery-proxy", "Removed with the v2 API."),
     flag(
         "discovery-request-timeout",
         Duration(|c| &mut c.discovery_request_timeout),
         "5s",
-        "Longest time of a request to the discovery service.",
+        "Timeout for each request to the discovery service.",
     )
     .yaml("discovery-config.client.request-timeout"),
     flag(
         "discovery-srv",
         Text(|c| &mut c.discovery_srv),
         "",
-        "Domain whose SRV records name the members.",
+        "Domain whose DNS SRV records list the initial members; empty disables DNS discovery.",
     ),
     flag(
         "discovery-srv-name",
         Text(|c| &mut c.discovery_srv_name),
         "",
-        "Suffix of the SRV record names.",
+        "Suffix of the service name in DNS SRV queries; empty means none.",
     ),
     flag(
         "discovery-token",
         Text(|c| &mut c.discovery_token),
         "",
-        "Token of this cluster at the discovery service.",
+        "Token that identifies this cluster at the discovery service; requires --discovery-endpoints.",
     )
     .yaml("discovery-config.token"),
     flag(
         "discovery-user",
         Text(|c| &mut c.discovery_user),
         "",
-        "User for the discovery service.",
+        "User name for authenticating to the discovery service.",
     )
     .yaml("discovery-config.client.auth.username"),
     flag(
         "initial-advertise-peer-urls",
         Urls(|c| &mut c.initial_advertise_peer_urls),
         "http://localhost:2380",
-        "Peer URLs this member tells the others.",
+        "Peer URLs that this member advertises to the other members, comma-separated.",
     ),
     flag(
         "initial-cluster",
         Text(|c| &mut c.initial_cluster),
         "default=http://localhost:2380",
-        "Members a new cluster begins with, as NAME=URL, comma-separated.",
+        "Members of the cluster at bootstrap, as NAME=PEER-URL, comma-separated.",
     ),
     flag(
         "initial-cluster-state",
         Choice(&["new", "existing"], |c| &mut c.initial_cluster_state),
         "new",
-        "new for a new cluster, existing to join one.",
+        "Bootstrap mode: new creates a cluster, existing joins a running one.",
     ),
     flag(
         "initial-cluster-token",
         Text(|c| &mut c.initial_cluster_token),
         "etcd-cluster",
-        "Token that keeps clusters with equal members apart.",
+        "Token from which member and cluster IDs are derived at bootstrap. Use a unique one for each cluster.",
     ),
     flag(
         "pre-vote",
         Bool(|c| &mut c.pre_vote),
         "true",
-        "Ask before standing for election, so that a member that comes back does not disturb.",
+        "Run a Raft pre-vote before each election, so that a rejoining member does not disrupt the leader.",
     ),
     flag(
         "strict-reconfig-check",
         Bool(|c| &mut c.strict_reconfig_check),
         "true",
-        "Refuse changes of members that would lose the quorum.",
+        "Reject membership changes that would cause a loss of quorum.",
     ),
     flag(
         "v2-deprecation",
@@ -342,7 +366,7 @@ pub(super) const CLUSTERING: &[Flag] = &[
             &mut c.v2_deprecation
         }),
         "",
-        "Accepted and ignored. Deprecated, to be removed in v3.8.",
+        "No effect: Quorate has no v2 store. Deprecated, to be removed in v3.8.",
     )
     .yaml_ignored(),
 ];

@@ -22,13 +22,13 @@ pub(super) const OWN: &[Flag] = &[
         "auto-defrag",
         Bool(|c| &mut c.auto_defrag),
         "true",
-        "Give free space of the database back to the file system after compactions, beside everybody's work.",
+        "After compactions, defragment the database online to reclaim free space.",
     ),
     flag(
         "backup-interval",
         Period(|c| &mut c.backup_interval),
         "6h0m0s",
-        "Time between two snapshots of the continuous backup, such as 6h or 1d. An idle cluster takes none.",
+        "Interval between snapshots of the continuous backup, such as 6h or 1d. An idle cluster takes none.",
     ),
     flag(
         "backup-keep",
@@ -40,7 +40,8 @@ pub(super) const OWN: &[Flag] = &[
         "backup-recipients",
         List(|c| &mut c.backup_recipients),
         "",
-        "Encrypt the continuous backup for the holders of these public keys (age1...), comma-separated.",
+        "Encrypt the continuous backup to these age public keys (age1...), comma-separated; empty disables \
+         encryption.",
     ),
     flag(
         "backup-to",

@@ -8,63 +8,68 @@ pub(super) const FEATURES: &[Flag] = &[
         "bootstrap-defrag-threshold-megabytes",
         Uint(|c| &mut c.bootstrap_defrag_threshold_megabytes),
         "0",
-        "Defragment at start-up if at least this many megabytes would be freed; 0 turns it off.",
+        "Defragment at startup if that would reclaim at least this many MiB; 0 disables it.",
     ),
     flag(
         "compact-hash-check-time",
         Duration(|c| &mut c.compact_hash_check_time),
         "1m0s",
-        "Time between checks of hashes at compaction among members.",
+        "Interval between the leader's comparisons of the members' compaction hashes; must be greater than 0.",
     ),
     flag(
         "compaction-batch-limit",
         Int(|c| &mut c.compaction_batch_limit),
         "0",
-        "Most revisions removed by one step of a compaction; 0 means 1000.",
+        "Maximum number of revisions that one compaction batch processes; 0 means 1000.",
     ),
     flag(
         "compaction-sleep-interval",
         Duration(|c| &mut c.compaction_sleep_interval),
         "0s",
-        "Pause between steps of a compaction; 0 means 10ms.",
+        "Pause between compaction batches; 0 means 10ms.",
     ),
     flag(
         "corrupt-check-time",
         Duration(|c| &mut c.corrupt_check_time),
         "0s",
-        "Time between checks of the whole data among members; 0 turns them off.",
+        "Interval between corruption checks that compare a hash of each member's whole keyspace; 0 disables them.",
     ),
     flag(
         "downgrade-check-time",
         Duration(|c| &mut c.downgrade_check_time),
         "5s",
-        "Time between checks of a downgrade in progress; 0 turns them off.",
+        "Interval between checks of whether a downgrade has finished; 0 disables them.",
     ),
-    flag("max-learners", Int(|c| &mut c.max_learners), "1", "Most learners in the cluster."),
+    flag(
+        "max-learners",
+        Int(|c| &mut c.max_learners),
+        "1",
+        "Maximum number of learners in the cluster.",
+    ),
     flag(
         "peer-skip-client-san-verification",
         Bool(|c| &mut c.peer_skip_client_san_verification),
         "false",
-        "Do not compare the names in peer certificates with addresses.",
+        "Do not check the SANs of a peer's client certificate against the peer's address.",
     )
     .yaml("peer-transport-security.skip-client-san-verification"),
     flag(
         "snapshot-catchup-entries",
         Uint64(|c| &mut c.snapshot_catchup_entries),
         "5000",
-        "Log entries kept for slow followers after a snapshot.",
+        "Number of Raft entries kept after a snapshot, so that slow followers can catch up; 0 means 5000.",
     ),
     flag(
         "warning-apply-duration",
         Duration(|c| &mut c.warning_apply_duration),
         "100ms",
-        "A request whose apply takes longer is logged.",
+        "Log a warning when applying a request takes longer than this.",
     ),
     flag(
         "watch-progress-notify-interval",
         Duration(|c| &mut c.watch_progress_notify_interval),
         "0s",
-        "Time between progress notifications of watches; 0 means 10m.",
+        "Interval between progress notifications to watches that request them; 0 means 10m.",
     ),
 ];
 
@@ -73,14 +78,14 @@ pub(super) const UNSAFE: &[Flag] = &[
         "force-new-cluster",
         Bool(|c| &mut c.force_new_cluster),
         "false",
-        "Make a one-member cluster of this data directory. Refused while the other members have a leader, unless \
-         given twice.",
+        "Force a one-member cluster from this data directory, removing all other members. Refused while the other \
+         members have a leader, unless given twice.",
     ),
     flag(
         "unsafe-no-fsync",
         Bool(|c| &mut c.unsafe_no_fsync),
         "false",
-        "Do not wait for the disk. A power cut then loses data.",
+        "Disable fsync. A power failure or kernel crash can then lose or corrupt data.",
     ),
 ];
 
@@ -89,7 +94,7 @@ pub(super) const CONFIG: &[Flag] = &[
         "config-file",
         Text(|c| &mut c.config_file),
         "",
-        "Configuration file in YAML; all other flags and variables are then ignored.",
+        "YAML configuration file. If set, all other flags and environment variables are ignored.",
     )
     .no_yaml(),
     flag("version", Bool(|c| &mut c.print_version), "false", "Print the version and exit.").no_yaml(),

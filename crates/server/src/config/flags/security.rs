@@ -8,149 +8,170 @@ pub(super) const SECURITY: &[Flag] = &[
         "auto-tls",
         Bool(|c| &mut c.auto_tls),
         "false",
-        "Serve clients with a certificate made at start-up.",
+        "Serve client TLS with a generated self-signed certificate.",
     )
     .yaml("client-transport-security.auto-tls"),
-    flag("cert-file", Text(|c| &mut c.cert_file), "", "Certificate of the client listeners.")
-        .yaml("client-transport-security.cert-file"),
+    flag(
+        "cert-file",
+        Text(|c| &mut c.cert_file),
+        "",
+        "Server certificate file for TLS connections from clients.",
+    )
+    .yaml("client-transport-security.cert-file"),
     flag(
         "cipher-suites",
         List(|c| &mut c.cipher_suites),
         "",
-        "Suites of TLS 1.2 that listeners accept, comma-separated; empty means all supported ones.",
+        "TLS 1.2 cipher suites that listeners accept, comma-separated; empty means all supported suites.",
     ),
     flag(
         "client-cert-allowed-hostname",
         List(|c| &mut c.client_cert_allowed_hostname),
         "",
-        "Names of which a client certificate must hold one, comma-separated.",
+        "Accept only client certificates that are valid for one of these host names, comma-separated; empty disables \
+         the check.",
     )
     .yaml("client-transport-security.allowed-hostname"),
     flag(
         "client-cert-auth",
         Bool(|c| &mut c.client_cert_auth),
         "false",
-        "Ask clients for a certificate.",
+        "Require mutual TLS (mTLS): reject clients without a certificate from a trusted CA. With authentication \
+         enabled, the certificate's common name (CN) is the user name.",
     )
     .yaml("client-transport-security.client-cert-auth"),
     flag(
         "client-cert-file",
         Text(|c| &mut c.client_cert_file),
         "",
-        "Certificate this member shows as a client; empty means cert-file.",
+        "No effect beyond a check that the file loads: the JSON gateway runs in-process and needs no client \
+         certificate.",
     )
     .yaml("client-transport-security.client-cert-file"),
     flag(
         "client-crl-file",
         Text(|c| &mut c.client_crl_file),
         "",
-        "File of revoked client certificates.",
+        "Certificate revocation list (CRL) file for client certificates; empty disables the check.",
     )
     .no_yaml(),
-    flag("client-key-file", Text(|c| &mut c.client_key_file), "", "Key of client-cert-file.")
-        .yaml("client-transport-security.client-key-file"),
+    flag(
+        "client-key-file",
+        Text(|c| &mut c.client_key_file),
+        "",
+        "Private key file for --client-cert-file.",
+    )
+    .yaml("client-transport-security.client-key-file"),
     flag(
         "cors",
         Origins(|c| &mut c.cors),
         "*",
-        "Origins that browsers may call from, comma-separated; * means all.",
+        "Origins allowed to make cross-origin (CORS) requests, comma-separated; * allows all.",
     ),
     flag(
         "host-whitelist",
         Set(|c| &mut c.host_whitelist),
         "*",
-        "Host names that plain HTTP requests may ask for, comma-separated; * means all.",
+        "Host header values accepted in HTTP requests without TLS, comma-separated; * allows all.",
     )
     .yaml_commas(),
-    flag("key-file", Text(|c| &mut c.key_file), "", "Key of cert-file.").yaml("client-transport-security.key-file"),
+    flag("key-file", Text(|c| &mut c.key_file), "", "Private key file for --cert-file.")
+        .yaml("client-transport-security.key-file"),
     flag(
         "peer-auto-tls",
         Bool(|c| &mut c.peer_auto_tls),
         "false",
-        "Serve peers with a certificate made at start-up.",
+        "Use a generated self-signed certificate for peer TLS. Traffic is encrypted, but peers are not authenticated.",
     )
     .yaml("peer-transport-security.auto-tls"),
     flag(
         "peer-cert-allowed-cn",
         List(|c| &mut c.peer_cert_allowed_cn),
         "",
-        "Common names of which a peer certificate must hold one.",
+        "Accept only peer certificates with one of these common names (CN), comma-separated; empty disables the \
+         check.",
     )
     .yaml("peer-transport-security.allowed-cn"),
     flag(
         "peer-cert-allowed-hostname",
         List(|c| &mut c.peer_cert_allowed_hostname),
         "",
-        "Names of which a peer certificate must hold one.",
+        "Accept only peer certificates that are valid for one of these host names, comma-separated; empty disables the \
+         check.",
     )
     .yaml("peer-transport-security.allowed-hostname"),
     flag(
         "peer-cert-file",
         Text(|c| &mut c.peer_cert_file),
         "",
-        "Certificate of the peer listeners.",
+        "Certificate file for TLS connections between peers.",
     )
     .yaml("peer-transport-security.cert-file"),
     flag(
         "peer-client-cert-auth",
         Bool(|c| &mut c.peer_client_cert_auth),
         "false",
-        "Ask peers for a certificate.",
+        "Require mutual TLS (mTLS) between members: reject peers without a certificate from a trusted CA.",
     )
     .yaml("peer-transport-security.client-cert-auth"),
     flag(
         "peer-client-cert-file",
         Text(|c| &mut c.peer_client_cert_file),
         "",
-        "Certificate this member shows to peers; empty means peer-cert-file.",
+        "Client certificate file for outgoing peer connections; empty means --peer-cert-file.",
     )
     .yaml("peer-transport-security.client-cert-file"),
     flag(
         "peer-client-key-file",
         Text(|c| &mut c.peer_client_key_file),
         "",
-        "Key of peer-client-cert-file.",
+        "Private key file for --peer-client-cert-file.",
     )
     .yaml("peer-transport-security.client-key-file"),
     flag(
         "peer-crl-file",
         Text(|c| &mut c.peer_crl_file),
         "",
-        "File of revoked peer certificates.",
+        "Certificate revocation list (CRL) file for peer certificates; empty disables the check.",
     )
     .no_yaml(),
-    flag("peer-key-file", Text(|c| &mut c.peer_key_file), "", "Key of peer-cert-file.")
-        .yaml("peer-transport-security.key-file"),
+    flag(
+        "peer-key-file",
+        Text(|c| &mut c.peer_key_file),
+        "",
+        "Private key file for --peer-cert-file.",
+    )
+    .yaml("peer-transport-security.key-file"),
     flag(
         "peer-trusted-ca-file",
         Text(|c| &mut c.peer_trusted_ca_file),
         "",
-        "Certificate authorities of peers.",
+        "CA file for verifying peer certificates. Setting it also requires mTLS between members.",
     )
     .yaml("peer-transport-security.trusted-ca-file"),
     flag(
         "self-signed-cert-validity",
         Uint(|c| &mut c.self_signed_cert_validity),
         "1",
-        "Years that certificates made at start-up are valid.",
+        "Validity of the certificates that --auto-tls and --peer-auto-tls generate, in years.",
     ),
     flag(
         "tls-max-version",
         Text(|c| &mut c.tls_max_version),
         "",
-        "Highest version of TLS: TLS1.2 or TLS1.3; empty means the highest known.",
+        "Maximum TLS version: TLS1.2 or TLS1.3; empty means TLS1.3.",
     ),
     flag(
         "tls-min-version",
         Text(|c| &mut c.tls_min_version),
         "TLS1.2",
-        "Lowest version of TLS: TLS1.2 or TLS1.3.",
+        "Minimum TLS version: TLS1.2 or TLS1.3.",
     ),
     flag(
         "trusted-ca-file",
         Text(|c| &mut c.trusted_ca_file),
         "",
-        "Certificate authorities of clients.",
+        "CA file for verifying client certificates. Setting it also requires mTLS from clients.",
     )
     .yaml("client-transport-security.trusted-ca-file"),
 ];
@@ -160,18 +181,19 @@ pub(super) const AUTH: &[Flag] = &[
         "auth-token",
         Text(|c| &mut c.auth_token),
         "simple",
-        "How tokens are made: simple, or jwt with its options.",
+        "Auth token type: simple, or jwt with options, such as \
+         jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m.",
     ),
     flag(
         "auth-token-ttl",
         Uint(|c| &mut c.auth_token_ttl),
         "300",
-        "Seconds a simple token lives after its last use.",
+        "Time after its last use at which a simple token expires, in seconds; 0 means 300.",
     ),
     flag(
         "bcrypt-cost",
         Uint(|c| &mut c.bcrypt_cost),
         "10",
-        "Cost of hashing passwords, 4 to 31.",
+        "Cost factor for hashing passwords with bcrypt, 4 to 31; any other value means 10.",
     ),
 ];
