@@ -83,7 +83,7 @@ impl Row {
                 "{}/{} is restorable to revision {}, {} s behind; snapshot of revision {} at {time}",
                 self.target, self.history, self.restorable_revision, self.behind_seconds, self.snapshot_revision
             ),
-            _ => format!("nothing is known to be restorable from {}", self.target),
+            _ => format!("no known restore point in {}", self.target),
         };
         let role = if self.is_uploader { "uploader" } else { "standby" };
         let error = if self.error.is_empty() {

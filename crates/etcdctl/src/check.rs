@@ -317,5 +317,5 @@ async fn resident_bytes(settings: &Settings) -> Result<f64, String> {
     let text = settings.endpoints.first().map_or("", String::as_str);
     let page = crate::metrics::fetch(settings, text).await?;
     let value = page.lines().find_map(|line| line.strip_prefix(NAME)).ok_or("no such metric")?;
-    value.trim().parse().map_err(|_| format!("{value} is no number"))
+    value.trim().parse().map_err(|_| format!("{value} is not a number"))
 }

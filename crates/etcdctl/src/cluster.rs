@@ -69,8 +69,8 @@ async fn member_add(mut context: Context) -> Result<(), Exit> {
     changed(&session, &answer, new.id, &format!("added {role}"))?;
     if quorum_needs(&answer.members, new.id) && io::stderr().is_terminal() {
         print::complain(&format!(
-            "The cluster has no quorum without {name}: writes wait until it runs. Next time, add it with --learner \
-             and promote it once it has caught up.\n"
+            "The cluster has no quorum without {name}: writes are blocked until it starts. Next time, add it with \
+             --learner and promote it once it has caught up.\n"
         ));
     }
     if session.printer().format != Format::Simple {

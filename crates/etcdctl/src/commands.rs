@@ -38,51 +38,56 @@ const fn revision(name: &'static str, help: &'static str) -> Flag {
 
 /// The flags that every command takes.
 const GLOBAL: &[Flag] = &[
-    text("auth-jwt-token", "token to authenticate with, instead of a user and a password"),
-    text("cacert", "file with the authorities that may vouch for the servers' certificates"),
-    text("cert", "file with the certificate to show to the servers"),
-    flag("command-timeout", Kind::Duration, "5s", "time after which a short command gives up"),
-    switch("debug", "print the settings, with their variables"),
-    flag("dial-timeout", Kind::Duration, "2s", "time after which a connection is given up"),
-    text("discovery-srv", "domain whose SRV records name the endpoints").letter('d'),
-    text("discovery-srv-name", "suffix of the service in those SRV records"),
+    text("auth-jwt-token", "JWT to authenticate with, instead of a user name and password"),
+    text("cacert", "CA file for verifying server certificates"),
+    text("cert", "client certificate file for mutual TLS (mTLS)"),
+    flag("command-timeout", Kind::Duration, "5s", "timeout for short-running commands"),
+    switch("debug", "print the effective settings as environment variables"),
+    flag("dial-timeout", Kind::Duration, "2s", "timeout for establishing a connection"),
+    text("discovery-srv", "domain whose DNS SRV records list the endpoints").letter('d'),
+    text("discovery-srv-name", "suffix of the service name in DNS SRV queries"),
     flag(
         "endpoints",
         Kind::List,
         "127.0.0.1:2379",
-        "client URLs of the members, with commas between them",
+        "client URLs of the members, comma-separated",
     ),
-    switch("hex", "print keys, values and ids in hexadecimal"),
+    switch("hex", "print keys, values and IDs in hexadecimal"),
     flag(
         "insecure-discovery",
         Kind::Bool,
         "true",
-        "take SRV records of endpoints without TLS, too",
+        "also accept SRV records of endpoints without TLS",
     ),
     switch(
         "insecure-skip-tls-verify",
-        "take whatever certificate a server shows (for tests only)",
+        "do not verify server certificates (insecure; for tests only)",
     ),
     flag(
         "insecure-transport",
         Kind::Bool,
         "true",
-        "no TLS for endpoints without https://, unless a certificate is given",
+        "connect without TLS to endpoints without https://, unless a certificate is given",
     ),
     flag(
         "keepalive-time",
         Kind::Duration,
         "2s",
-        "silence after which a server is asked whether it is still there",
+        "idle time before a keepalive ping is sent to the server",
     ),
-    flag("keepalive-timeout", Kind::Duration, "6s", "time that it has to answer that"),
-    text("key", "file with the key of the certificate"),
-    flag("max-recv-bytes", Kind::Int, "0", "largest answer in bytes; 0 for no limit"),
-    flag("max-request-bytes", Kind::Int, "0", "largest request in bytes; 0 for 2 MiB"),
-    text("password", "password of the user, if --user does not have it"),
+    flag(
+        "keepalive-timeout",
+        Kind::Duration,
+        "6s",
+        "timeout for the server's response to a keepalive ping",
+    ),
+    text("key", "private key file for --cert"),
+    flag("max-recv-bytes", Kind::Int, "0", "maximum response size in bytes; 0 means 2 GiB"),
+    flag("max-request-bytes", Kind::Int, "0", "maximum request size in bytes; 0 means 2 MiB"),
+    text("password", "password, if --user does not include one"),
     text(
         "user",
-        "user[:password] to log in with; the password is asked for if it is not given",
+        "user[:password] to authenticate as; prompts for the password if none is given",
     ),
     flag(
         "write-out",
@@ -125,7 +130,7 @@ pub static ROOT: Command<Run> = Command {
         OPTIONS,
         BACKUP,
     ],
-    ..Command::new("etcdctl", "Asks and changes an etcd cluster.")
+    ..Command::new("etcdctl", "Command-line client for an etcd cluster.")
 };
 
 const LOCK: Command<Run> = Command {
@@ -134,47 +139,55 @@ const LOCK: Command<Run> = Command {
         "ttl",
         Kind::Int,
         "10",
-        "seconds after which the lock of a process that is gone is free",
+        "TTL of the lock's lease in seconds; the lock is released this long after its holder dies",
     )],
     run: Some(lock::LOCK),
     ..Command::new(
         "lock <lockname> [exec-command arg1 arg2 ...]",
-        "Holds a lock, while a command runs if there is one",
+        "Acquires a distributed lock, and holds it until interrupted or until the command exits",
     )
 };
 
 const ELECT: Command<Run> = Command {
     group: CONCURRENCY,
-    flags: &[switch("listen", "only print who leads").letter('l')],
+    flags: &[switch("listen", "observe the election: print each leader without campaigning").letter('l')],
     run: Some(lock::ELECT),
-    ..Command::new("elect <election-name> [proposal]", "Stands for an election, or watches it")
+    ..Command::new("elect <election-name> [proposal]", "Campaigns in a leader election, or observes it")
 };
 
 const MAKE_MIRROR: Command<Run> = Command {
     group: UTILITY,
     flags: &[
-        text("dest-cacert", "as --cacert, for the destination"),
-        text("dest-cert", "as --cert, for the destination"),
+        text("dest-cacert", "CA file for verifying the destination's server certificates"),
+        text("dest-cert", "client certificate file for the destination"),
         flag(
             "dest-insecure-transport",
             Kind::Bool,
             "true",
-            "as --insecure-transport, for the destination",
+            "like --insecure-transport, for the destination",
         ),
-        text("dest-key", "as --key, for the destination"),
-        text("dest-password", "as --password, for the destination"),
-        text("dest-prefix", "what the keys begin with there, instead of --prefix"),
-        text("dest-user", "as --user, for the destination"),
-        flag("max-txn-ops", Kind::Uint, "128", "most keys to write at once"),
-        switch("no-dest-prefix", "the keys lose their prefix there"),
-        text("prefix", "only keys that begin so"),
+        text("dest-key", "private key file for --dest-cert"),
+        text("dest-password", "password, if --dest-user does not include one"),
+        text("dest-prefix", "prefix that replaces --prefix in the destination's keys"),
+        text("dest-user", "user[:password] to authenticate as at the destination"),
+        flag(
+            "max-txn-ops",
+            Kind::Uint,
+            "128",
+            "maximum number of operations per transaction at the destination",
+        ),
+        switch("no-dest-prefix", "strip --prefix from the destination's keys"),
+        text("prefix", "mirror only keys with this prefix; empty means all keys"),
         revision(
             "rev",
-            "copy the history from this revision on; 0 for the keys as they are, and what follows",
+            "replay changes from this revision on; 0 copies the current keys, then follows changes",
         ),
     ],
     run: Some(mirror::MAKE_MIRROR),
-    ..Command::new("make-mirror [options] <destination>", "Keeps a copy of the keys in another cluster")
+    ..Command::new(
+        "make-mirror [options] <destination>",
+        "Continuously mirrors keys to another cluster",
+    )
 };
 
 const CHECK: Command<Run> = Command {
@@ -182,34 +195,52 @@ const CHECK: Command<Run> = Command {
     commands: &[
         Command {
             flags: &[
-                switch("auto-compact", "compact what was written"),
-                switch("auto-defrag", "defragment the endpoints afterwards"),
-                flag("load", Kind::Text, "s", "s(mall), m(edium), l(arge) or xl(arge)"),
-                flag("prefix", Kind::Text, "/etcdctl-check-perf/", "what the written keys begin with"),
+                switch("auto-compact", "compact the history after the test"),
+                switch("auto-defrag", "defragment the endpoints after the test"),
+                flag(
+                    "load",
+                    Kind::Text,
+                    "s",
+                    "workload size: s (small), m (medium), l (large) or xl (extra large)",
+                ),
+                flag(
+                    "prefix",
+                    Kind::Text,
+                    "/etcdctl-check-perf/",
+                    "prefix of the keys that the test writes",
+                ),
             ],
             run: Some(check::PERF),
-            ..Command::new("perf [options]", "Says whether the cluster is fast enough for a load")
+            ..Command::new(
+                "perf [options]",
+                "Checks the cluster's write throughput and latency under a workload",
+            )
         },
         Command {
             flags: &[
-                switch("auto-compact", "compact what was written"),
-                switch("auto-defrag", "defragment the endpoints afterwards"),
-                flag("load", Kind::Text, "s", "s(mall), m(edium), l(arge) or xl(arge)"),
+                switch("auto-compact", "compact the history after the test"),
+                switch("auto-defrag", "defragment the endpoints after the test"),
+                flag(
+                    "load",
+                    Kind::Text,
+                    "s",
+                    "workload size: s (small), m (medium), l (large) or xl (extra large)",
+                ),
                 flag(
                     "prefix",
                     Kind::Text,
                     "/etcdctl-check-datascale/",
-                    "what the written keys begin with",
+                    "prefix of the keys that the test writes",
                 ),
             ],
             run: Some(check::DATASCALE),
             ..Command::new(
                 "datascale [options]",
-                "Says how much memory a load of keys takes on the first endpoint",
+                "Measures the memory that a workload's keys use on the first endpoint",
             )
         },
     ],
-    ..Command::new("check <subcommand>", "Checks a cluster by writing to it")
+    ..Command::new("check <subcommand>", "Runs load tests that write to the cluster")
 };
 
 const COMPLETION: Command<Run> = Command {
@@ -234,5 +265,5 @@ const VERSION: Command<Run> = Command {
 const OPTIONS: Command<Run> = Command {
     group: UTILITY,
     run: Some(utility::OPTIONS),
-    ..Command::new("options", "Lists the flags that every command takes")
+    ..Command::new("options", "Lists the global flags")
 };

@@ -26,7 +26,7 @@ impl Context {
         let Some(argument) = self.arguments.get(at) else {
             return Ok(String::new());
         };
-        let no_text = || Exit::new(ERROR, format!("{} is not in UTF-8", quote_bytes(argument.as_bytes())));
+        let no_text = || Exit::new(ERROR, format!("{} is not valid UTF-8", quote_bytes(argument.as_bytes())));
         argument.to_str().map(str::to_owned).ok_or_else(no_text)
     }
 }

@@ -325,7 +325,7 @@ pub fn environment(flags: &mut Values, further: &[&str]) -> Result<(), Exit> {
             continue;
         }
         let Some(value) = value.to_str() else {
-            return Err(Exit::new(ERROR, format!("the value of {name} is not in UTF-8")));
+            return Err(Exit::new(ERROR, format!("the value of {name} is not valid UTF-8")));
         };
         match inherited.iter().find(|(_, _, variable)| variable == name) {
             Some((flag, ..)) if flags.given(flag) => {

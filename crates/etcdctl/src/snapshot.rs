@@ -152,7 +152,10 @@ async fn fetch(client: &Client, file: Part, limit: Option<Duration>) -> Result<(
     let file = writing.await.map_err(ended)??;
     let (size, version) = received?;
     if !hashing.await.map_err(ended)? {
-        return Err(failed("the snapshot came damaged: its sha256 is not the one that the server sent"));
+        return Err(failed(
+            "the downloaded snapshot is corrupt: its sha256 does not match the one that the server sent; save it \
+             again",
+        ));
     }
     Ok((file, size, version))
 }

@@ -30,7 +30,7 @@ pub fn ask_password(question: &str) -> Result<String, Exit> {
 }
 
 fn password(bytes: Vec<u8>) -> Result<String, Exit> {
-    String::from_utf8(bytes).map_err(|_| Exit::new(ERROR, "the password is not in UTF-8"))
+    String::from_utf8(bytes).map_err(|_| Exit::new(ERROR, "the password is not valid UTF-8"))
 }
 
 /// The first word on stdin. Does not wait for more than its end: a script may keep the pipe open. What can't be read

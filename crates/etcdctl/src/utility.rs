@@ -16,7 +16,8 @@ pub const COMPLETION: Run = |context| Box::pin(std::future::ready(completion(&co
 
 fn completion(context: &Context) -> Result<(), Exit> {
     let shell = context.text(0)?;
-    let script = cobra::script(ROOT.name(), &shell).ok_or_else(|| Exit::arguments(format!("no script for {shell}")))?;
+    let script = cobra::script(ROOT.name(), &shell)
+        .ok_or_else(|| Exit::arguments(format!("no completion script for {shell}")))?;
     print::out(script.as_bytes());
     Ok(())
 }

@@ -10,24 +10,24 @@ pub const ALARM: Command<Run> = Command {
     commands: &[
         Command {
             run: Some(maintenance::ALARM_DISARM),
-            ..Command::new("disarm", "Ends all alarms")
+            ..Command::new("disarm", "Clears all alarms")
         },
         Command {
             run: Some(maintenance::ALARM_LIST),
-            ..Command::new("list", "Lists the alarms")
+            ..Command::new("list", "Lists the active alarms")
         },
     ],
-    ..Command::new("alarm <subcommand>", "Alarms")
+    ..Command::new("alarm <subcommand>", "Lists and clears alarms")
 };
 
 pub const DEFRAG: Command<Run> = Command {
     group: MAINTENANCE,
     persistent: &[ALL_MEMBERS],
     run: Some(maintenance::DEFRAG),
-    ..Command::new("defrag", "Gives the free space of the endpoints' databases back")
+    ..Command::new("defrag", "Defragments the endpoints' databases to reclaim free space")
 };
 
-const ALL_MEMBERS: Flag = switch("cluster", "all members, not only --endpoints");
+const ALL_MEMBERS: Flag = switch("cluster", "use every member of the cluster instead of --endpoints");
 
 pub const ENDPOINT: Command<Run> = Command {
     group: MAINTENANCE,
@@ -35,30 +35,30 @@ pub const ENDPOINT: Command<Run> = Command {
     commands: &[
         Command {
             run: Some(endpoint::HEALTH),
-            ..Command::new("health", "Says whether each endpoint works")
+            ..Command::new("health", "Checks the health of each endpoint")
         },
         Command {
-            long: "Prints the state of each endpoint.
+            long: "Prints the status of each endpoint.
 
-Without a table the columns are: endpoint, id, version, storage version, size of the database, what of it is in use, \
-what is not,
-quota, is leader, is learner, raft term, raft index, applied index, errors, downgrade target, downgrade enabled.",
+With --write-out=simple the columns are: endpoint, ID, version, storage version, database size, size in use,
+percentage not in use, quota, is leader, is learner, Raft term, Raft index, applied index, errors,
+downgrade target, downgrade enabled.",
             run: Some(endpoint::STATUS),
-            ..Command::new("status", "Prints the state of each endpoint")
+            ..Command::new("status", "Prints the status of each endpoint")
         },
         Command {
-            persistent: &[revision("rev", "hash the state at this revision; 0 for the newest")],
+            persistent: &[revision("rev", "hash the key history up to this revision; 0 means the latest")],
             run: Some(endpoint::HASHKV),
-            ..Command::new("hashkv", "Prints a hash of each endpoint's keys")
+            ..Command::new("hashkv", "Prints a hash of each endpoint's key history")
         },
     ],
-    ..Command::new("endpoint <subcommand>", "Endpoints, each by itself")
+    ..Command::new("endpoint <subcommand>", "Inspects individual endpoints")
 };
 
 pub const MOVE_LEADER: Command<Run> = Command {
     group: MAINTENANCE,
     run: Some(cluster::MOVE_LEADER),
-    ..Command::new("move-leader <transferee-member-id>", "Makes another member the leader")
+    ..Command::new("move-leader <transferee-member-id>", "Transfers leadership to another member")
 };
 
 pub const MEMBER: Command<Run> = Command {
@@ -66,8 +66,8 @@ pub const MEMBER: Command<Run> = Command {
     commands: &[
         Command {
             flags: &[
-                switch("learner", "the member gets all data before it has a vote"),
-                text("peer-urls", "peer URLs of the new member, with commas between them"),
+                switch("learner", "add the member as a learner, which does not vote until it is promoted"),
+                text("peer-urls", "peer URLs of the new member, comma-separated"),
             ],
             run: Some(cluster::MEMBER_ADD),
             ..Command::new("add <memberName> [options]", "Adds a member")
@@ -77,49 +77,45 @@ pub const MEMBER: Command<Run> = Command {
             ..Command::new("remove <memberID>", "Removes a member")
         },
         Command {
-            flags: &[text("peer-urls", "new peer URLs of the member, with commas between them")],
+            flags: &[text("peer-urls", "new peer URLs of the member, comma-separated")],
             run: Some(cluster::MEMBER_UPDATE),
             ..Command::new("update <memberID> [options]", "Changes a member's peer URLs")
         },
         Command {
             long: "Lists the members.
 
-Without a table the columns are: id, status, name, peer URLs, client URLs, is learner.",
+With --write-out=simple the columns are: ID, status, name, peer URLs, client URLs, is learner.",
             flags: &[flag(
                 "consistency",
                 Kind::Text,
                 "l",
-                "l: the newest state (linearizable), s: what the member has (serializable)",
+                "l (linearizable), or s (serializable: served locally, possibly stale)",
             )],
             run: Some(cluster::MEMBER_LIST),
             ..Command::new("list", "Lists the members")
         },
         Command {
             run: Some(cluster::MEMBER_PROMOTE),
-            ..Command::new("promote <memberID>", "Gives a learner its vote")
+            ..Command::new("promote <memberID>", "Promotes a learner to a voting member")
         },
         Command {
-            long: "Has a new member take the place of another one.
+            long: "Replaces a member with a new one.
 
-Adds the new one as a learner, prints what to start it with, waits until it has all data, gives it its vote, and \
-removes the
-old one. Stopped anywhere, it goes on where it was when it is given again with the same words.",
+Adds the new member as a learner, prints its startup settings, waits until it has caught up, promotes it, and
+removes the old member. If the command is interrupted, run it again with the same arguments to resume.",
             flags: &[
                 switch(
                     "dry-run",
                     "check the arguments and the members, print the steps, and change nothing",
                 ),
-                text("name", "name of the new member, if it is not to be that of the old one"),
-                text("peer-urls", "peer URLs of the new member, with commas between them"),
+                text("name", "name of the new member; empty means the old member's name"),
+                text("peer-urls", "peer URLs of the new member, comma-separated"),
             ],
             run: Some(replace::MEMBER_REPLACE),
-            ..Command::new(
-                "replace <memberName|memberID> [options]",
-                "Has a new member take the place of another one",
-            )
+            ..Command::new("replace <memberName|memberID> [options]", "Replaces a member with a new one")
         },
     ],
-    ..Command::new("member <subcommand>", "Members")
+    ..Command::new("member <subcommand>", "Manages cluster membership")
 };
 
 pub const SNAPSHOT: Command<Run> = Command {
@@ -127,10 +123,10 @@ pub const SNAPSHOT: Command<Run> = Command {
     commands: &[
         Command {
             run: Some(snapshot::SAVE),
-            ..Command::new("save <filename>", "Saves an endpoint's database to a file")
+            ..Command::new("save <filename>", "Saves a snapshot of an endpoint's database to a file")
         },
         Command {
-            long: "Puts missing keys of a snapshot file back into a running cluster.
+            long: "Imports missing keys from a snapshot file into a running cluster.
 
 Existing keys are kept unless --overwrite is given. Imported keys get new revisions. A key whose lease has expired is \
 skipped.",
@@ -141,26 +137,29 @@ skipped.",
                     "import only this Kubernetes namespace and the objects in it",
                 ),
                 switch("overwrite", "also replace keys that exist with another value"),
-                text("prefix", "import the keys that begin with this (required; empty means all keys)"),
+                text("prefix", "import the keys with this prefix (required; empty means all keys)"),
             ],
             run: Some(import::IMPORT),
             ..Command::new(
                 "import <filename> --prefix <prefix> [options]",
-                "Puts missing keys back from a snapshot",
+                "Imports missing keys from a snapshot into a running cluster",
             )
         },
         // etcdutl's, under the names that they had in etcdctl up to 3.5 and still have in handbooks.
         Command {
             flags: etcdutl::commands::RESTORE_FLAGS,
             run: Some(snapshot::RESTORE),
-            ..Command::new("restore <filename> [options]", "Makes a member's data directory from a snapshot")
+            ..Command::new("restore <filename> [options]", "Restores a member's data directory from a snapshot")
         },
         Command {
             run: Some(snapshot::STATUS),
-            ..Command::new("status <filename>", "Checks a snapshot and says what is in it")
+            ..Command::new(
+                "status <filename>",
+                "Verifies a snapshot file and prints its hash, revision, key count and size",
+            )
         },
     ],
-    ..Command::new("snapshot <subcommand>", "Snapshots")
+    ..Command::new("snapshot <subcommand>", "Saves, inspects and restores snapshots")
 };
 
 pub const DOWNGRADE: Command<Run> = Command {
@@ -168,18 +167,21 @@ pub const DOWNGRADE: Command<Run> = Command {
     commands: &[
         Command {
             run: Some(cluster::DOWNGRADE_VALIDATE),
-            ..Command::new("validate <TARGET_VERSION>", "Says whether the cluster can be downgraded")
+            ..Command::new(
+                "validate <TARGET_VERSION>",
+                "Checks whether the cluster can be downgraded to a version",
+            )
         },
         Command {
             run: Some(cluster::DOWNGRADE_ENABLE),
-            ..Command::new("enable <TARGET_VERSION>", "Begins a downgrade")
+            ..Command::new("enable <TARGET_VERSION>", "Starts a downgrade to a version")
         },
         Command {
             run: Some(cluster::DOWNGRADE_CANCEL),
-            ..Command::new("cancel", "Gives up a downgrade that has begun")
+            ..Command::new("cancel", "Cancels a downgrade in progress")
         },
     ],
-    ..Command::new("downgrade <TARGET_VERSION>", "Downgrades")
+    ..Command::new("downgrade <TARGET_VERSION>", "Manages a downgrade of the cluster version")
 };
 
 pub const BACKUP: Command<Run> = Command {
@@ -201,5 +203,5 @@ pub const BACKUP: Command<Run> = Command {
         },
     ],
     run: Some(backup::UNKNOWN),
-    ..Command::new("backup <subcommand>", "Continuous backups (etcd --backup-to)")
+    ..Command::new("backup <subcommand>", "Manages the continuous backup (etcd --backup-to)")
 };

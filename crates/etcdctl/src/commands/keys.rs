@@ -12,91 +12,118 @@ pub const GET: Command<Run> = Command {
             "consistency",
             Kind::Text,
             "l",
-            "l: the newest state (linearizable), s: what the member has (serializable)",
+            "l (linearizable), or s (serializable: served locally, possibly stale)",
         ),
-        switch("count-only", "only how many keys there are; with --write-out=fields"),
-        switch("from-key", "all keys from this one on"),
-        switch("keys-only", "no values"),
-        flag("limit", Kind::Int64, "0", "most keys to get; 0 for all"),
-        revision("max-create-rev", "only keys created at this revision or before"),
-        revision("max-mod-rev", "only keys changed at this revision or before"),
-        revision("min-create-rev", "only keys created at this revision or after"),
-        revision("min-mod-rev", "only keys changed at this revision or after"),
-        text("order", "ASCEND or DESCEND"),
-        switch("prefix", "all keys that begin so"),
-        switch("print-value-only", "no keys; with --write-out=simple"),
-        revision("rev", "the state at this revision; 0 for the newest"),
-        text("sort-by", "CREATE, KEY, MODIFY, VALUE or VERSION"),
-        switch("stream", "let the server send the answer in pieces"),
+        switch("count-only", "print only the number of keys; requires --write-out=fields"),
+        switch("from-key", "select all keys greater than or equal to the given key, in byte order"),
+        switch("keys-only", "return only the keys, without values"),
+        flag("limit", Kind::Int64, "0", "maximum number of keys to return; 0 means no limit"),
+        revision(
+            "max-create-rev",
+            "return only keys created at or before this revision; 0 means no limit",
+        ),
+        revision(
+            "max-mod-rev",
+            "return only keys last modified at or before this revision; 0 means no limit",
+        ),
+        revision(
+            "min-create-rev",
+            "return only keys created at or after this revision; 0 means no limit",
+        ),
+        revision(
+            "min-mod-rev",
+            "return only keys last modified at or after this revision; 0 means no limit",
+        ),
+        text("order", "sort order: ASCEND or DESCEND"),
+        switch("prefix", "select all keys with the given prefix"),
+        switch("print-value-only", "print only the values; requires --write-out=simple"),
+        revision("rev", "read at this revision; 0 means the latest"),
+        text("sort-by", "sort by CREATE, KEY, MODIFY, VALUE or VERSION"),
+        switch("stream", "stream the response in chunks"),
     ],
     run: Some(kv::GET),
-    ..Command::new("get [options] <key> [range_end]", "Gets keys")
+    ..Command::new("get [options] <key> [range_end]", "Reads a key or a range of keys")
 };
 
 pub const PUT: Command<Run> = Command {
     group: KEYS,
-    long: "Puts a key.
+    long: "Writes a key.
 
-A value that begins with a dash goes behind two dashes of their own:
+If the value begins with a dash, put -- before it:
 
   $ etcdctl put <key> -- <value>
 
-Without a value it is read from the standard input:
+If no value is given, it is read from standard input:
 
   $ cat file | etcdctl put <key>",
     flags: &[
-        switch("ignore-lease", "keep the key's lease"),
-        switch("ignore-value", "keep the key's value"),
-        flag("lease", Kind::Text, "0", "lease (in hexadecimal) that the key ends with"),
-        switch("prev-kv", "print what was there before"),
+        switch("ignore-lease", "keep the key's current lease"),
+        switch("ignore-value", "keep the key's current value"),
+        flag(
+            "lease",
+            Kind::Text,
+            "0",
+            "ID of the lease to attach the key to, in hexadecimal; 0 means no lease",
+        ),
+        switch("prev-kv", "also print the previous key-value pairs"),
     ],
     run: Some(kv::PUT),
-    ..Command::new("put [options] <key> <value> (<value> can also be given from stdin)", "Puts a key")
+    ..Command::new("put [options] <key> <value> (<value> can also be given from stdin)", "Writes a key")
 };
 
 pub const DEL: Command<Run> = Command {
     group: KEYS,
     flags: &[
-        switch("from-key", "all keys from this one on"),
-        switch("prefix", "all keys that begin so"),
-        switch("prev-kv", "print what was there before"),
-        switch("range", "two keys are a range: delete it without waiting for second thoughts"),
+        switch("from-key", "select all keys greater than or equal to the given key, in byte order"),
+        switch("prefix", "select all keys with the given prefix"),
+        switch("prev-kv", "also print the previous key-value pairs"),
+        switch("range", "delete the range from <key> to [range_end] without the 2 s safety delay"),
     ],
     run: Some(kv::DEL),
-    ..Command::new("del [options] <key> [range_end]", "Deletes keys")
+    ..Command::new("del [options] <key> [range_end]", "Deletes a key or a range of keys")
 };
 
 pub const TXN: Command<Run> = Command {
     group: KEYS,
-    long: "Does several things at once, if all comparisons hold, or else several others.
+    long: "Runs an atomic transaction: comparisons, then the success or failure requests.
 
-Reads from the standard input, with an empty line behind each part: comparisons such as mod(\"key\") > \"0\"; what to do
-if they hold (get, put and del, as on the command line); what to do if not.",
-    flags: &[switch("interactive", "say which part is read").letter('i')],
+Reads three sections from standard input, each followed by an empty line: comparisons such as mod(\"key\") > \"0\";
+the requests to run if all comparisons are true (get, put and del, as on the command line); the requests to run
+otherwise.",
+    flags: &[switch("interactive", "prompt for each section of the transaction").letter('i')],
     run: Some(txn::TXN),
-    ..Command::new("txn [options]", "Does several things at once")
+    ..Command::new(
+        "txn [options]",
+        "Runs an atomic transaction: comparisons, then the success or failure requests",
+    )
 };
 
 pub const COMPACTION: Command<Run> = Command {
     group: KEYS,
-    flags: &[switch("physical", "wait until the old revisions are gone from the database, too")],
+    flags: &[switch(
+        "physical",
+        "wait until the compacted revisions are removed from the database",
+    )],
     run: Some(kv::COMPACTION),
-    ..Command::new("compaction [options] <revision>", "Forgets the history before a revision")
+    ..Command::new(
+        "compaction [options] <revision>",
+        "Compacts the key history: discards superseded revisions before the given one",
+    )
 };
 
 pub const WATCH: Command<Run> = Command {
     group: KEYS,
     flags: &[
-        switch("interactive", "read what to watch from the standard input, line by line").letter('i'),
-        switch("prefix", "all keys that begin so"),
-        switch("prev-kv", "print what was there before"),
-        switch("progress-notify", "let the server say now and then how far it is"),
-        revision("rev", "begin with the events of this revision; 0 for those to come"),
+        switch("interactive", "read watch requests from standard input, one per line").letter('i'),
+        switch("prefix", "select all keys with the given prefix"),
+        switch("prev-kv", "also print the previous key-value pairs"),
+        switch("progress-notify", "request periodic progress notifications from the server"),
+        revision("rev", "start at this revision; 0 watches only future changes"),
     ],
     run: Some(watch::WATCH),
     ..Command::new(
         "watch [options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
-        "Prints what happens to keys",
+        "Watches a key or a range of keys and prints each change",
     )
 };
 
@@ -105,26 +132,26 @@ pub const LEASE: Command<Run> = Command {
     commands: &[
         Command {
             run: Some(lease::GRANT),
-            ..Command::new("grant <ttl>", "Makes a lease that ends after so many seconds")
+            ..Command::new("grant <ttl>", "Creates a lease with a TTL in seconds")
         },
         Command {
             run: Some(lease::REVOKE),
-            ..Command::new("revoke <leaseID>", "Ends a lease, with all its keys")
+            ..Command::new("revoke <leaseID>", "Revokes a lease and deletes its keys")
         },
         Command {
-            flags: &[switch("keys", "print the lease's keys")],
+            flags: &[switch("keys", "also print the keys attached to the lease")],
             run: Some(lease::TIME_TO_LIVE),
-            ..Command::new("timetolive <leaseID> [options]", "Says how long a lease still has")
+            ..Command::new("timetolive <leaseID> [options]", "Prints the remaining TTL of a lease")
         },
         Command {
             run: Some(lease::LIST),
             ..Command::new("list", "Lists all leases")
         },
         Command {
-            flags: &[switch("once", "renew it once and end")],
+            flags: &[switch("once", "renew the lease once and exit")],
             run: Some(lease::KEEP_ALIVE),
-            ..Command::new("keep-alive [options] <leaseID>", "Renews a lease over and over")
+            ..Command::new("keep-alive [options] <leaseID>", "Renews a lease until interrupted")
         },
     ],
-    ..Command::new("lease <subcommand>", "Leases")
+    ..Command::new("lease <subcommand>", "Manages leases")
 };

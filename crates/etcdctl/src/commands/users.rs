@@ -10,18 +10,18 @@ pub const AUTH: Command<Run> = Command {
     commands: &[
         Command {
             run: Some(auth::ENABLE),
-            ..Command::new("enable", "Asks all who come who they are, from now on")
+            ..Command::new("enable", "Enables authentication and role-based access control (RBAC)")
         },
         Command {
             run: Some(auth::DISABLE),
-            ..Command::new("disable", "Lets everybody do everything again")
+            ..Command::new("disable", "Disables authentication: every client gets full access")
         },
         Command {
             run: Some(auth::STATUS),
-            ..Command::new("status", "Says whether authentication is enabled")
+            ..Command::new("status", "Prints whether authentication is enabled")
         },
     ],
-    ..Command::new("auth <enable or disable>", "Authentication")
+    ..Command::new("auth <enable or disable>", "Manages authentication")
 };
 
 pub const USER: Command<Run> = Command {
@@ -33,10 +33,13 @@ pub const USER: Command<Run> = Command {
                     "interactive",
                     Kind::Bool,
                     "true",
-                    "ask for the password; if false, read it from the standard input",
+                    "prompt for the password; if false, read it from standard input",
                 ),
                 text("new-user-password", "the new user's password"),
-                switch("no-password", "a user who only comes with a certificate"),
+                switch(
+                    "no-password",
+                    "create the user without a password, for client certificate (CN) authentication",
+                ),
             ],
             run: Some(auth::USER_ADD),
             ..Command::new("add <user name or user:password> [options]", "Adds a user")
@@ -46,7 +49,7 @@ pub const USER: Command<Run> = Command {
             ..Command::new("delete <user name>", "Deletes a user")
         },
         Command {
-            flags: &[switch("detail", "print what the roles allow")],
+            flags: &[switch("detail", "also print the permissions of each role")],
             run: Some(auth::USER_GET),
             ..Command::new("get <user name> [options]", "Prints a user's roles")
         },
@@ -59,21 +62,21 @@ pub const USER: Command<Run> = Command {
                 "interactive",
                 Kind::Bool,
                 "true",
-                "ask for the password; if false, read it from the standard input",
+                "prompt for the password; if false, read it from standard input",
             )],
             run: Some(auth::USER_PASSWD),
             ..Command::new("passwd <user name> [options]", "Changes a user's password")
         },
         Command {
             run: Some(auth::USER_GRANT_ROLE),
-            ..Command::new("grant-role <user name> <role name>", "Gives a user a role")
+            ..Command::new("grant-role <user name> <role name>", "Grants a role to a user")
         },
         Command {
             run: Some(auth::USER_REVOKE_ROLE),
-            ..Command::new("revoke-role <user name> <role name>", "Takes a role from a user")
+            ..Command::new("revoke-role <user name> <role name>", "Revokes a role from a user")
         },
     ],
-    ..Command::new("user <subcommand>", "Users")
+    ..Command::new("user <subcommand>", "Manages users")
 };
 
 pub const ROLE: Command<Run> = Command {
@@ -89,7 +92,7 @@ pub const ROLE: Command<Run> = Command {
         },
         Command {
             run: Some(auth::ROLE_GET),
-            ..Command::new("get <role name>", "Prints what a role allows")
+            ..Command::new("get <role name>", "Prints a role's permissions")
         },
         Command {
             run: Some(auth::ROLE_LIST),
@@ -100,19 +103,19 @@ pub const ROLE: Command<Run> = Command {
             run: Some(auth::ROLE_GRANT_PERMISSION),
             ..Command::new(
                 "grant-permission [options] <role name> <permission type> <key> [endkey]",
-                "Lets a role read or write keys",
+                "Grants a role read, write or readwrite permission on a key or range",
             )
         },
         Command {
             flags: PERMITTED,
             run: Some(auth::ROLE_REVOKE_PERMISSION),
-            ..Command::new("revoke-permission <role name> <key> [endkey]", "Takes a permission from a role")
+            ..Command::new("revoke-permission <role name> <key> [endkey]", "Revokes a permission from a role")
         },
     ],
-    ..Command::new("role <subcommand>", "Roles")
+    ..Command::new("role <subcommand>", "Manages roles and their permissions")
 };
 
 const PERMITTED: &[Flag] = &[
-    switch("from-key", "all keys from this one on"),
-    switch("prefix", "all keys that begin so"),
+    switch("from-key", "select all keys greater than or equal to the given key, in byte order"),
+    switch("prefix", "select all keys with the given prefix"),
 ];

@@ -32,7 +32,7 @@ pub fn check_arguments(
             || pair.new.is_some_and(|new| new.id == member.id && is_successor(new))
     };
     if let Some(other) = members.iter().find(|member| name == Some(&member.name) && !is_involved(member)) {
-        return Err(format!("--name is that of another member, {}", called(other)));
+        return Err(format!("--name is already used by another member, {}", called(other)));
     }
     let has_url = |member: &&Member| member.peer_ur_ls.iter().any(|url| urls.contains(url));
     let holder = members.iter().filter(has_url).find(|member| !is_involved(member));
@@ -48,7 +48,7 @@ pub fn check_arguments(
             Err(format!("there is no member {wanted}; there are {}", all.join(", ")))
         }
         (None, _) if expected.is_none() && pair.new.is_none_or(|new| new.name.is_empty()) => Err(format!(
-            "{wanted} is not a member any more, so its name is unknown: give the new member's with --name"
+            "{wanted} is no longer a member, so its name is unknown: set the new member's name with --name"
         )),
         _ => Ok(()),
     }
@@ -64,7 +64,7 @@ pub fn plan(old: Option<&Member>, new: Option<&Member>, removes_first: bool, nam
     let is_conditional = add.is_some() && last.is_some();
     let last = last.map(|remove| {
         if is_conditional {
-            remove + " (first of all, if it is down)"
+            remove + " (done first if it is down)"
         } else {
             remove
         }

@@ -77,7 +77,7 @@ impl<'m> Pair<'m> {
         let mut named = others().filter(|member| member.name == wanted);
         let old = match (named.next(), named.next()) {
             (Some(_), Some(_)) => {
-                return Err(format!("several members are called {wanted}: give the ID of the one that is to go"));
+                return Err(format!("several members are called {wanted}: give the ID of the one to replace"));
             }
             (Some(old), None) => Some(old),
             (None, _) => others().find(|member| has_id(member, wanted)),
@@ -151,11 +151,15 @@ impl Replacement {
                 self.say_what_to_start(&new, name).await?;
             }
             self.promote(new.id).await?;
-            say_done(&format!("Member {} has all data and a vote.", member_id(new.id)));
+            say_done(&format!("Member {} has caught up and is now a voting member.", member_id(new.id)));
         }
         match &old {
             Some(old) => self.remove(old, Some(new.id)).await?,
-            None => say_done(&format!("{} is not a member any more; {} is.", self.wanted, member_id(new.id))),
+            None => say_done(&format!(
+                "{} is no longer a member; {} has replaced it.",
+                self.wanted,
+                member_id(new.id)
+            )),
         }
         Ok(())
     }
@@ -184,7 +188,7 @@ impl Replacement {
         let begun = Instant::now();
         loop {
             match self.client().member_add(&request).await {
-                Ok(answer) => return answer.member.ok_or_else(|| Exit::new(ERROR, "the response names no member")),
+                Ok(answer) => return answer.member.ok_or_else(|| Exit::new(ERROR, "the response contains no member")),
                 Err(error) if error.is(Error::Unhealthy) => match old.take() {
                     Some(down) if !self.is_running(&down).await? => self.remove(&down, None).await?,
                     up if begun.elapsed() < HEALTH_LIMIT => *old = up,
@@ -255,7 +259,7 @@ impl Replacement {
         };
         let here = self.client().status(&StatusRequest {}).await.ok();
         let detail = match (there, here) {
-            (Some(there), Some(here)) => format!(": {} of {} log entries", there.raft_applied_index, here.raft_index),
+            (Some(there), Some(here)) => format!(": {} of {} Raft entries", there.raft_applied_index, here.raft_index),
             _ => format!(": {}", say(error)),
         };
         ("Waiting for the new member to catch up", detail)
