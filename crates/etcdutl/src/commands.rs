@@ -30,45 +30,50 @@ pub const RESTORE_FLAGS: &[Flag] = &[
         "data-dir",
         Kind::Text,
         "",
-        "Folder to be made into the member's data directory: absent or empty",
+        "Data directory to create; it must be empty or not exist",
     ),
-    Flag::new("wal-dir", Kind::Text, "", "Folder for the log (use --data-dir if none given)"),
+    Flag::new(
+        "wal-dir",
+        Kind::Text,
+        "",
+        "WAL directory to create; empty means member/wal in --data-dir",
+    ),
     Flag::new(
         "initial-cluster",
         Kind::Text,
         "default=http://localhost:2380",
-        "Members of the new cluster, the same for each of them",
+        "Members of the new cluster, as NAME=PEER-URL, comma-separated; use the same value for every member",
     ),
     Flag::new(
         "initial-cluster-token",
         Kind::Text,
         "etcd-cluster",
-        "Token of the new cluster; a new one keeps members of the old cluster out",
+        "Token of the new cluster; use a new one so that members of the old cluster are rejected",
     ),
     Flag::new(
         "initial-advertise-peer-urls",
         Kind::Text,
         "http://localhost:2380",
-        "Peer URLs of this member",
+        "Peer URLs of this member, comma-separated",
     ),
     Flag::new("name", Kind::Text, "default", "Name of this member"),
     Flag::new(
         "skip-hash-check",
         Kind::Bool,
         "false",
-        "Take a file without a hash, such as the database of a data directory",
+        "Skip the integrity hash check; required for a database copied from a data directory",
     ),
     Flag::new(
         "bump-revision",
         Kind::Uint64,
         "0",
-        "How much to raise the newest revision, so that no client has seen a newer one",
+        "Add this number to the latest revision, so that clients never see revisions decrease; 0 adds nothing",
     ),
     Flag::new(
         "mark-compacted",
         Kind::Bool,
         "false",
-        "Tell watchers of older revisions that these are gone (goes with --bump-revision)",
+        "Mark all earlier revisions as compacted, so that watchers resync (use with --bump-revision)",
     ),
     TO_REVISION,
     TO_TIME,
@@ -77,14 +82,14 @@ pub const RESTORE_FLAGS: &[Flag] = &[
         "start-revision",
         Kind::Int64,
         "0",
-        "Of a backup: the new cluster's first revision, as printed for its first member; 0 follows --bump-revision",
+        "Backups only: the new cluster's first revision, as printed for its first member; 0 uses --bump-revision",
     ),
     IDENTITY,
     Flag::new(
         "initial-memory-map-size",
         Kind::Uint64,
         "10737418240",
-        "Accepted, and of no effect: no more is mapped than there is",
+        "No effect: the memory map is sized automatically",
     ),
 ];
 
@@ -105,7 +110,7 @@ pub static ETCDUTL: Command<Run> = Command {
         Command {
             flags: &[DATA_DIR],
             run: Some(run_defrag),
-            ..Command::new("defrag", "Gives the unused space of a database at rest back to the disk")
+            ..Command::new("defrag", "Defragments the database of a stopped member to reclaim free space")
         },
         Command {
             commands: &[
@@ -114,38 +119,51 @@ pub static ETCDUTL: Command<Run> = Command {
                     run: Some(run_restore),
                     ..Command::new(
                         "restore <filename> --data-dir {output dir} [options]",
-                        "Makes a member's data directory from a snapshot, or from a moment of a backup (its URL in \
-                         the place of the file)",
+                        "Restores a member's data directory from a snapshot file, or from a backup URL (point-in-time \
+                         recovery)",
                     )
                 },
                 Command {
                     run: Some(run_status),
-                    ..Command::new("status <filename>", "Checks a snapshot and says what is in it")
+                    ..Command::new(
+                        "status <filename>",
+                        "Verifies a snapshot file and prints its hash, revision, key count and size",
+                    )
                 },
             ],
-            ..Command::new("snapshot <subcommand>", "Works with snapshot files")
+            ..Command::new("snapshot <subcommand>", "Restores and inspects snapshot files")
         },
         backups::BACKUP,
         Command {
             arguments: Arguments::Exactly(1),
-            flags: &[Flag::new("rev", Kind::Int64, "0", "Newest revision to be hashed; 0 for all")],
+            flags: &[Flag::new(
+                "rev",
+                Kind::Int64,
+                "0",
+                "Hash the key history up to this revision; 0 means the latest",
+            )],
             run: Some(run_hashkv),
-            ..Command::new("hashkv <filename>", "Prints the hash of the keys in a database")
+            ..Command::new("hashkv <filename>", "Prints a hash of the key history in a database file")
         },
         Command {
             flags: &[
                 DATA_DIR,
-                Flag::new("target-version", Kind::Text, "", "Version to migrate to, such as 3.6; 3.5 at least")
-                    .required(),
+                Flag::new(
+                    "target-version",
+                    Kind::Text,
+                    "",
+                    "Storage version to migrate to, such as 3.6; the minimum is 3.5",
+                )
+                .required(),
                 Flag::new(
                     "force",
                     Kind::Bool,
                     "false",
-                    "Migrate even where the older version can't read the log. Not recommended",
+                    "Migrate even if the target version cannot read the WAL (not recommended)",
                 ),
             ],
             run: Some(run_migrate),
-            ..Command::new("migrate", "Makes a data directory fit for another version of etcd")
+            ..Command::new("migrate", "Migrates a data directory to the storage schema of another etcd version")
         },
         Command {
             flags: &[
@@ -154,8 +172,7 @@ pub static ETCDUTL: Command<Run> = Command {
                     "compare",
                     Kind::List,
                     "",
-                    "Data directories of further members that are left: the best is taken (may be given more than \
-                     once)",
+                    "Data directories of other surviving members; the most up-to-date data is used (repeatable)",
                 ),
                 Flag::new("wal-dir", Kind::Text, "", "The member's --wal-dir, if it has one"),
                 Flag::new(
@@ -186,11 +203,15 @@ pub static ETCDUTL: Command<Run> = Command {
                     "bump-revision",
                     Kind::Uint64,
                     "1000000000",
-                    "How much to raise the newest revision, so that no client has seen a newer one",
+                    "Add this number to the latest revision, so that clients never see revisions decrease; 0 adds \
+                     nothing",
                 ),
             ],
             run: Some(run_recover),
-            ..Command::new("recover", "Makes a new cluster of what is left of one that has lost its quorum")
+            ..Command::new(
+                "recover",
+                "Creates a new cluster from the surviving data directories of one that has lost quorum",
+            )
         },
         Command {
             run: Some(run_version),
@@ -202,7 +223,7 @@ pub static ETCDUTL: Command<Run> = Command {
             ..Command::new("completion [bash|zsh|fish|powershell]", "Prints a completion script")
         },
     ],
-    ..Command::new("etcdutl", "Works on etcd's files while no member runs on them")
+    ..Command::new("etcdutl", "Offline tool for etcd data directories, snapshots and backups")
 };
 
 /// Runs the tool; gives its exit status.

@@ -41,7 +41,7 @@ pub fn open_to_read(disk: &DynDisk, path: &Path) -> Result<Db, Failure> {
     if stat(disk, path)? == 0 {
         // A backup job that found no room leaves such. Go tries to make a new database of it, and says "bad file
         // descriptor".
-        return Err(Failure::new(format!("{} is empty: no snapshot", path.display())));
+        return Err(Failure::new(format!("{} is empty: it holds no snapshot", path.display())));
     }
     let options = Options {
         read_only: true,
@@ -81,22 +81,20 @@ pub fn refused(error: &OpenError, path: &Path) -> Failure {
     match error {
         OpenError::Locked => in_use(path),
         OpenError::Invalid { .. } => {
-            Failure::new(INVALID).advise(format!("{file} holds no etcd database, nor a snapshot of one"))
+            Failure::new(INVALID).advise(format!("{file} is not an etcd database or snapshot"))
         }
         OpenError::VersionMismatch { found, .. } => Failure::new("version mismatch")
-            .advise(format!("{file} is a database of version {found}, and only version 2 is known")),
-        OpenError::Checksum { .. } => {
-            Failure::new("checksum error").advise(format!("{file} is damaged at its beginning"))
-        }
+            .advise(format!("{file} has database format version {found}; only version 2 is supported")),
+        OpenError::Checksum { .. } => Failure::new("checksum error").advise(format!("{file} has a corrupt meta page")),
         OpenError::TooSmall { size, needed, .. } if *needed <= TWO_PAGES => {
-            Failure::new(format!("file size too small {size}")).advise(format!("{file} is cut off"))
+            Failure::new(format!("file size too small {size}")).advise(format!("{file} is truncated"))
         }
         // Go's tools die of SIGBUS here.
         OpenError::TooSmall { size, needed, .. } => Failure::new(format!(
-            "file size too small {size}: {file} is cut off, its database has {needed} bytes"
+            "file size too small {size}: {file} is truncated, its database needs {needed} bytes"
         )),
         OpenError::Disk { source, .. } if source.kind() == ErrorKind::IsADirectory => {
-            Failure::new(INVALID).advise(format!("{file} is a folder"))
+            Failure::new(INVALID).advise(format!("{file} is a directory"))
         }
         OpenError::Disk { action, source, .. } => Failure::new(errno::at_path(action, path, source)),
         OpenError::Faulty { .. } | OpenError::PageSize { .. } | OpenError::Page(_) => Failure::new(error.to_string()),
@@ -113,9 +111,8 @@ pub fn refused_backend(error: &BackendError, path: &Path) -> Failure {
 
 fn in_use(path: &Path) -> Failure {
     let holder = world::os::holder(path).unwrap_or_else(|| "another process".to_owned());
-    Failure::new(format!("{} is in use by {holder}", path.display())).advise(
-        "Stop that member first; or ask it while it runs: etcdctl has defrag, endpoint hashkv and snapshot save",
-    )
+    Failure::new(format!("{} is in use by {holder}", path.display()))
+        .advise("Stop that member first. For a running member, use etcdctl defrag, endpoint hashkv or snapshot save")
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ pub fn migrate(disk: &DynDisk, data_dir: &Path, target: &str, force: bool, tell:
     let current = schema::detect(&backend.view()).map_err(|error| failed(&error))?;
     let current = current.ok_or_else(|| {
         Failure::new("missing term information").advise(format!(
-            "{} does not tell of which version it is: start the etcd that wrote it once, and stop it after its next \
+            "{} does not record its storage version: start the etcd version that wrote it, and stop it after its next \
              snapshot",
             path.display()
         ))
@@ -116,8 +116,8 @@ fn plan(
     }
     if target < current && oldest.is_some_and(|oldest| target < oldest) {
         return Err(Failure::new("cannot downgrade storage, WAL contains newer entries").advise(
-            "Enable the downgrade in the running cluster first (etcdctl downgrade enable): it takes the snapshot \
-             behind which the log can be read by the older version",
+            "Enable the downgrade in the running cluster first (etcdctl downgrade enable): that takes a snapshot, \
+             after which the WAL holds only entries that the older version can read",
         ));
     }
     let step = |minor| StorageVersion { minor, ..target };

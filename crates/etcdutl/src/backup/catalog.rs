@@ -118,7 +118,7 @@ impl Catalog {
         let holders: Vec<&History> = histories.iter().copied().filter(|history| holds(history)).collect();
         match self.without_duplicates(&holders)[..] {
             [] => Err(Failure::new(format!("{until} is not in the backup")).advise(format!(
-                "Without a --to flag, the newest moment is used. {}",
+                "Without a --to flag, the latest restore point is used. {}",
                 self.describe(histories)
             ))),
             [only] => Ok(only),
@@ -155,7 +155,7 @@ impl Catalog {
             ),
         };
         Err(Failure::new(text).advise(format!(
-            "Choose a moment of {}/{}, or find a revision with etcdutl backup history:\n  {}",
+            "Choose a restore point of {}/{}, or find a revision with etcdutl backup history:\n  {}",
             self.target,
             history.name,
             choices.join("\n  ")

@@ -15,7 +15,9 @@ use crate::{Failure, files, restore};
 /// The file exists, or the moment cannot be restored. Nothing is left behind.
 pub fn export(disk: &DynDisk, url: &str, until: Until, file: &Path, tell: Tell) -> Result<String, Failure> {
     if disk.exists(file).unwrap_or(false) {
-        return Err(Failure::new(format!("{} exists", file.display())).advise("Name a new file, or remove this one"));
+        return Err(
+            Failure::new(format!("{} exists", file.display())).advise("Choose another file name, or remove this file")
+        );
     }
     let selection = Catalog::open(super::open(url, tell)?)?.select(until)?;
     let mut part = file.as_os_str().to_owned();

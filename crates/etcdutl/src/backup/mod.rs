@@ -46,7 +46,7 @@ pub enum Until {
 impl std::fmt::Display for Until {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Until::Newest => out.write_str("the newest moment"),
+            Until::Newest => out.write_str("the latest restore point"),
             Until::Revision(revision) => write!(out, "revision {revision}"),
             Until::Time(millis) => out.write_str(&format_millis(*millis)),
             Until::Index(index) => write!(out, "Raft index {index}"),

@@ -101,11 +101,16 @@ impl Selection {
                 Ok(Some(time)) => time,
                 // The snapshot has the entry, and was taken after it.
                 Ok(None) | Err(_) if end.index == snapshot.index => snapshot.taken.millis(),
-                Ok(None) => return Err(Failure::new(format!("Raft index {} has expired meanwhile", end.index))),
+                Ok(None) => {
+                    return Err(Failure::new(format!(
+                        "Raft index {} has expired from the backup in the meantime",
+                        end.index
+                    )));
+                }
                 Err(unreadable) => return Err(unreadable.into()),
             },
         };
-        tell(Level::Info, "made the database of that moment", &reached.fields());
+        tell(Level::Info, "rebuilt the database at the restore point", &reached.fields());
         Ok(reached)
     }
 
@@ -116,7 +121,7 @@ impl Selection {
             gap.map(|gap| format!("{}/{name}: the entries {} to {} are missing", self.target, gap.first, gap.last));
         match end.obstacle.or(missing) {
             Some(text) => Failure::new(text).advise(format!(
-                "The last moment before that is {here}: restore it with --to-index={}",
+                "The last restore point before that is {here}: restore it with --to-index={}",
                 end.index
             )),
             None => Failure::new(format!("{} is not in the backup: {name} has {here} instead", self.until)),

@@ -43,7 +43,7 @@ pub fn verify_target(target: Target) -> Result<String, Failure> {
         }
         if found.is_empty() {
             let count = history.snapshots.len() + history.segments.len();
-            intact += &format!("{} is whole: {count} pieces, {}\n", history.name, sizes::text(history.bytes));
+            intact += &format!("{} is intact: {count} objects, {}\n", history.name, sizes::text(history.bytes));
         }
         faults.extend(found);
     }
@@ -51,7 +51,7 @@ pub fn verify_target(target: Target) -> Result<String, Failure> {
         return Ok(intact);
     }
     Err(Failure::new(format!(
-        "{} pieces are damaged or missing\n{}",
+        "{} objects are corrupt or missing\n{}",
         faults.len(),
         faults.join("\n")
     )))

@@ -32,19 +32,19 @@ pub const TO_REVISION: Flag = Flag::new(
     "to-revision",
     Kind::Int64,
     "0",
-    "Of a backup: the last moment at which this was the newest revision; 0 for all there is",
+    "Backups only: restore to the last point at which this was the latest revision; 0 means the latest point",
 );
 pub const TO_TIME: Flag = Flag::new(
     "to-time",
     Kind::Text,
     "",
-    "Of a backup: the moment as a time such as 2026-12-18T08:00:00Z",
+    "Backups only: restore to this time, such as 2026-12-18T08:00:00Z",
 );
 pub const TO_INDEX: Flag = Flag::new(
     "to-index",
     Kind::Uint64,
     "0",
-    "Of a backup: the moment as a Raft index, as printed by an earlier restore",
+    "Backups only: restore to this Raft index, as printed by an earlier restore",
 );
 
 pub const BACKUP: Command<Run> = Command {
@@ -55,20 +55,20 @@ pub const BACKUP: Command<Run> = Command {
             run: Some(run_list),
             ..Command::new(
                 "list <URL>",
-                "Lists the histories of a backup and the moments that each can restore",
+                "Lists the histories of a backup and the time range that each can restore",
             )
         },
         Command {
             arguments: Arguments::Exactly(1),
             flags: &[IDENTITY],
             run: Some(run_verify),
-            ..Command::new("verify <URL>", "Reads all of a backup, and names what is corrupt or missing")
+            ..Command::new("verify <URL>", "Reads the whole backup and reports corrupt or missing objects")
         },
         Command {
             arguments: Arguments::Exactly(2),
             flags: &[
                 IDENTITY,
-                Flag::new("prefix", Kind::Bool, "false", "Show every key that begins with the given one"),
+                Flag::new("prefix", Kind::Bool, "false", "Show every key with the given prefix"),
                 Flag::new(
                     "since",
                     Kind::Text,
@@ -86,14 +86,11 @@ pub const BACKUP: Command<Run> = Command {
             arguments: Arguments::Exactly(2),
             flags: &[IDENTITY, TO_REVISION, TO_TIME, TO_INDEX],
             run: Some(run_export),
-            ..Command::new(
-                "export <URL> <filename>",
-                "Writes a moment of a backup as an ordinary snapshot file",
-            )
+            ..Command::new("export <URL> <filename>", "Exports a restore point of a backup as a snapshot file")
         },
     ],
     run: Some(run_unknown),
-    ..Command::new("backup <subcommand>", "Works with what `etcd --backup-to` writes")
+    ..Command::new("backup <subcommand>", "Inspects and exports continuous backups (etcd --backup-to)")
 };
 
 /// The moment of a backup that is asked for.
@@ -104,7 +101,7 @@ pub fn until(flags: &Values) -> Result<Until, Failure> {
         (0, 0, None) if flags.given("to-index") => Err(Failure::arguments("--to-index=0: there is no such index")),
         (0, 0, None) => {
             if flags.given("to-revision") {
-                log::line(Level::Warn, "--to-revision=0 means the newest moment", &[]);
+                log::line(Level::Warn, "--to-revision=0 means the latest restore point", &[]);
             }
             Ok(Until::Newest)
         }
@@ -143,7 +140,10 @@ pub fn run_restore(mut what: Restore, flags: &Values) -> Result<(), Failure> {
     let (ready, reached) = restore_backup(&disk(), &what, &target, start_revision, log::line)?;
     let fields = reached.fields().into_iter().chain([field("start-revision", ready.revision)]);
     let message = match what.mark_compacted {
-        true => "restored the backup. The revision is raised and earlier ones are compacted, so that clients notice",
+        true => {
+            "restored the backup. The revision was bumped and earlier ones are marked compacted, so that clients \
+             resync"
+        }
         false => "restored the backup",
     };
     log::line(Level::Info, message, &fields.collect::<Vec<_>>());
@@ -159,7 +159,7 @@ pub fn run_restore(mut what: Restore, flags: &Values) -> Result<(), Failure> {
         };
         let arguments = format!("--to-index={} {start}", reached.index);
         let message = "restore the other members from this history with these flags: a member that is restored to \
-                       another moment gets another cluster ID, and is rejected";
+                       another point gets another cluster ID, and is rejected";
         let history = format!("{target}/{}", reached.history);
         log::line(Level::Info, message, &[field("url", history), field("flags", arguments)]);
     }
@@ -204,7 +204,7 @@ fn since(text: &str) -> Result<Option<u64>, Failure> {
     let ago = || millis_ago(GoDuration::parse_with_days(text).ok()?.to_std());
     match Moment::read_millis(text).or_else(ago) {
         None if !text.is_empty() => Err(Failure::arguments(format!(
-            "--since={text:?}: no duration such as 3h or 2d, and no time such as 2026-12-18T08:00:00Z"
+            "--since={text:?}: expected a duration such as 3h or 2d, or a time such as 2026-12-18T08:00:00Z"
         ))),
         since => Ok(since),
     }

@@ -107,7 +107,7 @@ pub fn recover_with(disk: &DynDisk, what: &Recover, options: &Options, tell: Tel
     let ours = of_one_cluster(&found);
     let Some(choice) = Choice::make(&ours) else {
         let report = report(&found, &ours, &State::default());
-        return Err(Failure::new("no whole database is left")
+        return Err(Failure::new("no intact database was found")
             .advise(format!("{report}Restore the last snapshot or backup: etcdutl snapshot restore")));
     };
     let report = report(&found, &ours, &choice.state);
@@ -137,7 +137,7 @@ pub fn recover_with(disk: &DynDisk, what: &Recover, options: &Options, tell: Tel
         .advise("It may be the result of an earlier recovery: use it, remove it, or give another --output-dir"));
     }
     let outcome = match options.is_dry_run {
-        true => format!("Dry run: {} would hold a new cluster of one: {}", output.display(), called(own)),
+        true => format!("Dry run: {} would hold a new one-member cluster: {}", output.display(), called(own)),
         false => build(disk, &choice, own, &output, what.bump_revision, tell)?,
     };
     let (taken, lost, doubts) = (taken(&choice), lost(&choice), doubts(disk, &found, own, options));
@@ -217,7 +217,7 @@ fn build(
     };
     let ready = restore_from(disk, &restore, remains, tell)?;
     Ok(format!(
-        "{} holds a new cluster of one: {name}, at revision {}",
+        "{} holds a new one-member cluster: {name}, at revision {}",
         output.display(),
         ready.revision
     ))
@@ -238,7 +238,9 @@ fn doubts(disk: &DynDisk, found: &[Found], own: &Member, options: &Options) -> S
     let mut text: String = without_wal.map(warn).collect();
     if found[0].member().is_none() && options.name.is_none() {
         let (dir, name) = (found[0].dir.display(), called(own));
-        text += &format!("Warning: no WAL says which member {dir} was. If not {name}, recover again with --name.\n");
+        text += &format!(
+            "Warning: no WAL identifies the member of {dir}. If it is not {name}, recover again with --name.\n"
+        );
     }
     text
 }
@@ -290,8 +292,10 @@ fn listed(members: &[&Member]) -> String {
 fn report(found: &[Found], ours: &[&Found], state: &State) -> String {
     let describe = |found: &Found| {
         let who = match found.member() {
-            _ if !ours.iter().any(|ours| std::ptr::eq(*ours, found)) => "of another cluster, left out".to_owned(),
-            None => "of a member that its log does not name".to_owned(),
+            _ if !ours.iter().any(|ours| std::ptr::eq(*ours, found)) => {
+                "belongs to another cluster, ignored".to_owned()
+            }
+            None => "unknown member (no WAL identifies it)".to_owned(),
             Some(id) => match state.members.get(&id.0) {
                 Some(member) if member.is_learner => format!("{} ({id}), a learner", called(member)),
                 Some(member) => format!("{} ({id})", called(member)),
@@ -300,14 +304,14 @@ fn report(found: &[Found], ours: &[&Found], state: &State) -> String {
             },
         };
         let log = match &found.log {
-            Ok(log) => format!("whole, to entry {} of term {}", log.last.index, log.last.term),
+            Ok(log) => format!("intact, up to Raft index {} (term {})", log.last.index, log.last.term),
             Err(problem) => format!("not usable: {problem}"),
         };
         let database = match &found.database {
-            Ok(database) => format!("whole, to entry {}, revision {}", database.last.index, database.revision),
+            Ok(database) => format!("intact, up to Raft index {}, revision {}", database.last.index, database.revision),
             Err(problem) => format!("not usable: {problem}"),
         };
-        format!("{}: {who}\n  log       {log}\n  database  {database}\n", found.dir.display())
+        format!("{}: {who}\n  WAL       {log}\n  database  {database}\n", found.dir.display())
     };
     found.iter().map(describe).collect()
 }
@@ -315,7 +319,7 @@ fn report(found: &[Found], ours: &[&Found], state: &State) -> String {
 fn refuse_with_quorum(choice: &Choice<'_>, ours: &[&Found], report: &str) -> Failure {
     let (whole, voters) = (choice.whole.len(), choice.voters());
     let text = format!(
-        "nothing is lost: {whole} of {voters} voters are whole, and {} are a quorum",
+        "nothing is lost: {whole} of {voters} voters are intact, and {} are a quorum",
         choice.quorum()
     );
     let is_whole = |found: &&&Found| found.member().is_some_and(|id| choice.whole.contains(&id));
@@ -333,7 +337,7 @@ fn refuse_with_quorum(choice: &Choice<'_>, ours: &[&Found], report: &str) -> Fai
         format!(". Then replace the others:{replace}")
     };
     Failure::new(text).advise(format!(
-        "{report}Start the members with these directories as ever: {}{then}",
+        "{report}Start the members with these directories as usual: {}{then}",
         dirs.join(", ")
     ))
 }
@@ -341,28 +345,28 @@ fn refuse_with_quorum(choice: &Choice<'_>, ours: &[&Found], report: &str) -> Fai
 /// Which is the best, and why.
 fn taken(choice: &Choice<'_>) -> String {
     let database = choice.database.dir.display();
-    let end = format!("entry {} of term {}", choice.reach.index, choice.reach.term);
+    let end = format!("Raft index {} (term {})", choice.reach.index, choice.reach.term);
     match choice.log {
-        Some(log) if log.dir == choice.database.dir => format!("{database} goes furthest: to {end}."),
+        Some(log) if log.dir == choice.database.dir => format!("{database} is the most up to date: it reaches {end}."),
         Some(log) => format!(
-            "The log in {} goes furthest, to {end}; it carries on the database in {database}.",
+            "The WAL in {} is the most up to date: it reaches {end}, and is replayed onto the database in {database}.",
             log.dir.display()
         ),
-        None => format!("The database in {database} goes furthest: to {end}."),
+        None => format!("The database in {database} is the most up to date: it reaches {end}."),
     }
 }
 
 fn lost(choice: &Choice<'_>) -> String {
     if !choice.may_lack() {
-        return "No acknowledged write is lost: each was in one of these logs at least.".to_owned();
+        return "No acknowledged write is lost: each one is in at least one of these WALs.".to_owned();
     }
     let written = choice.log.and_then(|found| found.log.as_ref().ok()?.written);
     let when = written.map_or_else(String::new, |millis| {
-        format!(", written at {}", Moment::from_millis(millis).rfc3339())
+        format!(" (written at {})", Moment::from_millis(millis).rfc3339())
     });
     let lost: Vec<&Member> = choice.lost.iter().collect();
     format!(
-        "Lost at most: what was acknowledged after that entry{when}, by {} without the others.",
+        "Possible data loss: writes after that Raft index{when} that reached only {}.",
         listed(&lost)
     )
 }

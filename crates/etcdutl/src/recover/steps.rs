@@ -85,7 +85,7 @@ pub fn file_commands(data_dir: &Path, wal_dir: Option<&Path>, output: &Path) -> 
 /// The commands that lead back to a cluster.
 pub fn describe(file_commands: &[String], own: &Member, state: &State) -> String {
     let mut text = format!(
-        "Next, put it in the place of the old one, and start {} with its usual flags:\n  {}",
+        "Next, replace the old data directory with it, and start {} with its usual flags:\n  {}",
         called(own),
         file_commands.join("\n  ")
     );

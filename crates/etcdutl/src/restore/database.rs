@@ -37,7 +37,7 @@ pub fn make_ready(
     let db = Db::open(disk, path, options).map_err(|error| {
         let failure = files::refused(&error, path);
         failure.advise(format!(
-            "{} is damaged, or is no snapshot, or was copied while a member wrote to it: restore another copy",
+            "{} is corrupt, is not a snapshot, or was copied while a member wrote to it: restore another copy",
             backup::target::redact(&restore.snapshot.to_string_lossy())
         ))
     })?;
@@ -46,7 +46,7 @@ pub fn make_ready(
     let base = i64::from(restore.snapshot.to_str().is_some_and(backup::Target::is_url));
     let found = Found::read(&db.begin_read(), base).map_err(damaged)?;
     let Some(found) = found else {
-        let text = format!("{} is a database, but none of etcd", restore.snapshot.display());
+        let text = format!("{} is a bbolt database, but not an etcd database", restore.snapshot.display());
         return Err(Failure::new(text));
     };
     let revision = match i64::try_from(restore.bump_revision)
@@ -55,7 +55,12 @@ pub fn make_ready(
     {
         // Far beyond what clients can count on from there.
         Some(revision) if revision < i64::MAX / 2 => revision,
-        _ => return Err(Failure::arguments(format!("--bump-revision={} is too much", restore.bump_revision))),
+        _ => {
+            return Err(Failure::arguments(format!(
+                "--bump-revision={} is too large",
+                restore.bump_revision
+            )));
+        }
     };
     let mut tx = db.begin_write();
     let bumped = restore.mark_compacted.then(|| Revision::new(revision, 0));

@@ -61,7 +61,7 @@ impl Identity<'_> {
             }
             return Ok(revision);
         }
-        let too_much = || Failure::arguments(format!("--bump-revision={bump} is too much"));
+        let too_much = || Failure::arguments(format!("--bump-revision={bump} is too large"));
         let bump = i64::try_from(bump).map_err(|_| too_much())?;
         let multiple = (highest - revision).saturating_add(bump / 2) / bump + 1;
         let start = multiple
@@ -78,7 +78,7 @@ impl Identity<'_> {
             let raise = history.snapshots.first().map_or(0, |first| first.revision) - self.reached.revision;
             let earlier = self.reached.revision + raise / bump * bump;
             if history.cluster() == Some(self.cluster_id(earlier).0) {
-                let text = format!("these members were already restored to this moment, as history {}", history.name);
+                let text = format!("these members were already restored to this point, as history {}", history.name);
                 return Err(Failure::new(text).advise(format!(
                     "If that cluster is running and this member has never joined it, add --start-revision={earlier}.\n\
                      To replace that cluster, restore every member with --start-revision={start}"

@@ -157,12 +157,11 @@ fn check_target(disk: &DynDisk, config: &Config, restore: &Restore) -> Result<bo
         let killed = disk.exists(&config.snap_dir().join(UNFINISHED)).unwrap_or(false);
         return Err(Failure::new(text).advise(if killed {
             format!(
-                "An earlier restore into {} was not finished: empty the folder, and restore again",
+                "An earlier restore into {} did not finish: empty the directory, and restore again",
                 dir.display()
             )
         } else {
-            "A restore never writes over a member's data: give an empty folder, or one that does not exist yet"
-                .to_owned()
+            "A restore never overwrites a member's data: use a directory that is empty or does not exist yet".to_owned()
         }));
     }
     if let Some(wal_dir) = restore.wal_dir.as_ref().filter(|dir| disk.exists(dir).unwrap_or(true)) {
@@ -203,7 +202,7 @@ impl Source {
         }
         if restore.until != Until::Newest {
             return Err(Failure::arguments(
-                "--to-revision and --to-time choose a moment of a backup: a snapshot file holds only one",
+                "--to-revision and --to-time require a backup's URL: a snapshot file holds a single point in time",
             ));
         }
         Ok(Source::File(Snapshot::open(disk, restore)?))
@@ -249,7 +248,7 @@ impl Snapshot {
             // Go looks for the hash before the beginning of the file.
             let text = format!("seek {}: invalid argument", path.display());
             return Err(
-                Failure::new(text).advise(format!("{} is no snapshot: it has only {len} bytes", path.display()))
+                Failure::new(text).advise(format!("{} is not a snapshot: it has only {len} bytes", path.display()))
             );
         };
         if len % SECTOR != HASH_BYTES {
@@ -262,9 +261,9 @@ impl Snapshot {
                 });
             }
             return Err(Failure::new("snapshot missing hash but --skip-hash-check=false").advise(format!(
-                "{} does not end as `etcdctl snapshot save` ends its files: it is cut off, or no snapshot, or the \
-                 copy of a data directory's database. Only such a copy, taken while no member ran on it, is to be \
-                 restored with --skip-hash-check",
+                "{} lacks the hash that `etcdctl snapshot save` appends: it is truncated, is not a snapshot, or is a \
+                 database copied from a data directory. Use --skip-hash-check only for such a copy, taken while the \
+                 member was stopped",
                 path.display()
             )));
         }
@@ -288,8 +287,8 @@ impl Snapshot {
                 go_bytes(&found)
             ))
             .advise(format!(
-                "{} is damaged, or was changed after it was saved: restore another copy. If there is none, \
-                 --skip-hash-check restores what is readable of it, and values may be wrong",
+                "{} is corrupt, or was changed after it was saved: restore another copy. If there is none, \
+                 --skip-hash-check restores the readable data, but values may be wrong",
                 restore.snapshot.display()
             ))),
             hash => Ok(hash.is_some()),
@@ -352,14 +351,14 @@ fn clean(disk: &DynDisk, config: &Config, made_folder: bool) {
 /// Tells of what hurts later if nobody thinks of it now.
 fn warn(restore: &Restore, beginning: &Beginning, ready: &Ready, has_own_id: bool, tell: Tell) {
     if restore.bump_revision == 0 {
-        let advice = "revisions go on where the snapshot was taken: clients that saw newer ones (watches, caches, \
+        let advice = "revisions continue from the snapshot's revision: clients that saw newer ones (watches, caches, \
                       Kubernetes) would miss changes. Recommended for a cluster that was in use: restore with \
                       --bump-revision=1000000000 --mark-compacted";
         tell(Level::Warn, advice, &[field("revision", ready.revision)]);
     }
     if !has_own_id && beginning.members.iter().any(|member| ready.old_members.contains(&member.id())) {
-        let advice = "the new cluster has the ids of the old one: a member of the old one that still runs would be \
-                      taken for its own. Make sure that none does, or restore with another --initial-cluster-token";
+        let advice = "the new cluster has the same IDs as the old one, so it would accept an old member that is still \
+                      running. Stop all old members, or restore with another --initial-cluster-token";
         tell(Level::Warn, advice, &[display("cluster-id", &beginning.cluster_id)]);
     }
 }
@@ -369,7 +368,8 @@ fn warn_of_owner(config: &Config, tell: Tell) {
     if files::owner(&config.data_dir) != files::owner(&config.member_dir()) {
         let dir = config.data_dir.display();
         let advice = format!(
-            "the folder belongs to another user than what was restored into it: chown -R --reference={dir} {dir}/member"
+            "the data directory and the restored files have different owners; run: chown -R --reference={dir} \
+             {dir}/member"
         );
         tell(Level::Warn, &advice, &[]);
     }

@@ -49,7 +49,7 @@ impl Fixture {
 fn format_1_lists_verifies_restores_and_exports() {
     for kind in ["plain", "encrypted"] {
         let fixture = Fixture::unpack(kind);
-        assert!(verify(&fixture.url).unwrap().contains("is whole"));
+        assert!(verify(&fixture.url).unwrap().contains("is intact"));
         let listed: Value = serde_json::from_str(&list(&fixture.url, Format::Json).unwrap()).unwrap();
         let time = |text: &Value| Until::Time(Moment::read_millis(text.as_str().unwrap()).unwrap());
         for (name, until, moment) in [

@@ -51,9 +51,9 @@ fn a_snapshot_that_is_none() {
         (&foreign, true, "invalid database"),
         (&good[..database], false, "snapshot missing hash"),
         (&good[..database / 2], false, "snapshot missing hash"),
-        (&good[..database / 2], true, "is cut off, its database has 159744 bytes"),
+        (&good[..database / 2], true, "is truncated, its database needs 159744 bytes"),
         (&changed(good.len() - 1), false, "expected sha256 ["),
-        (&changed(database / 2), false, "is damaged, or was changed after it was saved"),
+        (&changed(database / 2), false, "is corrupt, or was changed after it was saved"),
         (&zeroed, false, "expected sha256 ["),
         (&zeroed, true, "invalid database"),
     ] {

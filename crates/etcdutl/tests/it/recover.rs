@@ -191,10 +191,10 @@ fn two_of_three_are_lost() {
     let said = all.recover(&[1]).unwrap();
     let lost = [
         "m1 (",
-        "whole, to entry 10 of term 2",
-        "goes furthest: to entry 10",
-        "Lost at most",
-        "by m0, m2 without the others",
+        "intact, up to Raft index 10 (term 2)",
+        "most up to date: it reaches Raft index 10",
+        "Possible data loss",
+        "that reached only m0, m2.",
     ];
     says(&said, &lost);
     let next = [
@@ -210,12 +210,12 @@ fn two_of_three_are_whole() {
     let all = Disaster::of(3, "a");
     all.put(0, 2);
     let words = [
-        "nothing is lost: 2 of 3 voters are whole",
+        "nothing is lost: 2 of 3 voters are intact",
         "Start the members",
         "etcdctl member replace m1 --peer-urls=http://127.0.0.1:14003",
     ];
     refused(all.recover(&[0, 2]), &words);
-    let words = ["nothing is lost: 1 of 1 voters are whole", "Start the members"];
+    let words = ["nothing is lost: 1 of 1 voters are intact", "Start the members"];
     refused(Disaster::of(1, "a").recover(&[0]), &words);
 }
 
@@ -228,9 +228,9 @@ fn one_is_behind() {
     says(
         &said,
         &[
-            "m1 goes furthest: to entry 11",
-            "by m2, m3, m4 without the others",
-            "new cluster of one: m0",
+            "m1 is the most up to date: it reaches Raft index 11",
+            "that reached only m2, m3, m4.",
+            "new one-member cluster: m0",
         ],
     );
     assert_eq!(all.kept(), 6);
@@ -253,7 +253,7 @@ fn a_log_is_torn() {
     let last = bytes.windows(5).position(|found| found == b"new 3").unwrap();
     // As a power cut leaves it.
     fs::write(&log, &bytes[..last]).unwrap();
-    says(&all.recover(&[0]).unwrap(), &["goes furthest: to entry 6"]);
+    says(&all.recover(&[0]).unwrap(), &["most up to date: it reaches Raft index 6"]);
     assert_eq!(all.kept(), 3);
 }
 
@@ -266,10 +266,10 @@ fn a_log_is_damaged() {
     says(
         &said,
         &[
-            "log       not usable",
+            "WAL       not usable",
             "The database in",
-            "goes furthest: to entry 3",
-            "Lost at most",
+            "most up to date: it reaches Raft index 3",
+            "Possible data loss",
         ],
     );
     assert_eq!(all.kept(), 0);
@@ -283,12 +283,16 @@ fn halves_of_two_members_make_a_whole() {
     let said = all.recover(&[0, 1]).unwrap();
     says(
         &said,
-        &["database  not usable", "it carries on the database in", "new cluster of one: m0"],
+        &[
+            "database  not usable",
+            "is replayed onto the database in",
+            "new one-member cluster: m0",
+        ],
     );
     assert_eq!(all.kept(), 4);
     let none = Disaster::of(3, "a");
     fs::remove_file(none.database(0)).unwrap();
-    refused(none.recover(&[0]), &["no whole database is left", "etcdutl snapshot restore"]);
+    refused(none.recover(&[0]), &["no intact database was found", "etcdutl snapshot restore"]);
 }
 
 #[test]
@@ -297,7 +301,10 @@ fn another_cluster_is_left_out() {
     other.put(1, 9);
     all.put(0, 1);
     let said = all.recover_from(vec![all.dir(0), other.dir(1)]).unwrap();
-    says(&said, &["of another cluster, left out", "goes furthest: to entry 4"]);
+    says(
+        &said,
+        &["belongs to another cluster, ignored", "most up to date: it reaches Raft index 4"],
+    );
     assert_eq!(all.kept(), 1);
 }
 
@@ -305,7 +312,7 @@ fn another_cluster_is_left_out() {
 fn a_copy_is_no_second_member() {
     let all = Disaster::of(3, "a");
     all.put(0, 1);
-    says(&all.recover(&[0, 0]).unwrap(), &["by m1, m2 without the others"]);
+    says(&all.recover(&[0, 0]).unwrap(), &["that reached only m1, m2."]);
 }
 
 #[test]
@@ -325,7 +332,7 @@ fn a_learner_is_alone() {
     drop((backend, committer));
     says(
         &all.recover(&[2]).unwrap(),
-        &["a learner", "by m0, m1 without the others", "new cluster of one: m2"],
+        &["a learner", "that reached only m0, m1.", "new one-member cluster: m2"],
     );
     assert_eq!(all.kept(), 2);
 }
@@ -338,7 +345,7 @@ fn a_removed_member_is_alone() {
     all.append(2, &[(EntryType::EntryConfChange, remove)]);
     says(
         &all.recover(&[2]).unwrap(),
-        &["which was removed from the cluster", "by m0, m1 without the others"],
+        &["which was removed from the cluster", "that reached only m0, m1."],
     );
     assert_eq!(all.kept(), 2);
 }
