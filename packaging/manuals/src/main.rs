@@ -31,9 +31,9 @@ fn main() -> anyhow::Result<()> {
 fn all() -> Vec<(String, String)> {
     let mut files = vec![("man/man1/etcd.1".to_owned(), server_page::page())];
     files.extend(completion::server());
-    let what = "asks and changes an etcd cluster";
+    let what = "command-line client for an etcd cluster";
     files.extend(tool_page::files(&etcdctl::ROOT, what, Some("ETCDCTL_")));
-    let what = "looks after the files of an etcd that does not run";
+    let what = "offline tool for etcd data directories, snapshots and backups";
     files.extend(tool_page::files(&etcdutl::commands::ETCDUTL, what, None));
     files
 }

@@ -11,10 +11,10 @@ use crate::tool_page::describe;
 const FILES: &[(&str, &str)] = &[
     (
         "/etc/etcd/etcd.conf",
-        "Settings of the service, as ETCD_* variables. What /etc/default/etcd sets counts too, unless this file sets \
-         it again.",
+        "Service settings, as ETCD_* environment variables. The service also reads /etc/default/etcd; this file takes \
+         precedence.",
     ),
-    ("/var/lib/etcd", "Where the service keeps its data."),
+    ("/var/lib/etcd", "Data of the service."),
 ];
 
 pub fn page() -> String {
@@ -26,12 +26,12 @@ pub fn page() -> String {
     }
     page.section("Description");
     page.text(
-        "Runs one member of a cluster that keeps the most critical data of a distributed system. Clients are served \
-         on port 2379, members talk with each other on port 2380.",
+        "Runs one member of an etcd cluster, a strongly consistent store for configuration and coordination data. By \
+         default it serves clients on port 2379 and peers on port 2380.",
     );
     page.paragraph(
-        "Each flag can also be given as a variable, or in a file of YAML (--config-file), which then counts alone. Of \
-         a flag and its variable the flag counts.",
+        "Each flag can also be set with an environment variable; the flag takes precedence. With a YAML configuration \
+         file (--config-file), all other flags and variables are ignored.",
     );
     page.section("Options");
     for (group, flags) in GROUPS {
@@ -43,7 +43,8 @@ pub fn page() -> String {
     }
     page.section("Commands");
     page.text(
-        "These run beside a cluster and hold none of its data. They take no variables and no configuration file.",
+        "These commands proxy traffic to a cluster and store none of its data. They read neither ETCD_* variables nor \
+         a configuration file.",
     );
     ETCD.commands.iter().for_each(|command| describe(&mut page, "", command));
     page.section("Files");
@@ -56,7 +57,7 @@ pub fn page() -> String {
 fn entry(page: &mut Page, flag: &Flag) {
     let mut text = flag.help.to_owned();
     if text.is_empty() {
-        "Accepted and ignored.".clone_into(&mut text);
+        "No effect; accepted for compatibility.".clone_into(&mut text);
     }
     text += &format!("\nVariable: {}.", flag.variable());
     let default = match flag.default {

@@ -23,11 +23,11 @@ fn page<R>(root: &Command<R>, what: &str, prefix: Option<&str>) -> String {
     page.section("Synopsis");
     page.text(&format!("{} [--FLAG=VALUE]... COMMAND [ARGUMENT]...", root.name()));
     if !root.persistent.is_empty() {
-        page.section("Options of all commands");
+        page.section("Global options");
         if let Some(prefix) = prefix {
             page.text(&format!(
-                "Each can also be given as a variable: --dial-timeout as {prefix}DIAL_TIMEOUT. Given twice, it is \
-                 refused."
+                "Each can also be set with an environment variable: --dial-timeout is {prefix}DIAL_TIMEOUT. Setting \
+                 both the flag and its variable is an error."
             ));
         }
         flags(&mut page, root.persistent);
