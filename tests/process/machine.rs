@@ -26,7 +26,7 @@ fn memory_is_locked_or_refused() {
     let mut member = plan.spawn();
     let begun = std::time::Instant::now();
     while !member.log_text().contains("ready to serve client requests") {
-        if member.log_text().contains("the memory can't be locked") {
+        if member.log_text().contains("cannot lock memory") {
             assert_eq!(member.ended(LIMIT).code(), Some(1));
             return;
         }

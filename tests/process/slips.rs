@@ -36,7 +36,7 @@ const SLIPS: &[Slip] = &[
             serves(cluster, 0);
             cluster.restart(1);
         },
-        refused: Some((1, "runs already")),
+        refused: Some((1, "is already running")),
         told: None,
     },
     Slip {
@@ -138,7 +138,7 @@ async fn an_address_of_another_member() {
         tls: None,
     };
     cluster.put(0, "k", "v").await;
-    until(&cluster, 0, "this very process").await;
+    until(&cluster, 0, "this process itself").await;
     until(&cluster, 1, "(m0)").await;
     cluster.put(2, "k", "w").await;
     assert!(cluster.members.iter_mut().flatten().all(|member| member.runs()));

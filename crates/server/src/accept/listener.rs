@@ -207,10 +207,7 @@ fn identity(path: &Path) -> io::Result<(u64, u64)> {
 fn clear(path: &Path) -> io::Result<()> {
     let Ok(there) = fs::symlink_metadata(path) else { return Ok(()) };
     if !there.file_type().is_socket() {
-        return Err(io::Error::new(
-            io::ErrorKind::AlreadyExists,
-            "a file is in its place that is no socket",
-        ));
+        return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the path exists and is not a socket"));
     }
     if is_served(path)? { Ok(()) } else { fs::remove_file(path) }
 }

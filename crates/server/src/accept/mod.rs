@@ -137,7 +137,7 @@ impl Arrival {
                 place,
             }),
             Err(error) => {
-                log::debug("a connection ended before it said anything", &[error_field(&error)]);
+                log::debug("a connection closed before sending any data", &[error_field(&error)]);
                 None
             }
         }

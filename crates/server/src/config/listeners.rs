@@ -40,7 +40,7 @@ fn check_peers(config: &Config) -> Result<PeerSide, Refusal> {
     if config.peer_auto_tls {
         if settings.is_empty() {
             if settings.client_cert_auth || !settings.trusted_ca_file.is_empty() {
-                log::warn("ignoring peer client cert auth: with auto TLS each member signs for itself", &[]);
+                log::warn("ignoring peer client cert auth: --peer-auto-tls uses self-signed certificates", &[]);
             }
             settings = settings.without_checks();
             self_signed(config, PEER, &config.listen_peer_urls, &mut settings);

@@ -26,7 +26,7 @@ impl Retention {
         let count = strconv::parse_int(text, 10, 64).ok().filter(|count| *count >= 0);
         let nanos = match count {
             Some(count) if by_revision => count,
-            Some(hours) => hours.checked_mul(3_600_000_000_000).ok_or("more hours than there are")?,
+            Some(hours) => hours.checked_mul(3_600_000_000_000).ok_or("the number of hours is too large")?,
             None => GoDuration::parse(text).map_err(|error| error.to_string())?.nanos(),
         };
         match u64::try_from(nanos) {

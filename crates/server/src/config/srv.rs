@@ -101,7 +101,7 @@ fn find(
                 failure = format!(
                     "bootstrap at {scheme}://{host} from DNS for {service} has scheme mismatch with expected peer {url}"
                 );
-                log::warn("left out an SRV record", &[error_field(&failure)]);
+                log::warn("skipped an SRV record", &[error_field(&failure)]);
             }
             Some(_) => found.push(format!("{}={scheme}://{host}", config.name)),
             None => {

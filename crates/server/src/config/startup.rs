@@ -231,7 +231,7 @@ fn identify(directory: &Path) -> Result<&'static str, Exit> {
 fn warn_if_open(directory: &Path, mode: u32) {
     if mode & 0o077 != 0 {
         let text = format!(
-            "{}: its permissions let others in (mode {:03o}, 700 is right)",
+            "{}: its permissions allow access by others (mode {:03o}, expected 700)",
             directory.display(),
             mode & 0o777
         );

@@ -51,7 +51,7 @@ enum Reason {
     #[error("invalid {0}")]
     Section(&'static str),
     /// A key that sets a part of etcd's own Go structures, past all that users know.
-    #[error("{} is a field of etcd's Go program, which can't be set here: use {}", quote(.0), .1)]
+    #[error("{} is an internal field of etcd's Go configuration and cannot be set here: use {}", quote(.0), .1)]
     Field(String, &'static str),
     #[error(transparent)]
     Gates(#[from] GateError),
@@ -88,7 +88,7 @@ impl FileError {
 
 fn tell(path: &str, key: &str, line: usize) {
     let fields = [field("path", path), field("line", line), field("key", key)];
-    log::warn("can't use what the configuration file says", &fields);
+    log::warn("invalid setting in the configuration file", &fields);
 }
 
 /// What a file says.
@@ -107,11 +107,11 @@ impl Contents {
     pub fn warn(&self, path: &str) {
         for (key, line) in &self.unknown {
             let fields = [field("path", path), field("line", *line), field("key", key)];
-            log::warn("the configuration file has a key that is not known; it has no effect", &fields);
+            log::warn("the configuration file has an unknown key; it has no effect", &fields);
         }
         if let Some(line) = self.rest {
             let fields = [field("path", path), field("line", line)];
-            log::warn("the configuration file has more than one document; only the first counts", &fields);
+            log::warn("the configuration file has more than one document; only the first is used", &fields);
         }
     }
 
@@ -259,7 +259,7 @@ const GO_FIELDS: &[(&str, &str)] = &[
     ("AdvertiseClientUrls", "advertise-client-urls"),
     ("AdvertisePeerUrls", "initial-advertise-peer-urls"),
     ("ClientTLSInfo", "client-transport-security, or flags"),
-    ("CORS", "cors, in small letters"),
+    ("CORS", "cors, in lower case"),
     ("HostWhitelist", "host-whitelist"),
     ("ListenClientHttpUrls", "listen-client-http-urls"),
     ("ListenClientUrls", "listen-client-urls"),

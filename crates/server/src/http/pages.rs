@@ -180,7 +180,8 @@ fn negotiate(headers: &HeaderMap) -> (Format, String) {
 /// `/debug/requests` and `/debug/events`: pages of a Go tracing library, of which only the shell is here.
 pub(super) fn trace(path: &str) -> Response<Body> {
     let body = format!(
-        "<html><head><title>{path}</title></head><body>No request is traced here: use the log.</body></html>\n"
+        "<html><head><title>{path}</title></head><body>Quorate does not trace requests here; see the \
+         log.</body></html>\n"
     );
     answer::ok("text/html; charset=utf-8", Body::full(body))
 }
@@ -190,7 +191,7 @@ pub(super) fn trace(path: &str) -> Response<Body> {
 pub(crate) fn profile(command_line: &[String], name: &str, request: &Request<()>) -> Response<Body> {
     let mut response = match name {
         "" => {
-            let body = "<html><head><title>/debug/pprof/</title></head><body>\n<p>Go's runtime is not here: its \
+            let body = "<html><head><title>/debug/pprof/</title></head><body>\n<p>Quorate has no Go runtime, so the \
                         profiles are empty. Use perf.</p>\n</body></html>\n";
             answer::ok("text/html; charset=utf-8", chunked(body))
         }
@@ -200,7 +201,7 @@ pub(crate) fn profile(command_line: &[String], name: &str, request: &Request<()>
         _ => {
             let known = matches!(name, "profile" | "trace");
             let (status, text) = match known {
-                true => (StatusCode::NOT_IMPLEMENTED, "Go's runtime is not here"),
+                true => (StatusCode::NOT_IMPLEMENTED, "Quorate has no Go runtime; use perf"),
                 false => (StatusCode::NOT_FOUND, "Unknown profile"),
             };
             let mut response = answer::error(status, text);

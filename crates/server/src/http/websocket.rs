@@ -91,7 +91,7 @@ pub(super) fn accept(http: &Arc<Http>, peer: &Peer, path: &str, mut request: Req
     afterwards.set(|stop| async move {
         match upgrade.await {
             Ok(connection) => session.run(connection, stop).await,
-            Err(error) => log::debug("a WebSocket did not come about", &[error_field(&error)]),
+            Err(error) => log::debug("WebSocket upgrade failed", &[error_field(&error)]),
         }
     });
     response

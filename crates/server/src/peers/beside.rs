@@ -33,9 +33,9 @@ pub async fn check_alone(peers: &Peers, cluster: &Cluster, life: u64) -> Result<
         match peers.life(url, own.cluster, own.id, TWIN_LIMIT).await {
             Ok(Some(life)) if life != own.life => {
                 return Err(format!(
-                    "member {} ({}) runs already, at {url}: this data directory is a copy of its own. Start this one \
-                     with the data directory that belongs here; if that is lost, remove its member (etcdctl member \
-                     remove), add it again (etcdctl member add), and start it with what that prints and an empty \
+                    "member {} ({}) is already running at {url}: this data directory is a copy of that member's. Start \
+                     this member with its own data directory; if that is lost, remove the member (etcdctl member \
+                     remove), add it again (etcdctl member add), and start it with the printed settings and an empty \
                      directory",
                     own.id, member.name
                 ));
@@ -52,7 +52,7 @@ pub fn compare(own: &Member, name: &str, peer_urls: &[String]) {
     let moved = own.peer_urls.iter().all(|url| !peer_urls.contains(url));
     if own.is_started() && (own.name != name || moved) {
         log::warn(
-            "the data directory is that of a member with another name or address than the flags give",
+            "the data directory belongs to a member whose name or peer URLs differ from the flags",
             &[
                 field("local-member-id", own.id().to_string()),
                 field("member-name", &own.name),
@@ -91,11 +91,11 @@ pub async fn check_given_up(
         if let Ok(Some((member, url, there))) = answer {
             let names: Vec<&str> = there.members.iter().map(|member| member.name.as_str()).collect();
             return Err(format!(
-                "--force-new-cluster: the cluster still has a leader, as {url} says, the address of member {} ({}); \
-                 its members are {}. This member would begin a second cluster beside it, and lose what was written \
-                 there since. Start it without the flag; if it has no place there any more, add it anew (etcdctl \
-                 member add). To give that cluster up nevertheless, stop its members, or give the flag twice \
-                 (--force-new-cluster --force-new-cluster)",
+                "--force-new-cluster: the cluster still has a leader, according to {url}, the address of member {} \
+                 ({}); its members are {}. This member would start a second cluster, without the writes that it has \
+                 missed. Start it without the flag; if it was removed, add it again (etcdctl member add). To abandon \
+                 the running cluster anyway, stop its members, or give the flag twice (--force-new-cluster \
+                 --force-new-cluster)",
                 member.id(),
                 member.name,
                 names.join(", ")

@@ -52,10 +52,9 @@ impl Who {
 impl fmt::Display for Who {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Who::Itself => out.write_str("this very process"),
+            Who::Itself => out.write_str("this process itself"),
             Who::Twin => out.write_str(
-                "another process that runs as this very member: one of the two has a copy of the \
-                               other's data directory",
+                "another process with this member's ID: one of the two runs on a copy of the other's data directory",
             ),
             Who::Member(member) => write!(out, "member {} ({})", member.id(), member.name),
             Who::Unlisted => out.write_str("a removed member of this cluster"),
@@ -63,7 +62,7 @@ impl fmt::Display for Who {
                 let names: Vec<&str> = cluster.members.iter().map(|member| member.name.as_str()).collect();
                 write!(out, "a member of another cluster, {} ({})", cluster.id, names.join(", "))
             }
-            Who::ClientPort => out.write_str("an etcd that serves clients there, not members"),
+            Who::ClientPort => out.write_str("the client port of an etcd, not a peer port"),
         }
     }
 }

@@ -267,7 +267,10 @@ impl Leasing {
                 state.good_until = None;
                 state.keys.clear();
             }
-            log::warn("owned keys are lost with their lease", &[error_field(&error.message)]);
+            log::warn(
+                "the proxy's lease was lost; dropped the keys cached under it",
+                &[error_field(&error.message)],
+            );
             let revoke = LeaseRevokeRequest { id: lease };
             // Nobody shall have to wait until it has run out.
             while lease != 0

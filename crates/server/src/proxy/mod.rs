@@ -74,7 +74,7 @@ async fn discover(values: &Values, authorities: &str) -> Result<Vec<Found>, Stri
             }
         };
         log::warn(
-            "left out a discovered endpoint",
+            "skipped a discovered endpoint",
             &[field("endpoint", &one.url), error_field(&reason)],
         );
     }

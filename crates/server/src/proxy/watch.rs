@@ -340,7 +340,7 @@ impl Watches {
             tokio::select! {
                 answer = answers.message() => {
                     let Some(answer) = answer? else {
-                        return Err(Status::new(Code::UNAVAILABLE, "the watch upstream has ended"));
+                        return Err(Status::new(Code::UNAVAILABLE, "the upstream watch was closed"));
                     };
                     let answer = WatchResponse::decode(answer).map_err(|error| Status::new(Code::INTERNAL,
                         error.to_string()))?;

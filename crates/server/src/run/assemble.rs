@@ -171,10 +171,10 @@ fn tell(notes: &[Note]) {
         log::info(&note.to_string(), &[]);
         if let Note::ForcedNewCluster { .. } = note {
             log::warn(
-                "this member is now a cluster of its own: start it without --force-new-cluster from now on; never \
-                 start the others with the data directories that they had, but put those aside, add each member again \
-                 (etcdctl member add) and start it with an empty one and --initial-cluster-state=existing before the \
-                 next is added",
+                "this member is now a cluster of its own: restart it without --force-new-cluster from now on. Never \
+                 start the other members with their old data directories; move those aside. Then, one member at a \
+                 time, add it again (etcdctl member add) and start it with an empty data directory and \
+                 --initial-cluster-state=existing",
                 &[],
             );
         }

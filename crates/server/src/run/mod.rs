@@ -39,7 +39,7 @@ pub enum RunError {
     /// This member's data is not that of the others.
     #[error("{0}")]
     Corrupt(String),
-    #[error("--memory-mlock: the memory can't be locked: {0}; raise the limit (ulimit -l) or grant CAP_IPC_LOCK")]
+    #[error("--memory-mlock: cannot lock memory: {0}; raise the limit (ulimit -l) or grant CAP_IPC_LOCK")]
     Memory(io::Error),
     #[error("{0}")]
     Backup(String),

@@ -139,9 +139,9 @@ impl Working {
     /// it what became of its clients' last writes.
     pub async fn say_farewell(&self) {
         log::warn(
-            "this member was removed from the cluster: stopping; to take part again it has to be added anew (etcdctl \
-             member add) and started with another data directory, which is empty. Keep this one as long as you are not \
-             sure that the others have all data",
+            "this member was removed from the cluster: stopping. To rejoin, add it again (etcdctl member add) and \
+             start it with a new, empty data directory. Keep the old directory until you are sure that the other \
+             members have all data",
             &[],
         );
         self.node.leaving.send_replace(true);

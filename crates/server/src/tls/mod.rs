@@ -222,7 +222,10 @@ impl ServerTls {
         let trusted = trusted(&settings)?;
         if trusted.is_empty() {
             let file = field("trusted-ca-file", &settings.trusted_ca_file);
-            log::warn("the trusted CA file holds no certificate: nobody will be let in", &[file]);
+            log::warn(
+                "the trusted CA file holds no certificate: all client certificates will be rejected",
+                &[file],
+            );
         }
         let config = server_config(&settings, side, &certificate, trusted)?;
         Ok(ServerTls {
@@ -332,7 +335,7 @@ struct Configs {
 
 fn warn_authorities(file: &str, error: &TlsError) {
     log::warn(
-        "failed to read the changed trusted CA file; going on with the old one",
+        "failed to read the changed trusted CA file; keeping the previous CAs",
         &[field("trusted-ca-file", file), error_field(error)],
     );
 }

@@ -57,7 +57,7 @@ impl Rule for Allowed {
     }
 
     fn hear(&self, why: &Refusal) {
-        log::warn("no trusted authority vouches for a client", &[error_field(why)]);
+        log::warn("rejected a client certificate that no trusted CA verifies", &[error_field(why)]);
     }
 }
 

@@ -150,8 +150,8 @@ fn no_key_is_passed_over_without_a_word() {
     assert_eq!((contents.rest, contents.config.max_wals), (Some(7), 5));
     assert_eq!(
         error("ClientTLSInfo: {CRLFile: x}"),
-        "\"ClientTLSInfo\" is a field of etcd's Go program, which can't be set here: use client-transport-security, \
-         or flags"
+        "\"ClientTLSInfo\" is an internal field of etcd's Go configuration and cannot be set here: use \
+         client-transport-security, or flags"
     );
     assert_eq!(error("peer-transport-security:\n"), "invalid peer-transport-security");
 }
