@@ -10,16 +10,16 @@ pub enum BackendError {
     #[error(transparent)]
     Page(#[from] bolt::PageError),
     /// A change was refused by the storage engine: what was handed over does not fit its limits.
-    #[error("database refuses a change: {0}")]
+    #[error("the database rejected a change: {0}")]
     Refused(#[from] bolt::TxError),
     /// A write or a sync failed.
     #[error(transparent)]
     Commit(#[from] bolt::CommitError),
     /// An earlier commit failed.
-    #[error("the database takes no more commits after a failed one")]
+    #[error("the database accepts no more commits after a failed one")]
     Poisoned,
     /// Whoever received the database image failed.
-    #[error("cannot hand over the database image: {0}")]
+    #[error("cannot send the database snapshot: {0}")]
     Image(#[source] std::io::Error),
     /// The file lacks a bucket that every database of etcd has.
     #[error("bucket {0} is missing")]

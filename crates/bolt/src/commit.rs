@@ -320,7 +320,10 @@ fn write_out(writer: &mut Writer, base: &Version, prepared: &mut Prepared) -> Re
     let mut page = vec![0; handle.page_size];
     meta.encode(meta.page(), &mut page);
     let offset = meta.page() * page_size;
-    handle.file.write_at(&page, offset).map_err(failed("write of a meta", offset))?;
-    handle.file.sync_data().map_err(failed("sync of a meta", offset))?;
+    handle
+        .file
+        .write_at(&page, offset)
+        .map_err(failed("write of a meta page", offset))?;
+    handle.file.sync_data().map_err(failed("sync of a meta page", offset))?;
     Ok(map)
 }

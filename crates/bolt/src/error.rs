@@ -54,7 +54,7 @@ pub enum PageFault {
     Element { index: usize, count: usize },
     #[error("bucket header of {len} bytes is too short")]
     BucketHeader { len: usize },
-    #[error("the tree is deeper than {limit} levels or runs in a circle")]
+    #[error("the tree is deeper than {limit} levels or has a cycle")]
     Circle { limit: u64 },
     #[error("multiple references")]
     MultipleReferences,
@@ -79,7 +79,7 @@ pub enum OpenError {
     Checksum { path: PathBuf, offset: u64 },
     #[error("file size too small {size} ({}: {needed} bytes needed)", path.display())]
     TooSmall { path: PathBuf, size: u64, needed: u64 },
-    #[error("{}: {count} faults, the first: {first}", path.display())]
+    #[error("{}: {count} consistency errors, the first: {first}", path.display())]
     Faulty { path: PathBuf, count: usize, first: String },
     #[error("{}: page size {size} is not a power of two from 1024 to 65536", path.display())]
     PageSize { path: PathBuf, size: u64 },

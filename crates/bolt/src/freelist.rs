@@ -315,7 +315,7 @@ pub(crate) fn stored(version: &Version) -> Result<Vec<PageId>, PageError> {
         count => (u64::from(count), 0),
     };
     if count > room - first {
-        let text = format!("a free list of {count} pages where {room} have room");
+        let text = format!("the freelist claims {count} pages, but has room for only {room}");
         return Err(version.fault(id, PageFault::Other(text)));
     }
     Ok((first..first + count).map(|index| u64_at(body, index as usize * 8)).collect())

@@ -284,7 +284,8 @@ impl Client {
         repeat: Repeat,
     ) -> Result<A, Status> {
         let answer = self.unary_bytes(path, Encoded::message(request), repeat).await?;
-        A::decode(answer).map_err(|error| Status::new(Code::Internal, format!("failed to decode the answer: {error}")))
+        A::decode(answer)
+            .map_err(|error| Status::new(Code::Internal, format!("failed to decode the response: {error}")))
     }
 
     /// A unary call with encoded messages.

@@ -28,11 +28,11 @@ pub struct Endpoint {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EndpointError {
-    #[error("endpoint {0:?} has a scheme that is none of http, https, unix, unixs")]
+    #[error("endpoint {0:?} has an unsupported scheme: use http, https, unix or unixs")]
     Scheme(String),
     #[error("endpoint {0:?} has no host")]
     Host(String),
-    #[error("endpoint {0:?} has a port that is no number")]
+    #[error("endpoint {0:?} has an invalid port")]
     Port(String),
 }
 

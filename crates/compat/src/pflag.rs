@@ -66,7 +66,7 @@ impl fmt::Display for ParseError {
             ParseError::UnknownLetter(letter, letters) => {
                 write!(out, "unknown shorthand flag: {letter:?} in -{letters}")
             }
-            ParseError::NoText(quoted) => write!(out, "invalid argument {quoted}: it is not in UTF-8"),
+            ParseError::NoText(quoted) => write!(out, "invalid argument {quoted}: it is not valid UTF-8"),
             ParseError::NeedsValue(name) => write!(out, "flag needs an argument: --{name}"),
             ParseError::LetterNeedsValue(letter, letters) => {
                 write!(out, "flag needs an argument: {letter:?} in -{letters}")

@@ -338,7 +338,7 @@ where
     fn on_time(&mut self) {
         let now = Instant::now();
         if self.handshake_by.is_some_and(|by| by <= now) {
-            return self.fail(ErrorCode::SETTINGS_TIMEOUT, "no preface in time");
+            return self.fail(ErrorCode::SETTINGS_TIMEOUT, "timed out waiting for the HTTP/2 preface");
         }
         self.role.on_time(now);
         let Some(interval) = self.keepalive.interval else { return };

@@ -259,7 +259,10 @@ impl Waiting {
                 return Poll::Ready(Ok(self.renewable(rest)));
             }
             let Some(again) = self.again.clone() else {
-                return Poll::Ready(Err(Status::new(Code::RESOURCE_EXHAUSTED, "the answer was not read for too long")));
+                return Poll::Ready(Err(Status::new(
+                    Code::RESOURCE_EXHAUSTED,
+                    "the client did not read the response in time",
+                )));
             };
             self.making = Some(Box::pin(again.resume(self.taken, self.len)));
         }

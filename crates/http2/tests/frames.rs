@@ -370,7 +370,7 @@ async fn flood(unit: impl Fn(u32) -> Vec<u8>) {
     let all = reader.await.unwrap();
     let text = String::from_utf8_lossy(&all[all.len().saturating_sub(60)..]).into_owned();
     assert!(
-        text.ends_with("too many frames that do nothing") || text.ends_with("too_many_pings"),
+        text.ends_with("too many frames that make no progress") || text.ends_with("too_many_pings"),
         "{text}"
     );
 }

@@ -80,8 +80,8 @@ pub fn check(view: &ReadView, state: &State, path: &Path) -> Result<(), Unfit> {
     schema::check(view)?;
     if let Some(version) = state.version.filter(|version| version.whole_minor() > own) {
         return Err(Unfit::Refused(format!(
-            "{}: cluster version {version} is not supported by this server ({}): start the version of etcd that wrote \
-             it, or downgrade the cluster first",
+            "{}: cluster version {version} is not supported by this server ({}): start the etcd version that wrote it, \
+             or downgrade the cluster first",
             path.display(),
             api::SERVER_VERSION
         )));

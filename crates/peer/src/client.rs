@@ -75,7 +75,7 @@ pub(crate) async fn read_all(mut body: Incoming, limit: usize) -> io::Result<Byt
     while let Some(chunk) = next_chunk(&mut body).await {
         let chunk = chunk?;
         if whole.len() + chunk.len() > limit {
-            return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the answer is too long"));
+            return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the response is too large"));
         }
         whole.extend_from_slice(&chunk);
     }

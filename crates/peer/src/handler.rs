@@ -253,7 +253,7 @@ impl Transport {
         }
         let urls: Vec<String> = urls.split(',').map(str::to_owned).collect();
         if let Err(error) = self.add_remote(from, &urls) {
-            self.warn("a request states peer URLs that are none", &error);
+            self.warn("a request carries invalid peer URLs", &error);
         }
     }
 

@@ -84,7 +84,7 @@ impl Default for Timing {
 pub enum ConfigError {
     #[error("not a version: {0:?}")]
     Version(String),
-    #[error("not fit for a header: {0}")]
+    #[error("invalid HTTP header value: {0}")]
     Header(#[from] InvalidHeaderValue),
 }
 

@@ -79,10 +79,10 @@ impl Image {
                     self.left = left;
                     Poll::Ready(Some(Ok(chunk)))
                 }
-                None => wrong("the image is longer than was announced"),
+                None => wrong("the snapshot is longer than its announced size"),
             },
             Some(Err(error)) => Poll::Ready(Some(Err(error))),
-            None if self.left > 0 => wrong("the image is shorter than was announced"),
+            None if self.left > 0 => wrong("the snapshot is shorter than its announced size"),
             None => Poll::Ready(None),
         }
     }

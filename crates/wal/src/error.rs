@@ -16,7 +16,7 @@ pub enum WalError {
         source: io::Error,
     },
     /// A write or sync failed before; what the file holds is unknown, and nothing is tried again.
-    #[error("wal: an earlier write or sync of {} failed, nothing more is written", dir.display())]
+    #[error("wal: an earlier write or sync of {} failed, so further writes are rejected", dir.display())]
     Poisoned { dir: PathBuf },
     #[error(
         "walpb: crc mismatch: expected: {expected:x} computed: {computed:x}: in file '{file}' at position: {offset}"
@@ -72,9 +72,10 @@ pub enum WalError {
     },
     #[error("fileutil: file already locked: '{}'", path.display())]
     Locked { path: PathBuf },
-    #[error("wal: there is a log in '{}' already", dir.display())]
+    #[error("wal: a WAL already exists in '{}'", dir.display())]
     AlreadyExists { dir: PathBuf },
-    #[error("wal: '{}' is not the log's, but has a name that the log needs: move it, or give the log another folder",
+    #[error("wal: '{}' does not belong to the WAL, but has a name that the WAL needs: move it, or use another WAL \
+         directory",
         path.display())]
     NameTaken { path: PathBuf },
     /// 3.5 and later want the membership in every snapshot record but the first.

@@ -176,17 +176,17 @@ impl Records {
             self.check_length(frame)?;
             let in_sector = (SECTOR - self.offset % SECTOR).min(rest);
             if self.in_last_file() && !is_zero(self.bytes(self.offset, in_sector)?) {
-                return Err(self.rotten_length("it is zero, and something else follows in the same sector"));
+                return Err(self.rotten_length("it is zero, but data follows in the same sector"));
             }
             return Ok(None);
         }
         if !frame.is_written_as(field) {
-            return Err(self.rotten_length(&format!("nobody writes {field:#x}")));
+            return Err(self.rotten_length(&format!("{field:#x} is not a valid length field")));
         }
         if frame.total() > rest {
             self.check_length(frame)?;
             if !self.is_record(frame)? {
-                return Err(self.rotten_length(&format!("it says {}, and no such record follows", frame.len)));
+                return Err(self.rotten_length(&format!("it is {}, but no record of that length follows", frame.len)));
             }
             let detail = format!(
                 "a record of {} bytes and {} of padding, the file has {rest} more",
@@ -265,7 +265,7 @@ impl Records {
         if self.sum(record.r#type.unwrap_or(0), crc, &record.data.unwrap_or_default()) != crc {
             return Ok(());
         }
-        Err(self.rotten_length(&format!("it says {}, and a whole record of {len} bytes follows", frame.len)))
+        Err(self.rotten_length(&format!("it is {}, but an intact record of {len} bytes follows", frame.len)))
     }
 
     /// Whether a record of this length begins behind the length field, or zeros do, as far as the same sector shows it:
@@ -287,8 +287,8 @@ impl Records {
     /// The log ends at the position, and should have begun with its metadata.
     pub(crate) fn no_metadata(&self, torn: Option<&str>) -> WalError {
         WalError::Undecodable {
-            what: "the log's metadata",
-            detail: torn.unwrap_or("there is nothing").to_owned(),
+            what: "the WAL metadata",
+            detail: torn.unwrap_or("no record found").to_owned(),
             file: self.file_name(self.current),
             offset: self.offset,
         }
@@ -333,7 +333,7 @@ impl Records {
             return Ok(None);
         }
         self.check_length(frame)?;
-        let detail = "a record with a sector of zeros, torn while it was written";
+        let detail = "a record with a sector of zeros (torn write)";
         Ok(Some(self.unexpected_eof(detail.to_owned())))
     }
 

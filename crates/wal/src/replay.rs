@@ -122,7 +122,7 @@ pub(crate) fn entry_of(record: &Record, records: &Records) -> Result<Entry, WalE
         return Err(rotten("an entry", format!("there is no entry type {kind}"), record, records));
     }
     if kind != EntryType::EntryNormal as i32 && entry.data.is_none() {
-        return Err(rotten("an entry", "a change of nothing".to_owned(), record, records));
+        return Err(rotten("an entry", "a membership change without data".to_owned(), record, records));
     }
     Ok(entry)
 }
@@ -135,7 +135,12 @@ pub(crate) fn hard_state_of(record: &Record, records: &Records) -> Result<HardSt
     let is_entry =
         state.encoded_len() != record.data.len() || (state.term.unwrap_or(0) == 0 && state.commit.unwrap_or(0) > 0);
     if is_entry {
-        return Err(rotten("a hard state", "it is something else".to_owned(), record, records));
+        return Err(rotten(
+            "a hard state",
+            "the record holds another kind of data".to_owned(),
+            record,
+            records,
+        ));
     }
     Ok(state)
 }
@@ -189,8 +194,8 @@ impl Replay {
         match record.kind {
             kind::CRC => {}
             kind if kind != kind::METADATA && self.metadata.is_none() => {
-                let detail = format!("a record of type {kind} stands in its place");
-                return Err(rotten("the log's metadata", detail, record, records));
+                let detail = format!("found a record of type {kind} instead");
+                return Err(rotten("the WAL metadata", detail, record, records));
             }
             kind::METADATA => match &self.metadata {
                 Some(first) if *first != record.data => {

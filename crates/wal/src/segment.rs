@@ -28,7 +28,7 @@ pub(crate) fn write_zeros(file: &dyn DiskFile, path: &Path, from: u64, to: u64) 
     let mut at = from;
     while at < to {
         let len = (to - at).min(ZEROS.len() as u64);
-        file.write_at(&ZEROS[..len as usize], at).at("fill ahead", path)?;
+        file.write_at(&ZEROS[..len as usize], at).at("preallocate", path)?;
         at += len;
     }
     Ok(())

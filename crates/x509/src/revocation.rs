@@ -23,7 +23,7 @@ impl Revoked {
         let begun =
             begun.filter(|line| line.starts_with(b"-----BEGIN ") && line.trim_ascii_end().ends_with(b"CRL-----"));
         if blocks.len() != begun.count() {
-            return Err(Refusal::other("malformed crl: a PEM block is damaged"));
+            return Err(Refusal::other("malformed crl: a PEM block is corrupt"));
         }
         let mut revoked = Revoked::default();
         if blocks.is_empty() {

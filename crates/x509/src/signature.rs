@@ -136,7 +136,7 @@ impl Key {
             (Scheme::Pkcs1(_) | Scheme::Pss(_), KeyKind::Rsa(bits)) => rsa(scheme, bits),
             (Scheme::Ecdsa(hash), KeyKind::Ecdsa(curve)) => ecdsa(curve, hash),
             (Scheme::Ed25519, KeyKind::Ed25519) => Some(&aws::ED25519 as _),
-            _ => return Err(Refusal::other("signature algorithm and public key don't fit together")),
+            _ => return Err(Refusal::other("signature algorithm does not match the public key")),
         };
         let Some(algorithm) = algorithm else {
             return Err(Refusal::other(format!(

@@ -48,7 +48,7 @@ pub enum VersionError {
     Unsupported(StorageVersion),
     #[error("storage version {0:?} is not a version")]
     Malformed(String),
-    #[error("storage version is not known yet: wait for a snapshot of the log")]
+    #[error("storage version is not known yet: wait for the next Raft snapshot")]
     Unknown,
 }
 

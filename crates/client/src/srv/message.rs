@@ -17,7 +17,7 @@ pub enum Malformed {
     #[error("cannot unmarshal DNS message")]
     Message,
     /// Of another question; the right one may still come.
-    #[error("the answer to another question")]
+    #[error("the DNS response does not match the query")]
     Foreign,
     #[error("DNS response contained records which contain invalid names")]
     Name,

@@ -85,7 +85,7 @@ impl<R: Rule> Trusted<R> {
         let end = sent.swap_remove(0);
         match end.key_kind() {
             KeyKind::Rsa(bits) if bits < SHORTEST_RSA_KEY => Err(Refusal::Other(format!(
-                "certificate contains an RSA key of {bits} bits, and {SHORTEST_RSA_KEY} are the least"
+                "certificate contains an RSA key of {bits} bits; the minimum is {SHORTEST_RSA_KEY}"
             ))),
             KeyKind::Useless | KeyKind::Unknown => {
                 Err(Refusal::Other("certificate contains an unsupported type of public key".to_owned()))

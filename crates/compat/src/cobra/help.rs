@@ -48,10 +48,7 @@ pub(super) fn usage<R>(commands: &[&'static Command<R>]) -> String {
     }
     let root = commands[0];
     if !above.is_empty() && root.commands.iter().any(|command| command.name() == "options") {
-        text += &format!(
-            "\nUse \"{} options\" for a list of the flags that every command takes.\n",
-            root.name()
-        );
+        text += &format!("\nUse \"{} options\" for a list of the global flags.\n", root.name());
     }
     text
 }

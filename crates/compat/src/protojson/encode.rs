@@ -23,7 +23,7 @@ pub enum Escape {
 /// Bytes that are not those of the message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EncodeError {
-    #[error("bytes of {0} are no protobuf")]
+    #[error("{0} is not valid protobuf")]
     Wire(String),
     #[error("string field {0} contains invalid UTF-8")]
     Text(String),

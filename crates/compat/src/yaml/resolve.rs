@@ -76,7 +76,7 @@ pub(super) fn resolve(scalar: &Scalar) -> Result<Value, String> {
             (kind, value) if kind == wanted => value,
             (kind, _) => return Err(format!("yaml: cannot decode !!{kind} `{text}` as a !!{wanted}")),
         },
-        Some("binary") => return Err("yaml: !!binary is not taken here; write the text itself".to_owned()),
+        Some("binary") => return Err("yaml: !!binary is not supported; use plain text".to_owned()),
         // Quoted, a block, or of a type that only somebody else knows.
         _ => Value::Text(text.clone()),
     };

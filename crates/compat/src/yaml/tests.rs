@@ -67,7 +67,7 @@ fn scalars() {
         ("|\n  abc\n  ", "\"abc\\n\""),
         (".inf", "json: unsupported value: +Inf"),
         ("!!int yes", "yaml: cannot decode !!bool `yes` as a !!int"),
-        ("!!binary Nw==", "yaml: !!binary is not taken here; write the text itself"),
+        ("!!binary Nw==", "yaml: !!binary is not supported; use plain text"),
     ] {
         assert_eq!(read_text(text), value, "{text}");
     }

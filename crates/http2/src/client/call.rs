@@ -20,7 +20,7 @@ use crate::ready::{COMMANDS, Ready};
 use crate::wire::{Event, Fault, Limits, Payload, Sent, Side, Target, Wire};
 use crate::{Code, Encoded, Metadata, Status};
 
-const OUT_OF_NUMBERS: &str = "no stream numbers are left";
+const OUT_OF_NUMBERS: &str = "the connection has run out of stream IDs";
 const MAX_HEADER_LIST: u32 = 16 * 1024 * 1024;
 
 /// What the client keeps of a stream.
@@ -81,7 +81,7 @@ impl Caller {
         let commands = std::mem::take(&mut state.commands);
         let abandoned = state.abandoned;
         if abandoned && state.closed.is_none() {
-            state.closed = Some(connection_lost("no handle is left"));
+            state.closed = Some(connection_lost("the client released the connection"));
         }
         drop(state);
         self.waiting.extend(commands);
@@ -286,9 +286,9 @@ impl Caller {
 
     fn on_goaway(&mut self, last: u32, code: ErrorCode, debug: &[u8]) {
         let why = if debug.is_empty() {
-            String::from("the server goes away")
+            String::from("the server sent GOAWAY")
         } else {
-            format!("the server goes away: {} (code {})", String::from_utf8_lossy(debug), code.0)
+            format!("the server sent GOAWAY: {} (code {})", String::from_utf8_lossy(debug), code.0)
         };
         let calm = code == ErrorCode::ENHANCE_YOUR_CALM && debug == b"too_many_pings";
         self.queue.state.lock().pinged_too_often |= calm;
@@ -371,7 +371,7 @@ impl Role for Caller {
 
     fn stream_fault(&mut self, id: u32, _code: ErrorCode) {
         if let Some(slot) = self.wire.streams.find(id) {
-            self.lose(slot, Status::new(Code::INTERNAL, "the server breaks the protocol"), false);
+            self.lose(slot, Status::new(Code::INTERNAL, "the server violated the HTTP/2 protocol"), false);
         }
     }
 

@@ -129,7 +129,7 @@ impl Calm {
         }
         match self.left.checked_sub(cost) {
             Some(left) => self.left = left,
-            None => return fatal(ErrorCode::ENHANCE_YOUR_CALM, "too many frames that do nothing"),
+            None => return fatal(ErrorCode::ENHANCE_YOUR_CALM, "too many frames that make no progress"),
         }
         Ok(())
     }

@@ -107,7 +107,7 @@ impl<T> Wire<T> {
             block = rest;
         }
         if header.stream.is_multiple_of(2) || (self.side == Side::Client && self.is_idle(header.stream)) {
-            return fatal(ErrorCode::PROTOCOL_ERROR, "HEADERS on a stream that cannot be");
+            return fatal(ErrorCode::PROTOCOL_ERROR, "HEADERS with an invalid stream ID");
         }
         let end_stream = header.has(flag::END_STREAM);
         if header.has(flag::END_HEADERS) {
@@ -125,7 +125,7 @@ impl<T> Wire<T> {
 
     fn on_continuation<'a>(&mut self, header: FrameHeader, payload: &[u8]) -> Result<Event<'a>, Fault> {
         let Some(mut block) = self.block.take() else {
-            return fatal(ErrorCode::PROTOCOL_ERROR, "CONTINUATION of nothing");
+            return fatal(ErrorCode::PROTOCOL_ERROR, "CONTINUATION without HEADERS");
         };
         block.frames += 1;
         block.bytes.extend_from_slice(payload);
@@ -166,7 +166,7 @@ impl<T> Wire<T> {
                 Target::Dropped
             }
             None if self.left_out.contains(&id) => {
-                return fatal(ErrorCode::PROTOCOL_ERROR, "HEADERS on a stream that was left out");
+                return fatal(ErrorCode::PROTOCOL_ERROR, "HEADERS on a skipped stream ID");
             }
             None => return fatal(ErrorCode::STREAM_CLOSED, "HEADERS on a closed stream"),
         };
@@ -185,7 +185,7 @@ impl<T> Wire<T> {
         let more = i64::from(frame::number(payload) & 0x7fff_ffff);
         if header.stream == 0 {
             if more == 0 {
-                return fatal(ErrorCode::PROTOCOL_ERROR, "WINDOW_UPDATE of nothing");
+                return fatal(ErrorCode::PROTOCOL_ERROR, "WINDOW_UPDATE with a zero increment");
             }
             self.send_window += more;
             if self.send_window > MAX_WINDOW {

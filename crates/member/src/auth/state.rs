@@ -46,7 +46,7 @@ pub fn check_name(name: &str) -> Result<(), Status> {
     match name.len() {
         0..=MOST_NAME_BYTES => Ok(()),
         len => {
-            let text = format!("etcdserver: a name of {len} bytes is too long, {MOST_NAME_BYTES} are allowed");
+            let text = format!("etcdserver: a name of {len} bytes is too long, the maximum is {MOST_NAME_BYTES}");
             Err(Status::new(Code::InvalidArgument, text))
         }
     }

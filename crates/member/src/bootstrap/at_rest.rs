@@ -99,7 +99,7 @@ impl AtRest {
         let index = entry.index.unwrap_or(0);
         let committed = Committed::of(entry).ok_or_else(|| ApplyError::Entry {
             index,
-            problem: "a kind of entry that no version of etcd writes".to_owned(),
+            problem: "an entry type that no version of etcd writes".to_owned(),
         })?;
         self.applier.apply(Duration::ZERO, &[committed], &mut self.outcome)?;
         let outcome = std::mem::take(&mut self.outcome);

@@ -22,10 +22,10 @@ pub(super) fn log(disk: &DynDisk, config: &Config, database: &Database) -> Resul
     let held = database.backend.consistent_index().0;
     if held > 0 {
         return refuse(format!(
-            "{} holds the effects of raft entries up to index {held}, but there is no log in {}: what was \
-             acknowledged after the database's last commit is lost with it. Bring the log back, or say with --wal-dir \
-             where it is; or restore from a snapshot (etcdutl snapshot restore --skip-hash-check takes a copy of this \
-             database as well) into a new data directory",
+            "{} has applied Raft entries up to index {held}, but there is no WAL in {}: writes acknowledged after the \
+             database's last commit would be lost. Put the WAL back, or point --wal-dir to it; or restore a snapshot \
+             into a new data directory (etcdutl snapshot restore --skip-hash-check also accepts a copy of this \
+             database)",
             config.db_path().display(),
             config.wal_dir().display(),
         ));
@@ -44,14 +44,15 @@ fn check_place(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
     let wal_dir = config.wal_dir();
     if holds_data(disk, &wal_dir)? {
         return refuse(format!(
-            "--wal-dir={}: the folder holds a member's data; give the log a folder of its own, or leave the flag out",
+            "--wal-dir={}: the directory holds a member's data; use a dedicated directory for the WAL, or omit the \
+             flag",
             wal_dir.display(),
         ));
     }
     let usual = config.usual_wal_dir();
     if wal_dir != usual && wal::exists(disk, &usual)? {
         return refuse(format!(
-            "--wal-dir={}: there is no log, but this member has one in {}: leave the flag out, or move the files",
+            "--wal-dir={}: there is no WAL, but this member has one in {}: omit the flag, or move the files",
             wal_dir.display(),
             usual.display(),
         ));
@@ -115,9 +116,9 @@ pub(super) fn finish(
     let members = first_members(config)?;
     if own_id(config, &members) != member || cluster_id(&members) != cluster {
         return refuse(format!(
-            "the log in {} is empty and was begun for member {member} of cluster {cluster}, which --name, \
-             --initial-cluster, --initial-cluster-token and --initial-cluster-state do not give: remove the data \
-             directory, or start with the flags it was begun with",
+            "the WAL in {} is empty and was created for member {member} of cluster {cluster}, which does not match \
+             --name, --initial-cluster, --initial-cluster-token and --initial-cluster-state: remove the data \
+             directory, or start with the original flags",
             config.wal_dir().display(),
         ));
     }

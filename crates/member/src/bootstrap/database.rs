@@ -87,8 +87,8 @@ pub(super) fn open(
         let held = opened.0.consistent_index().0;
         if held < wanted {
             return refuse(format!(
-                "the received database {} holds the effects of entries up to index {held} only, but the log continues \
-                 behind {wanted}: restore this member from a snapshot, or remove it from the cluster and add it again",
+                "the received database {} has applied entries only up to index {held}, but the WAL starts after index \
+                 {wanted}: restore this member from a snapshot, or remove it from the cluster and add it again",
                 path.display()
             ));
         }
@@ -108,9 +108,9 @@ fn newest_snapshot(disk: &DynDisk, config: &Config) -> Result<walpb::Snapshot, O
 fn missing_for_snapshot(db: &Path, received: &Path, index: u64) -> String {
     format!(
         "failed to recover v3 backend from snapshot: failed to find database snapshot file (snap: snapshot file \
-         doesn't exist): the log begins behind the disk snapshot at index {index}, and neither {} nor {} holds its \
-         content. Bring one of them back, restore a snapshot into a new data directory, or remove this member from \
-         its cluster and add it again",
+         doesn't exist): the WAL starts after the snapshot at index {index}, and neither {} nor {} holds that \
+         snapshot's data. Put one of them back, restore a snapshot into a new data directory, or remove this member \
+         from its cluster and add it again",
         db.display(),
         received.display()
     )

@@ -77,7 +77,7 @@ pub(super) fn first_members(config: &Config) -> Result<Vec<Member>, OpenError> {
         member.id = id::member_id(&member.peer_urls, &config.initial_cluster_token, None).0;
         if member.id == 0 {
             return refuse(format!(
-                "the peer URLs of {:?} give the member id 0: use others, or another token",
+                "the peer URLs of {:?} result in member ID 0: use other URLs, or another --initial-cluster-token",
                 member.name
             ));
         }
@@ -92,9 +92,9 @@ pub(super) fn check_not_bootstrapped(existing: &ExistingCluster, own: MemberId) 
     // A member without client URLs has not started yet.
     if known.is_some_and(|member| !member.client_urls.is_empty()) {
         return refuse(format!(
-            "member {own} has already been bootstrapped: the cluster runs and knows it, but its data directory is not \
-             here. Bring that back; or remove the member (etcdctl member remove {own}), add it again (etcdctl member \
-             add), and start it with what that prints"
+            "member {own} has already been bootstrapped: the running cluster knows it, but its data directory is \
+             missing. Put the directory back; or remove the member (etcdctl member remove {own}), add it again \
+             (etcdctl member add), and start it with the printed settings"
         ));
     }
     Ok(())
@@ -105,8 +105,8 @@ pub(super) fn own_place(config: &Config, existing: &ExistingCluster) -> Result<M
     let local = named(config)?;
     let invalid = |text: String| {
         OpenError::Refused(format!(
-            "error validating peerURLs {existing}: {text}. --initial-cluster has to name exactly the members of the \
-             running cluster (etcdctl member list), this one included: etcdctl member add prints it"
+            "error validating peerURLs {existing}: {text}. --initial-cluster must list exactly the members of the \
+             running cluster (etcdctl member list), including this one: etcdctl member add prints the value"
         ))
     };
     let mut running: Vec<&Member> = existing.members.iter().collect();
@@ -154,10 +154,10 @@ fn check_never_started(own: &Member) -> Result<(), OpenError> {
     }
     let id = own.id();
     refuse(format!(
-        "member {id} ({:?}) of the running cluster has been started before, but its data directory is not here: what \
-         it voted for and acknowledged is lost with it, so it cannot go on under this id. Bring the data directory \
-         back; or remove the member (etcdctl member remove {id}), add it again (etcdctl member add), and start it \
-         with what that prints",
+        "member {id} ({:?}) of the running cluster has been started before, but its data directory is missing: its \
+         votes and acknowledged entries are lost, so it cannot rejoin with this ID. Put the data directory back; or \
+         remove the member (etcdctl member remove {id}), add it again (etcdctl member add), and start it with the \
+         printed settings",
         own.name
     ))
 }

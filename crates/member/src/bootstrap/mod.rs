@@ -101,10 +101,10 @@ pub enum Note {
 impl std::fmt::Display for Note {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Note::Created => f.write_str("made a new log"),
+            Note::Created => f.write_str("created a new WAL"),
             Note::LogRepaired(repair) => write!(
                 f,
-                "repaired the log: {} ends at byte {} now, {} bytes that followed are kept in {} ({})",
+                "repaired the WAL: truncated {} at byte {}; the {} bytes after it are kept in {} ({})",
                 repair.file.display(),
                 repair.offset,
                 repair.lost_bytes,
@@ -112,17 +112,17 @@ impl std::fmt::Display for Note {
                 repair.reason
             ),
             Note::DatabaseSwapped { index } => write!(f, "Recovering from snapshot backend of raft index {index}"),
-            Note::Swept(path) => write!(f, "deleted a leftover: {}", path.display()),
-            Note::DatabaseMissing => f.write_str("there is no database: everything is applied again from the log"),
+            Note::Swept(path) => write!(f, "deleted a leftover file: {}", path.display()),
+            Note::DatabaseMissing => f.write_str("there is no database: rebuilding it by replaying the WAL"),
             Note::PromotedVoter(id) => {
-                write!(f, "member {id} is a voter, although the database says learner: corrected")
+                write!(f, "member {id} is a voter, but the database recorded it as a learner: corrected")
             }
             Note::ForcedNewCluster { kept, changed } => write!(
                 f,
-                "forced a new cluster: {kept} entries that were not known to be committed are kept, {changed} \
-                 membership changes are written"
+                "forced a new cluster: kept {kept} entries that were not known to be committed, and wrote {changed} \
+                 membership changes"
             ),
-            Note::KeysWithoutLease(count) => write!(f, "{count} keys name a lease that is not there"),
+            Note::KeysWithoutLease(count) => write!(f, "{count} keys are attached to a lease that does not exist"),
         }
     }
 }
@@ -149,7 +149,7 @@ pub enum OpenError {
     DatabaseLocked(PathBuf),
     /// `--force-new-cluster` would give these members up: whether they are gone has to be found out first. Nothing was
     /// written.
-    #[error("--force-new-cluster: the other members have to be asked first")]
+    #[error("--force-new-cluster: the other members must be checked for a leader first")]
     Others(ClusterId, Vec<Member>),
     /// The start is refused; the text says why and what to do.
     #[error("{0}")]
@@ -188,7 +188,7 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
     let mut log = Wal::open_with(disk, &config.wal_dir(), &snapshot, config.wal_options)?;
     notes.extend(log.repaired.take().map(Note::LogRepaired));
     let metadata =
-        Metadata::decode(log.metadata.clone()).map_err(|e| OpenError::Refused(format!("the log's metadata: {e}")))?;
+        Metadata::decode(log.metadata.clone()).map_err(|e| OpenError::Refused(format!("WAL metadata: {e}")))?;
     let member_id = MemberId(metadata.node_id.unwrap_or(0));
     let cluster_id = ClusterId(metadata.cluster_id.unwrap_or(0));
     if had_log && log.entries.is_empty() && log.hard_state.term.unwrap_or(0) == 0 {
@@ -333,8 +333,8 @@ fn prepare_folders(disk: &DynDisk, config: &Config, notes: &mut Vec<Note>) -> Re
         && disk.exists(&config.member_dir()).map_err(at(config.member_dir()))?
     {
         return refuse(format!(
-            "invalid datadir: both member and proxy directory exist. {} is what the v2 proxy of etcd 3.5 left: remove \
-             it",
+            "invalid datadir: both member and proxy directory exist. {} is left over from the v2 proxy of etcd 3.5: \
+             remove it",
             proxy.display()
         ));
     }

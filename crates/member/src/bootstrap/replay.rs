@@ -24,11 +24,10 @@ pub(super) fn check_complete(
     let held = database.backend.consistent_index().0;
     if held > last {
         return refuse(format!(
-            "{} holds the effects of raft entries up to index {held}, but the log in {} ends at index {last}: {} \
-             acknowledged entries are lost from it (cut, overwritten, or the directory is made of two different \
-             copies). A start would give the same indexes out again and silently drop what is written under them. \
-             Bring the right log back; or save this database ({}) and restore it into a new data directory with \
-             `etcdutl snapshot restore --skip-hash-check`",
+            "{} has applied Raft entries up to index {held}, but the WAL in {} ends at index {last}: {} acknowledged \
+             entries are lost from it (it was truncated or overwritten, or the directory mixes two different copies). \
+             Starting would reuse those indexes and silently drop new writes. Put the matching WAL back; or save this \
+             database ({}) and restore it into a new data directory with `etcdutl snapshot restore --skip-hash-check`",
             config.db_path().display(),
             config.wal_dir().display(),
             held - last,
@@ -74,8 +73,8 @@ fn check_own(config: &Config, members: &State, member: MemberId) -> Result<(), O
         return Ok(());
     };
     refuse(format!(
-        "--wal-dir={}: this is the log of member {member} (name {:?}, peer URLs {}), and there is no database of it \
-         in {}: give each member a folder of its own; or start that member with its own --name",
+        "--wal-dir={}: this is the WAL of member {member} (name {:?}, peer URLs {}), whose database is not in {}: give \
+         each member its own WAL directory, or start that member with its own --name",
         config.wal_dir().display(),
         found.name,
         found.peer_urls.join(", "),
@@ -86,8 +85,8 @@ fn check_own(config: &Config, members: &State, member: MemberId) -> Result<(), O
 pub(super) fn check_not_removed(members: &State, member: MemberId) -> Result<(), OpenError> {
     if members.removed.contains(&member.0) {
         return refuse(format!(
-            "member {member} has been permanently removed from the cluster: an id is never used again. To take part \
-             again it has to be added anew (etcdctl member add) and started with an empty data directory"
+            "member {member} has been permanently removed from the cluster, and member IDs are never reused. To \
+             rejoin, add it again (etcdctl member add) and start it with an empty data directory"
         ));
     }
     Ok(())
@@ -131,6 +130,6 @@ pub fn carry_on(state: &mut State, entries: &[raftpb::Entry], held: u64, max_lea
 fn check_request(index: u64, data: bytes::Bytes) -> Result<(), OpenError> {
     match request::decode(data) {
         Ok(_) => Ok(()),
-        Err(error) => refuse(format!("entry {index} of the log: {error}")),
+        Err(error) => refuse(format!("WAL entry {index}: {error}")),
     }
 }

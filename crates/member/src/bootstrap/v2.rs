@@ -96,9 +96,9 @@ fn check_equal(config: &Config, v2: &State, v3: &State) -> Result<(), OpenError>
             .join(", ")
     };
     refuse(format!(
-        "{}: the database has the members {}, but the v2 store, which counts for etcd 3.5, has {}. Versions of 3.5 \
-         before 3.5.26 left such databases; members that start on them may disagree about what a majority is. Start \
-         every member once with etcd 3.5.26 or a later 3.5, which mends them, and stop it cleanly",
+        "{}: the database has the members {}, but the v2 store, which is authoritative in etcd 3.5, has {}. Releases \
+         of 3.5 before 3.5.26 can cause this; members that start on such databases may disagree about the quorum. To \
+         fix it, start every member once with etcd 3.5.26 or a later 3.5, and stop it cleanly",
         config.db_path().display(),
         list(v3),
         list(v2),

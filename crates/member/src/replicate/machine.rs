@@ -313,8 +313,8 @@ impl Replicator {
                 && !removed
             {
                 effects.push(Effect::Stop(format!(
-                    "consensus can't follow a change of the membership that was applied: {error}. If no other member \
-                     serves, start this one with --force-new-cluster: it keeps its data"
+                    "Raft rejected a membership change that was already applied: {error}. If no other member is \
+                     serving, start this one with --force-new-cluster: it keeps its data"
                 )));
             }
         }
@@ -456,7 +456,9 @@ impl Replicator {
         }
         // Raft reads its entries from here only when it has heard that they are durable; until then it has its own.
         if let Err(error) = storage.append(&request.entries) {
-            effects.push(Effect::Stop(format!("raft writes entries that do not follow the log: {error}")));
+            effects.push(Effect::Stop(format!(
+                "Raft appended entries that do not continue the Raft log: {error}"
+            )));
             return;
         }
         self.backlog.append(&request.entries);
@@ -472,7 +474,7 @@ impl Replicator {
         for entry in &request.entries {
             let Some(kind) = entry_kind(entry) else {
                 effects.push(Effect::Stop(format!(
-                    "entry {} of the log has type {}, which no version of etcd proposes",
+                    "entry {} of the Raft log has type {}, which no version of etcd proposes",
                     entry.index.unwrap_or(0),
                     entry.r#type.unwrap_or(0)
                 )));

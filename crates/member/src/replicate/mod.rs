@@ -282,9 +282,9 @@ pub struct Start {
 /// Why a member cannot start to replicate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StartError {
-    #[error("the log's hard state commits index {commit}, but the log ends at {last}")]
+    #[error("the WAL's hard state commits index {commit}, but the WAL ends at {last}")]
     CommitBeyondLog { commit: u64, last: u64 },
-    #[error("entry {index} of the log has type {kind}, which no version of etcd proposes")]
+    #[error("entry {index} of the WAL has type {kind}, which no version of etcd proposes")]
     UnknownEntryType { index: u64, kind: i32 },
     #[error("raft: {0}")]
     Raft(String),

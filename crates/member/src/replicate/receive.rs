@@ -14,14 +14,14 @@ use super::entries::entry_kind;
 use super::{Effect, Effects, Replicator};
 
 const OF_ITSELF: &str =
-    "it claims to come from this very member: a copy of the data directory may be running elsewhere";
+    "it carries this member's own ID as its sender: a copy of the data directory may be running elsewhere";
 const SECOND_LEADER: &str =
-    "it claims to lead a term that has another leader: a member's disk may have been put back to an older state";
+    "it claims to lead a term that has another leader: a member's disk may have been rolled back";
 const UNKNOWN_ENTRY: &str = "it proposes an entry of a type that no version of etcd uses";
-const LOCAL: &str = "it is of a type that never leaves a member";
+const LOCAL: &str = "its type is local to a member and is never sent to peers";
 const MALFORMED: &str = "it is malformed";
 const BEYOND_LOG: &str = "it acknowledges entries that this leader does not have: one of the two disks may have been \
-                          put back to an older state";
+                          rolled back";
 
 impl Replicator {
     pub(super) fn take_message(&mut self, mut message: Message, effects: &mut Effects) {
@@ -126,11 +126,11 @@ impl Replicator {
 /// Which of the two histories counts, nobody here can know; so nothing may be deleted.
 fn advice(error: StepError, member: MemberId) -> String {
     format!(
-        "{error}. This member and its leader do not agree on what the cluster has committed: a disk has lost \
-         something, or was put back to an older state. Delete nothing: keep a copy of each member's data directory, \
-         since one of them may hold what the others have lost. To go on with what the others have, remove this member \
-         (etcdctl member remove {member}), add it again (etcdctl member add), and start it with \
-         --initial-cluster-state=existing and a new, empty data directory. To go on with what this member has, stop \
+        "{error}. This member and its leader do not agree on what the cluster has committed: a disk has lost data or \
+         was rolled back. Delete nothing: keep a copy of each member's data directory, since one of them may hold \
+         writes that the others have lost. To continue with the other members' data, remove this member (etcdctl \
+         member remove {member}), add it again (etcdctl member add), and start it with \
+         --initial-cluster-state=existing and a new, empty data directory. To continue with this member's data, stop \
          the others, start it with --force-new-cluster, and add them again in the same way"
     )
 }

@@ -34,8 +34,7 @@ pub enum ReceiveError {
     #[error("{}: {error}", path.display())]
     Swap { path: PathBuf, error: std::io::Error },
     #[error(
-        "the received database holds the effects of entries up to index {held} only, and not up to the snapshot's \
-         index {index}"
+        "the received database has applied entries only up to index {held}, not up to the snapshot's index {index}"
     )]
     Behind { index: u64, held: u64 },
     #[error("{0}")]

@@ -19,7 +19,7 @@ use crate::cluster::{self, LoadError};
 pub enum SendError {
     #[error(transparent)]
     Membership(#[from] LoadError),
-    #[error("the database holds the effects of no entry yet")]
+    #[error("the database has not applied any entry yet")]
     Empty,
 }
 

@@ -185,7 +185,7 @@ fn one_who_joins_waits_for_the_leader() {
     begins.join_existing = false;
     match open(&disk, &begins) {
         Err(OpenError::Refused(text)) => {
-            assert!(text.contains("is empty and was begun for member 19aba25cdba0ab17"), "{text}")
+            assert!(text.contains("is empty and was created for member 19aba25cdba0ab17"), "{text}")
         }
         _ => panic!("the log of one who joined became that of a first member"),
     }

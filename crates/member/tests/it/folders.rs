@@ -89,7 +89,7 @@ fn a_folder_with_a_members_data_is_refused() {
             .and_then(|node| node.stop().map_err(|stopped| stopped.0))
             .expect("a neighbour");
         let text = refusal(&disk.dyn_disk(), &member("m1", Some(folder)));
-        assert!(text.contains(folder) && text.contains("a folder of its own"), "{text}");
+        assert!(text.contains(folder) && text.contains("a dedicated directory"), "{text}");
         assert!(disk.exists(Path::new("/m2/member/snap/db")).expect("looks"));
         Node::start(&disk.dyn_disk(), &member("m1", None), 1).expect("starts without the flag");
         Node::start(&disk.dyn_disk(), &member("m2", None), 1).expect("the neighbour, too");
@@ -107,7 +107,7 @@ fn two_members_never_share_a_log() {
     node.stop().expect("stops");
     for _ in 0..2 {
         let text = refusal(&disk, &second);
-        assert!(text.contains("the log of member") && text.contains("\"m1\""), "{text}");
+        assert!(text.contains("the WAL of member") && text.contains("\"m1\""), "{text}");
     }
     assert!(holds(&Node::start(&disk, &first, 2).expect("starts again"), "k"));
 }
@@ -138,7 +138,7 @@ fn a_log_is_found_where_it_is_or_asked_for() {
     assert!(holds(&Node::start(&disk, &outside, 2).expect("starts there"), "k"));
     let text = refusal(&disk, &inside);
     assert!(
-        text.contains("there is no log in /m1/member/wal") && text.contains("--wal-dir"),
+        text.contains("there is no WAL in /m1/member/wal") && text.contains("--wal-dir"),
         "{text}"
     );
 }
