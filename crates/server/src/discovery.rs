@@ -11,12 +11,12 @@ use api::pb::mvccpb::KeyValue;
 use api::{Code, Error, Status};
 use client::{Client, Options, Watch};
 use member::cluster::id::member_id;
+use net::tls::{TlsSettings, Trust};
+use net::upstream::{self, UpstreamError};
 use telemetry::log::{self, Field, error_field, field};
 
 use crate::config::startup::Prepared;
 use crate::config::{Config, InitialCluster};
-use crate::tls::{TlsSettings, Trust};
-use crate::upstream::{self, UpstreamError};
 
 /// The pause after a failure doubles up to 2^3 s. (Up to 2^8 s in etcd, which so sleeps for minutes while the others
 /// wait for it.)

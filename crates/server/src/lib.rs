@@ -1,6 +1,5 @@
 //! The shell of the server: flags, listeners, threads, gRPC, HTTP and metrics around the core crates.
 
-pub mod accept;
 pub mod auth;
 mod backup;
 pub mod config;
@@ -21,14 +20,13 @@ mod report;
 pub mod run;
 pub mod serve;
 pub mod threads;
-pub mod tls;
 mod tracing;
 mod traffic;
 mod upkeep;
-pub mod upstream;
 
 use backend::BackendError;
 use member::bootstrap::OpenError;
+pub use net::{accept, tls, upstream};
 pub use telemetry::{log, metrics};
 
 /// Runs the server with these arguments (its own name first) and variables; the exit status.

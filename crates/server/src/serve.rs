@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use net::accept::{self, Admission, Arrival, Listener, Places, Stream};
 use telemetry::log::{self, error_field};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{mpsc, watch};
 
-use crate::accept::{self, Admission, Arrival, Listener, Places, Stream};
 use crate::grpc::Services;
 use crate::http::{Doors, Peer, Site};
 use crate::threads;

@@ -5,8 +5,8 @@
 
 use super::startup::{Refusal, start};
 use super::{Config, Exit};
-use crate::tls::{self, ClientTls, ServerTls, TlsSettings, Trust};
 use compat::url::Url;
+use net::tls::{self, ClientTls, ServerTls, TlsSettings, Trust};
 use std::sync::Arc;
 use telemetry::log::{self, Level, error_field, field};
 
@@ -149,6 +149,44 @@ fn warn_ignored(url: &Url, tls: &TlsSettings) {
             "scheme is http or unix while --client-cert-auth is enabled; ignoring client cert auth for this URL",
             &[log::display("client-url", url)],
         );
+    }
+}
+
+impl tls::TlsFlags for Config {
+    fn client_tls(&self) -> TlsSettings {
+        TlsSettings {
+            cert_file: self.cert_file.clone(),
+            key_file: self.key_file.clone(),
+            client_cert_file: self.client_cert_file.clone(),
+            client_key_file: self.client_key_file.clone(),
+            trusted_ca_file: self.trusted_ca_file.clone(),
+            client_cert_auth: self.client_cert_auth,
+            crl_file: self.client_crl_file.clone(),
+            allowed_hostnames: self.client_cert_allowed_hostname.clone(),
+            allowed_common_names: self.client_cert_allowed_cn.clone(),
+            server_name: String::new(),
+            cipher_suites: self.cipher_suites.clone(),
+            min_version: self.tls_min_version.clone(),
+            max_version: self.tls_max_version.clone(),
+        }
+    }
+
+    fn peer_tls(&self) -> TlsSettings {
+        TlsSettings {
+            cert_file: self.peer_cert_file.clone(),
+            key_file: self.peer_key_file.clone(),
+            client_cert_file: self.peer_client_cert_file.clone(),
+            client_key_file: self.peer_client_key_file.clone(),
+            trusted_ca_file: self.peer_trusted_ca_file.clone(),
+            client_cert_auth: self.peer_client_cert_auth,
+            crl_file: self.peer_crl_file.clone(),
+            allowed_hostnames: self.peer_cert_allowed_hostname.clone(),
+            allowed_common_names: self.peer_cert_allowed_cn.clone(),
+            server_name: String::new(),
+            cipher_suites: self.cipher_suites.clone(),
+            min_version: self.tls_min_version.clone(),
+            max_version: self.tls_max_version.clone(),
+        }
     }
 }
 

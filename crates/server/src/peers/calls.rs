@@ -11,13 +11,13 @@ use bytes::Bytes;
 use compat::url::{self, Url};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use member::cluster::{Member, Version};
+use net::dial::Dialler;
+use net::fetch::{Answer, Call, CallError, Client};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use super::CLUSTER_ID;
-use super::client::{Answer, Call, CallError, Client};
-use super::dial::Dialler;
 use super::renewals::Renewals;
 
 pub(super) const PROTOBUF: &str = "application/protobuf";

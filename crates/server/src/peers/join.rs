@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use api::MemberId;
 use member::bootstrap::ExistingCluster;
 use member::cluster::{Member, Version};
+use net::fetch::CallError;
 use telemetry::log::{self, error_field, field};
 
 use super::calls::{Peers, RemoteCluster, RemoteVersions};
-use super::client::CallError;
 use crate::config::{Config, InitialCluster};
 
 /// How long a member may take to answer one who begins a cluster.

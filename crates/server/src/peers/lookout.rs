@@ -14,12 +14,12 @@ use std::time::Duration;
 
 use api::MemberId;
 use member::cluster::Member;
+use net::fetch::CallError;
 use parking_lot::Mutex;
 use peer::{PeerUrl, Reception};
 use telemetry::log::{self, field};
 use tokio::sync::Notify;
 
-use super::client::CallError;
 use super::who::{Own, Who};
 use crate::node::Node;
 

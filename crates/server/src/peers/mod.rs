@@ -5,8 +5,6 @@
 
 pub mod beside;
 mod calls;
-mod client;
-mod dial;
 pub mod join;
 pub mod lookout;
 mod member;
@@ -17,9 +15,9 @@ mod tests;
 mod who;
 
 pub use calls::{Forwarded, Peers, Promotion, RemoteCluster, RemoteHash, RemoteHeader, RemoteVersions};
-pub use client::{Call, CallError, Client as Fetcher};
-pub use dial::{BoxStream, Dialler, Stream};
 pub use member::NodeMember;
+pub use net::dial::{BoxStream, Dialler, Stream};
+pub use net::fetch::{Call, CallError, Client as Fetcher};
 pub use pages::{PeerMember, PeerPages};
 pub use who::{Own, Who};
 

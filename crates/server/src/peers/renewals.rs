@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use api::LeaseId;
 use http::StatusCode;
+use net::fetch::Call;
 use parking_lot::Mutex;
 use telemetry::log::{self, field};
 use tokio::sync::oneshot;
 
-use super::client::Call;
 use super::{Forwarded, Peers};
 
 pub(super) const PATH: &str = "/leases/batch";

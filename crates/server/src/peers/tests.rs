@@ -14,11 +14,11 @@ use bytes::Bytes;
 use http::{HeaderValue, StatusCode};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use net::fetch::{Answer, Call, Client};
+use net::tls::{TlsSettings, Trust};
 
-use super::client::{Answer, Call, Client};
 use super::*;
 use crate::http::{BoxFuture, Versions};
-use crate::tls::{TlsSettings, Trust};
 
 const LIMIT: Duration = Duration::from_secs(100);
 

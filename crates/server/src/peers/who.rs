@@ -8,10 +8,10 @@ use api::pb::raftpb::{self, MessageType};
 use api::{ClusterId, MemberId};
 use http::{HeaderValue, StatusCode};
 use member::cluster::{Member, Version};
+use net::fetch::{Call, CallError};
 use prost::Message;
 
 use super::calls::{PROTOBUF, Peers, RemoteCluster, cluster_header};
-use super::client::{Call, CallError};
 
 /// A page that is not there passes for that of an etcd of the second version.
 const OLDEST: Version = Version::new(3, 0, 0);

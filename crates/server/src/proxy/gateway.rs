@@ -13,12 +13,12 @@ use compat::cobra::Values;
 use compat::strconv::quote;
 use compat::url::split_host_port;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use net::accept::{self, Arrival, Listener, Places};
 use telemetry::log::{self, error_field, field};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
 use super::discover;
-use crate::accept::{self, Arrival, Listener, Places};
 use crate::config::{Exit, arguments, say};
 
 /// Where etcd listens when an endpoint does not say.

@@ -7,6 +7,11 @@ use std::time::Duration;
 use client::{Client, Options as ClientOptions};
 use compat::cobra::Values;
 use compat::url::{self, split_host_port};
+use net::accept::{Admission, Listener, Places};
+use net::dial::Dialler;
+use net::fetch::Client as Fetcher;
+use net::tls::{self, ServerTls, TlsSettings, Trust};
+use net::upstream;
 use telemetry::log::{self, Level, error_field, field};
 use telemetry::metrics::Metrics;
 use tokio::signal::unix::{SignalKind, signal};
@@ -19,13 +24,9 @@ use super::pages::Pages;
 use super::registry::Registry;
 use super::services::{Options, Services};
 use super::upstream::Upstream;
-use crate::accept::{Admission, Listener, Places};
 use crate::config::{Exit, check_tls_versions, tls_version};
 use crate::http::Doors;
-use crate::peers::{Dialler, Fetcher};
 use crate::serve::{Door, Workers};
-use crate::tls::{self, ServerTls, TlsSettings, Trust};
-use crate::upstream;
 
 const DIAL_LIMIT: Duration = Duration::from_secs(5);
 /// How long open calls may take to end after SIGTERM.

@@ -18,9 +18,8 @@ use std::time::Duration;
 
 use client::srv::{self, Found, Resolver};
 use compat::cobra::Values;
+use net::tls::{ClientTls, TlsSettings, Trust};
 use telemetry::log::{self, error_field, field};
-
-use crate::tls::{ClientTls, TlsSettings, Trust};
 
 /// How long a discovered member may take to be reached.
 const REACH_LIMIT: Duration = Duration::from_secs(5);

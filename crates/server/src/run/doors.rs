@@ -4,18 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use compat::url::Url;
+use net::accept::{Admission, Places};
+use net::tls::ServerTls;
 use telemetry::log::{self, field};
 
 use super::RunError;
 use super::open::Listeners;
 use super::work::Working;
-use crate::accept::{Admission, Places};
 use crate::config::Config;
 use crate::grpc::Services;
 use crate::http::{Access, Http, Options};
 use crate::report::MemberPages;
 use crate::serve::{Door, Workers};
-use crate::tls::ServerTls;
 
 /// The doors, and the threads behind them.
 pub struct Doors {

@@ -5,12 +5,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use compat::url::Url;
 use member::bootstrap::{self, ExistingCluster, OpenError};
+use net::accept::{Listener, Places};
 use telemetry::log::{self, field};
 use world::os::{OsClock, OsDisk};
 use world::{Clock, DynDisk};
 
 use super::RunError;
-use crate::accept::{Listener, Places};
 use crate::config::Config;
 use crate::config::startup::Prepared;
 use crate::discovery;

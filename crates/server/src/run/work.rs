@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use compat::url::Url;
+use net::accept::Places;
 use peer::Transport;
 use telemetry::log::{self, field};
 use tokio::runtime::Handle;
@@ -14,7 +15,6 @@ use super::RunError;
 use super::assemble::Assembled;
 use super::doors::Doors;
 use super::open::Listeners;
-use crate::accept::Places;
 use crate::backup::{self, Backup};
 use crate::config::Config;
 use crate::config::startup::Prepared;

@@ -6,14 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use compat::url::Url;
 use http::{Request, Response, StatusCode};
+use net::accept::{self, Admission, Arrival, Listener, Places};
+use net::tls::ServerTls;
 use peer::{BoxFuture, RequestBody, Transport};
 use telemetry::log::{self, error_field, field};
 use tokio::sync::watch;
 
-use crate::accept::{self, Admission, Arrival, Listener, Places};
 use crate::http::Body;
 use crate::peers::PeerPages;
-use crate::tls::ServerTls;
 
 /// The longest request to a page: a lease's, with room to spare.
 const PAGE_REQUEST_LIMIT: usize = 1 << 20;

@@ -30,7 +30,7 @@ impl Connect for Connector {
             let url = url::parse(&to.to_string()).map_err(io::Error::other)?;
             // The transport tells the reason in its lines: it should be the one that people know.
             let stream = self.0.dial(&url).await;
-            let stream = stream.map_err(|error| io::Error::new(error.kind(), crate::tls::reason(&error)))?;
+            let stream = stream.map_err(|error| io::Error::new(error.kind(), net::tls::reason(&error)))?;
             Ok(Box::new(stream) as Box<dyn Io>)
         })
     }

@@ -20,7 +20,6 @@ pub(crate) use names::verify_holder;
 pub use reasons::reason;
 pub(crate) use sni::HelloFilter;
 
-use crate::config::Config;
 use certificates::{ReloadingCertificate, Stamp};
 use client::tls::{Authorities, FileError, Trusted};
 use compat::errno;
@@ -66,43 +65,21 @@ pub struct TlsSettings {
     pub max_version: String,
 }
 
+/// A configuration that holds the TLS flags.
+pub trait TlsFlags {
+    fn client_tls(&self) -> TlsSettings;
+    fn peer_tls(&self) -> TlsSettings;
+}
+
 impl TlsSettings {
-    /// Those of the client listeners.
-    pub fn client(config: &Config) -> TlsSettings {
-        TlsSettings {
-            cert_file: config.cert_file.clone(),
-            key_file: config.key_file.clone(),
-            client_cert_file: config.client_cert_file.clone(),
-            client_key_file: config.client_key_file.clone(),
-            trusted_ca_file: config.trusted_ca_file.clone(),
-            client_cert_auth: config.client_cert_auth,
-            crl_file: config.client_crl_file.clone(),
-            allowed_hostnames: config.client_cert_allowed_hostname.clone(),
-            allowed_common_names: config.client_cert_allowed_cn.clone(),
-            server_name: String::new(),
-            cipher_suites: config.cipher_suites.clone(),
-            min_version: config.tls_min_version.clone(),
-            max_version: config.tls_max_version.clone(),
-        }
+    /// The settings of the client listeners.
+    pub fn client(flags: &impl TlsFlags) -> TlsSettings {
+        flags.client_tls()
     }
 
-    /// Those of the peer listeners.
-    pub fn peer(config: &Config) -> TlsSettings {
-        TlsSettings {
-            cert_file: config.peer_cert_file.clone(),
-            key_file: config.peer_key_file.clone(),
-            client_cert_file: config.peer_client_cert_file.clone(),
-            client_key_file: config.peer_client_key_file.clone(),
-            trusted_ca_file: config.peer_trusted_ca_file.clone(),
-            client_cert_auth: config.peer_client_cert_auth,
-            crl_file: config.peer_crl_file.clone(),
-            allowed_hostnames: config.peer_cert_allowed_hostname.clone(),
-            allowed_common_names: config.peer_cert_allowed_cn.clone(),
-            server_name: String::new(),
-            cipher_suites: config.cipher_suites.clone(),
-            min_version: config.tls_min_version.clone(),
-            max_version: config.tls_max_version.clone(),
-        }
+    /// The settings of the peer listeners.
+    pub fn peer(flags: &impl TlsFlags) -> TlsSettings {
+        flags.peer_tls()
     }
 
     /// The same for members that sign their certificates themselves: no authority could vouch for any, so etcd asks for

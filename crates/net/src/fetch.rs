@@ -14,11 +14,11 @@ use compat::url::Url;
 use http::header::{self, HeaderValue};
 use http::{HeaderMap, Method, Request, StatusCode};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
+use http2::Body;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 
 use super::dial::Dialler;
-use crate::http::Body;
 
 /// The longest answer that is read: the keys of a lease can be many.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
