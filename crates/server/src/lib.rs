@@ -12,19 +12,26 @@ pub mod host {
 
     pub use crate::upkeep::files::warn_of_open_files;
 }
-pub mod http;
 pub mod node;
 pub mod peers;
 mod proxy;
 mod report;
 pub mod run;
-pub mod serve;
+pub mod serve {
+    //! The threads that serve client connections.
+
+    use crate::grpc::Services;
+
+    pub type Door<S = Services> = gateway::workers::Door<S>;
+    pub type Workers<S = Services> = gateway::workers::Workers<S>;
+}
 pub mod threads;
 mod tracing;
 mod traffic;
 mod upkeep;
 
 use backend::BackendError;
+pub use gateway as http;
 use member::bootstrap::OpenError;
 pub use net::{accept, tls, upstream};
 pub use telemetry::{log, metrics};

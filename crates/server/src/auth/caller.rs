@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use gateway::{Metadata, Peer};
 use member::admission::Origin;
 
-use crate::http::{Metadata, Peer};
 use crate::threads::Client;
 
 /// Who calls, by which door. Looks at nothing until it is asked.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use api::{Code, Status};
 use bytes::Bytes;
+use gateway::{BoxFuture, Call, Rpc};
 use http2::{Encoded, Reply, Route};
 use tokio::sync::mpsc;
 
@@ -12,7 +13,6 @@ use super::status::from_transport;
 use super::streams::{Answers, Requests};
 use super::tally::Tally;
 use crate::auth::Caller;
-use crate::http::{BoxFuture, Call, Rpc};
 
 fn unknown(path: &str) -> Status {
     Status::new(Code::Unimplemented, format!("no method {path}"))

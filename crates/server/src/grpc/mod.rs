@@ -31,13 +31,13 @@ use prost::{Message, Name};
 
 use crate::auth::Caller;
 use crate::node::Node;
+pub use ::gateway::grpc::{count, route};
 use inner::Inner;
 pub use maintenance::storage_version;
 pub use member::methods::{Entry, METHODS, Method, Shape};
 use slow::{TracedStream, Watched};
 use status::to_transport;
 use streams::{Answers, Requests};
-pub use tally::count;
 
 /// All services of a member.
 #[derive(Clone)]
@@ -129,7 +129,7 @@ impl http2::Service for Services {
     }
 
     fn observe(&self, method: MethodId, event: CallEvent) {
-        tally::count(&self.node.metrics, method as usize, event);
+        count(&self.node.metrics, method as usize, event);
     }
 }
 
@@ -208,30 +208,6 @@ async fn for_users(
 ) -> Result<Encoded, Status> {
     node.require_user(&caller).await?;
     answer.await
-}
-
-/// Where a path leads, by the one list of methods.
-pub fn route(service: &str, method: &str) -> Route {
-    let mut known_service = false;
-    for (number, entry) in METHODS.iter().enumerate() {
-        if entry.service != service {
-            continue;
-        }
-        known_service = true;
-        if entry.name == method {
-            let number = number as MethodId;
-            return if entry.shape.streaming() {
-                Route::Stream(number)
-            } else {
-                Route::Unary(number)
-            };
-        }
-    }
-    if known_service {
-        Route::UnknownMethod
-    } else {
-        Route::UnknownService
-    }
 }
 
 async fn serve_stream(

@@ -5,25 +5,9 @@ use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 use std::time::Instant;
 
 use api::{Code, Status};
+use gateway::grpc::count;
 use http2::CallEvent;
 use telemetry::metrics::Metrics;
-
-/// Counts what happens to a call of any door.
-pub fn count(metrics: &Metrics, number: usize, event: CallEvent) {
-    let counters = metrics.grpc.at(number);
-    match event {
-        CallEvent::Started => counters.started(),
-        CallEvent::Received { bytes } => {
-            counters.received();
-            metrics.network_client_grpc_received_bytes_total.add(bytes as u64);
-        }
-        CallEvent::Sent { bytes } => {
-            counters.sent();
-            metrics.network_client_grpc_sent_bytes_total.add(bytes as u64);
-        }
-        CallEvent::Handled { code, took } => counters.handled(Code::from_number(u32::from(code)), took),
-    }
-}
 
 /// A call under way; it has ended when this is dropped.
 pub struct Tally {

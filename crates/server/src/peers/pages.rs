@@ -9,6 +9,7 @@ use api::pb::etcdserverpb as pb;
 use api::pb::leasepb;
 use api::{ClusterId, LeaseId, MemberId};
 use bytes::{Bytes, BytesMut};
+use gateway::{Body, BoxFuture, Versions, answer, version_json};
 use host::failpoint;
 use http::header::{self, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
@@ -19,7 +20,6 @@ use serde::Deserialize;
 
 use super::calls::{Promotion, RemoteHash};
 use super::{CLUSTER_ID, renewals};
-use crate::http::{Body, BoxFuture, Versions, answer, version_json};
 
 /// The longest request to `/leases`.
 const MAX_LEASE_BYTES: usize = 64 << 10;

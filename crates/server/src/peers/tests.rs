@@ -11,6 +11,7 @@ use ::member::lessor::LeaseError;
 use api::pb::etcdserverpb as pb;
 use api::{ClusterId, LeaseId, MemberId};
 use bytes::Bytes;
+use gateway::{BoxFuture, Versions};
 use http::{HeaderValue, StatusCode};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -18,7 +19,6 @@ use net::fetch::{Answer, Call, Client};
 use net::tls::{TlsSettings, Trust};
 
 use super::*;
-use crate::http::{BoxFuture, Versions};
 
 const LIMIT: Duration = Duration::from_secs(100);
 
@@ -132,7 +132,7 @@ async fn serve(member: Fake) -> (String, Arc<AtomicUsize>) {
                     *request.uri_mut() = http::Uri::from_static("/unknown");
                 }
                 let pages = pages.clone();
-                async move { Ok::<_, Infallible>(pages.handle(request.map(crate::http::serve::body)).await) }
+                async move { Ok::<_, Infallible>(pages.handle(request.map(gateway::serve::body)).await) }
             });
             tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(socket), service));
         }

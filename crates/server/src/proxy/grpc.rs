@@ -7,6 +7,8 @@ use std::time::Duration;
 use client::{Client, Options as ClientOptions};
 use compat::cobra::Values;
 use compat::url::{self, split_host_port};
+use gateway::Doors;
+use gateway::workers::{Door, Workers};
 use net::accept::{Admission, Listener, Places};
 use net::dial::Dialler;
 use net::fetch::Client as Fetcher;
@@ -25,8 +27,6 @@ use super::registry::Registry;
 use super::services::{Options, Services};
 use super::upstream::Upstream;
 use crate::config::{Exit, check_tls_versions, tls_version};
-use crate::http::Doors;
-use crate::serve::{Door, Workers};
 
 const DIAL_LIMIT: Duration = Duration::from_secs(5);
 /// How long open calls may take to end after SIGTERM.

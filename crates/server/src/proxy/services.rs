@@ -8,6 +8,7 @@ use api::Code;
 use api::pb::etcdserverpb::request_op::Request;
 use api::pb::etcdserverpb::{MemberListResponse, RangeRequest, RangeResponse};
 use bytes::Bytes;
+use gateway::grpc::{count, route};
 use http2::{BoxFuture, CallEvent, Context, Encoded, MessageReceiver, MessageSender, MethodId, Reply, Route, Status};
 use member::methods::{METHODS, Method};
 use prost::{DecodeError, Message};
@@ -20,7 +21,6 @@ use super::namespace::operation;
 use super::registry::Registry;
 use super::upstream::{Upstream, malformed, path, refused, transport};
 use super::watch::Watches;
-use crate::grpc::{count, route};
 
 /// What the flags ask for.
 pub struct Options {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use api::pb::etcdserverpb::{AlarmType, RangeRequest};
 use api::{MemberId, Status};
 use bytes::Bytes;
+use gateway::{Alarm, BoxFuture, Pages, Versions};
 
 use crate::grpc::storage_version;
-use crate::http::{Alarm, BoxFuture, Pages, Versions};
 use crate::node::Node;
 
 /// The pages' view of a node.
@@ -22,6 +22,10 @@ impl MemberPages {
 }
 
 impl Pages for MemberPages {
+    fn command_line(&self) -> Vec<String> {
+        crate::config::shown_arguments(crate::config::arguments().into_iter())
+    }
+
     fn versions(&self) -> Versions {
         let storage = storage_version(&self.node);
         Versions {

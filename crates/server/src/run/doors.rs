@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use compat::url::Url;
+use gateway::{Access, Http, Options};
 use net::accept::{Admission, Places};
 use net::tls::ServerTls;
 use telemetry::log::{self, field};
@@ -13,7 +14,6 @@ use super::open::Listeners;
 use super::work::Working;
 use crate::config::Config;
 use crate::grpc::Services;
-use crate::http::{Access, Http, Options};
 use crate::report::MemberPages;
 use crate::serve::{Door, Workers};
 
@@ -33,7 +33,8 @@ impl Doors {
     pub fn new(member: &Working, places: Places) -> Result<Doors, RunError> {
         let (node, config) = (&member.node, &member.prepared.config);
         let cores = host::workers();
-        let workers = Workers::start(cores, node.leaving.subscribe())?;
+        let workers =
+            Workers::start_with(cores, node.leaving.subscribe(), || drop(tokio::spawn(crate::threads::hand_out())))?;
         for runtime in workers.runtimes() {
             node.metrics.watch_runtime(runtime.clone());
         }
@@ -43,7 +44,7 @@ impl Doors {
         let usual = Door {
             services,
             http,
-            doors: crate::http::Doors::Client,
+            doors: gateway::Doors::Client,
             pages: config.listen_client_http_urls.is_empty(),
             admission: Admission::of_clients(None),
             config: Arc::new(transport_config(config)),
@@ -69,7 +70,7 @@ impl Doors {
             log::info("serving metrics", &[field("address", url.to_string())]);
             let door = Door {
                 admission: Admission::of_clients(self.tls.clone().filter(|_| url.is_secure())),
-                doors: crate::http::Doors::Metrics,
+                doors: gateway::Doors::Metrics,
                 pages: true,
                 config: self.without_grpc.clone(),
                 ..self.usual.clone()

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use compat::url::Url;
+use gateway::Body;
 use http::{Request, Response, StatusCode};
 use net::accept::{self, Admission, Arrival, Listener, Places};
 use net::tls::ServerTls;
@@ -12,7 +13,6 @@ use peer::{BoxFuture, RequestBody, Transport};
 use telemetry::log::{self, error_field, field};
 use tokio::sync::watch;
 
-use crate::http::Body;
 use crate::peers::PeerPages;
 
 /// The longest request to a page: a lease's, with room to spare.

@@ -6,10 +6,11 @@
 //! types.
 
 mod access;
-pub(crate) mod answer;
+pub mod answer;
 mod body;
 mod gateway;
-pub(crate) mod health;
+pub mod grpc;
+pub mod health;
 mod long;
 mod pages;
 #[cfg(test)]
@@ -23,9 +24,10 @@ mod tests;
 mod timeout;
 mod turn;
 mod websocket;
+pub mod workers;
 
 pub use access::Access;
-pub(crate) use pages::profile;
+pub use pages::profile;
 pub use pages::version_json;
 pub use seam::{Alarm, BoxFuture, Call, Metadata, Pages, Rpc, Versions};
 

@@ -14,16 +14,14 @@ use telemetry::log::{self, error_field};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{mpsc, watch};
 
-use crate::grpc::Services;
-use crate::http::{Doors, Peer, Site};
-use crate::threads;
+use crate::{Doors, Peer, Site};
 
 /// Less than any time-out of a request.
 const NEAR_TIMER: Duration = Duration::from_secs(1);
 
 /// What a listener serves.
 #[derive(Clone)]
-pub struct Door<S = Services> {
+pub struct Door<S> {
     pub services: Arc<S>,
     pub http: Arc<dyn Site>,
     pub doors: Doors,
@@ -40,7 +38,7 @@ struct Arrived<S> {
 
 /// The threads that serve connections.
 #[derive(Clone)]
-pub struct Workers<S = Services> {
+pub struct Workers<S> {
     queues: Arc<[mpsc::UnboundedSender<Arrived<S>>]>,
     next: Arc<AtomicUsize>,
     shutdown: watch::Receiver<bool>,
@@ -54,6 +52,14 @@ impl<S: http2::Service + Clone> Workers<S> {
     /// # Errors
     /// When a thread or its runtime cannot be made.
     pub fn start(count: usize, shutdown: watch::Receiver<bool>) -> io::Result<Workers<S>> {
+        Workers::start_with(count, shutdown, || ())
+    }
+
+    /// As [`Workers::start`]. Each thread first calls `on_start` inside its runtime.
+    ///
+    /// # Errors
+    /// When a thread or its runtime cannot be made.
+    pub fn start_with(count: usize, shutdown: watch::Receiver<bool>, on_start: fn()) -> io::Result<Workers<S>> {
         let open = Arc::new(AtomicUsize::new(0));
         let (mut queues, mut runtimes) = (Vec::new(), Vec::new());
         for number in 0..count {
@@ -67,7 +73,7 @@ impl<S: http2::Service + Clone> Workers<S> {
             std::thread::Builder::new().name(format!("net-{number}")).spawn(move || {
                 runtime.block_on(async move {
                     tokio::spawn(keep_a_timer_near());
-                    tokio::spawn(threads::hand_out());
+                    on_start();
                     while let Some(arrived) = arrivals.recv().await {
                         let (shutdown, open) = (shutdown.clone(), Open::new(&open));
                         tokio::spawn(async move {
@@ -180,7 +186,7 @@ async fn serve<S: http2::Service>(arrived: Arrived<S>, mut shutdown: watch::Rece
         return Ok(());
     }
     if door.pages {
-        return crate::http::serve::connection(door.http, door.doors, peer, stream, shutdown).await;
+        return crate::serve::connection(door.http, door.doors, peer, stream, shutdown).await;
     }
     Ok(())
 }
@@ -205,14 +211,14 @@ impl http2::HttpHandler for PagesOverHttp2 {
     fn call(
         &self,
         connection: &http2::Connection,
-        request: ::http::Request<http2::Body>,
-    ) -> http2::BoxFuture<::http::Response<http2::Body>> {
+        request: http::Request<http2::Body>,
+    ) -> http2::BoxFuture<http::Response<http2::Body>> {
         let peer = connection.downcast_ref::<Peer>().cloned().unwrap_or_default();
         let (http, doors, shown) = (self.http.clone(), self.doors, self.shown);
         Box::pin(async move {
             if !shown {
-                let mut missing = ::http::Response::new(http2::Body::empty());
-                *missing.status_mut() = ::http::StatusCode::UNSUPPORTED_MEDIA_TYPE;
+                let mut missing = http::Response::new(http2::Body::empty());
+                *missing.status_mut() = http::StatusCode::UNSUPPORTED_MEDIA_TYPE;
                 return missing;
             }
             http.handle(doors, peer, request).await

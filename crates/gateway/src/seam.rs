@@ -114,8 +114,8 @@ pub trait Pages: Send + Sync + 'static {
     fn read(&self, serializable: bool) -> BoxFuture<Result<(), String>>;
     /// The value of `raft.status` in `/debug/vars`: a JSON object.
     fn raft_status(&self) -> String;
-    /// The command line, for `/debug/vars`.
+    /// The command line, for `/debug/vars`. By default only the program's name: arguments may hold credentials.
     fn command_line(&self) -> Vec<String> {
-        crate::config::shown_arguments(std::env::args())
+        std::env::args().take(1).collect()
     }
 }

@@ -78,7 +78,7 @@ pub(super) async fn health(http: &Http, request: &Request<()>) -> Response<Body>
 }
 
 /// The answer of a health page: well, or why not.
-pub(crate) fn verdict(reason: Option<&str>) -> Response<Body> {
+pub fn verdict(reason: Option<&str>) -> Response<Body> {
     let mut json = format!("{{\"health\":\"{}\",\"reason\":", reason.is_none()).into_bytes();
     compat::protojson::encode_text(reason.unwrap_or_default(), compat::protojson::Escape::Html, &mut json);
     json.push(b'}');

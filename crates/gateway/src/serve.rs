@@ -132,8 +132,7 @@ impl Drop for Answer {
 }
 
 /// A request's body as it comes from hyper, for tests that serve by themselves.
-#[cfg(test)]
-pub(crate) fn body(incoming: Incoming) -> Body {
+pub fn body(incoming: Incoming) -> Body {
     Body::stream(FromHyper(incoming, Turn::new()))
 }
 

@@ -188,7 +188,7 @@ pub(super) fn trace(path: &str) -> Response<Body> {
 
 /// `/debug/pprof/...`: profiles of Go's runtime, which is not here. What collects them for a report gets profiles
 /// without samples; what wants to measure is told that it can't.
-pub(crate) fn profile(command_line: &[String], name: &str, request: &Request<()>) -> Response<Body> {
+pub fn profile(command_line: &[String], name: &str, request: &Request<()>) -> Response<Body> {
     let mut response = match name {
         "" => {
             let body = "<html><head><title>/debug/pprof/</title></head><body>\n<p>Quorate has no Go runtime, so the \

@@ -1,0 +1,47 @@
+//! Routing and metrics of gRPC calls, shared by the member and the gRPC proxy.
+
+use api::Code;
+use http2::{CallEvent, MethodId, Route};
+use member::methods::METHODS;
+use telemetry::metrics::Metrics;
+
+/// Where a path leads, by the one list of methods.
+pub fn route(service: &str, method: &str) -> Route {
+    let mut known_service = false;
+    for (number, entry) in METHODS.iter().enumerate() {
+        if entry.service != service {
+            continue;
+        }
+        known_service = true;
+        if entry.name == method {
+            let number = number as MethodId;
+            return if entry.shape.streaming() {
+                Route::Stream(number)
+            } else {
+                Route::Unary(number)
+            };
+        }
+    }
+    if known_service {
+        Route::UnknownMethod
+    } else {
+        Route::UnknownService
+    }
+}
+
+/// Counts an event of a call, over gRPC or the JSON gateway.
+pub fn count(metrics: &Metrics, number: usize, event: CallEvent) {
+    let counters = metrics.grpc.at(number);
+    match event {
+        CallEvent::Started => counters.started(),
+        CallEvent::Received { bytes } => {
+            counters.received();
+            metrics.network_client_grpc_received_bytes_total.add(bytes as u64);
+        }
+        CallEvent::Sent { bytes } => {
+            counters.sent();
+            metrics.network_client_grpc_sent_bytes_total.add(bytes as u64);
+        }
+        CallEvent::Handled { code, took } => counters.handled(Code::from_number(u32::from(code)), took),
+    }
+}
