@@ -108,12 +108,14 @@ fn settings_without_effect_are_told() {
         }
     }
     let mut code = String::new();
-    collect(&root().join("crates/server/src"), &mut code);
+    for name in ["config", "server"] {
+        collect(&root().join("crates").join(name).join("src"), &mut code);
+    }
     let used: BTreeSet<&str> = code
         .split('.')
         .map(|rest| rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default())
         .collect();
-    let settings = read("crates/server/src/config/settings.rs");
+    let settings = read("crates/config/src/settings.rs");
     let names = settings.lines().filter_map(|line| line.strip_prefix("    pub ")?.split_once(": "));
     let names: Vec<&str> = names.map(|(name, _)| name).filter(|name| !name.contains(' ')).collect();
     assert!(names.len() > 100, "the settings stand elsewhere");

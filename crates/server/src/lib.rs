@@ -2,8 +2,21 @@
 
 pub mod auth;
 mod backup;
-pub mod config;
-pub mod discovery;
+pub mod config {
+    //! The configuration of `etcd` and of its subcommands.
+
+    pub use ::config::*;
+
+    pub use crate::proxy::commands as subcommands;
+
+    /// Runs a subcommand to its end, or else reads the member's configuration.
+    ///
+    /// # Errors
+    /// The exit status if there is no member to run. The reason has been printed or logged.
+    pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Config, Exit> {
+        subcommands::run(arguments).map_or_else(|| ::config::load(arguments, environment), Err)
+    }
+}
 pub mod grpc;
 pub mod host {
     //! The process and its host.
@@ -30,6 +43,7 @@ mod tracing;
 mod traffic;
 mod upkeep;
 
+pub use ::config::discovery;
 use backend::BackendError;
 pub use gateway as http;
 use member::bootstrap::OpenError;

@@ -10,13 +10,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use api::pb::etcdserverpb::InternalAuthenticateRequest;
 use api::{Error, Status};
+use config::Config;
+use config::startup::Refusal;
 use member::apply::Response;
 use member::auth::{Asker, Auth, AuthAnswer, ROOT, password};
 use member::propose::Body;
 use telemetry::log::{self, field};
 
-use crate::config::Config;
-use crate::config::startup::Refusal;
 use crate::node::{Node, encode};
 pub use caller::Caller;
 use jwt::Jwt;

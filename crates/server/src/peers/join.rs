@@ -6,13 +6,13 @@
 use std::time::{Duration, Instant};
 
 use api::MemberId;
+use config::{Config, InitialCluster};
 use member::bootstrap::ExistingCluster;
 use member::cluster::{Member, Version};
 use net::fetch::CallError;
 use telemetry::log::{self, error_field, field};
 
 use super::calls::{Peers, RemoteCluster, RemoteVersions};
-use crate::config::{Config, InitialCluster};
 
 /// How long a member may take to answer one who begins a cluster.
 const NEW_LIMIT: Duration = Duration::from_secs(1);
@@ -86,10 +86,10 @@ async fn fetch(peers: &Peers, urls: &[String], limit: Duration, tell: bool) -> R
 
 /// Bootstrap compares URLs as texts: where names resolve to what the flag says, they are written as the flag has them.
 fn named_as_configured(cluster: RemoteCluster, initial: &InitialCluster) -> ExistingCluster {
-    let deadline = Instant::now() + crate::config::RESOLVE_DEADLINE;
+    let deadline = Instant::now() + config::RESOLVE_DEADLINE;
     let mut members = cluster.members;
     for member in &mut members {
-        if let Some(urls) = initial.same_urls(&member.peer_urls, deadline, crate::config::log_resolving) {
+        if let Some(urls) = initial.same_urls(&member.peer_urls, deadline, config::log_resolving) {
             member.peer_urls = urls;
         }
     }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use compat::cobra::Values;
 use compat::strconv::quote;
 use compat::url::split_host_port;
+use config::{Exit, arguments, say};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use net::accept::{self, Arrival, Listener, Places};
 use telemetry::log::{self, error_field, field};
@@ -19,7 +20,6 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 
 use super::discover;
-use crate::config::{Exit, arguments, say};
 
 /// Where etcd listens when an endpoint does not say.
 const DEFAULT_PORT: &str = "2379";

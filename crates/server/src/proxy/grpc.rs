@@ -7,6 +7,7 @@ use std::time::Duration;
 use client::{Client, Options as ClientOptions};
 use compat::cobra::Values;
 use compat::url::{self, split_host_port};
+use config::{Exit, check_tls_versions, tls_version};
 use gateway::Doors;
 use gateway::workers::{Door, Workers};
 use net::accept::{Admission, Listener, Places};
@@ -26,7 +27,6 @@ use super::pages::Pages;
 use super::registry::Registry;
 use super::services::{Options, Services};
 use super::upstream::Upstream;
-use crate::config::{Exit, check_tls_versions, tls_version};
 
 const DIAL_LIMIT: Duration = Duration::from_secs(5);
 /// How long open calls may take to end after SIGTERM.
@@ -304,7 +304,7 @@ mod tests {
     use std::ffi::OsString;
 
     use super::check;
-    use crate::config::subcommands::ETCD;
+    use crate::proxy::commands::ETCD;
 
     #[test]
     fn refuses_with_etcds_words() {

@@ -4,6 +4,7 @@
 //! read a moment ago, and one watch upstream for all who watch the same. Neither ever touches a data directory.
 
 mod cache;
+pub mod commands;
 pub mod gateway;
 pub mod grpc;
 mod leasing;

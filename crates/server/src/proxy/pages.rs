@@ -9,13 +9,13 @@ use api::pb::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest};
 use api::{Error, Status};
 use client::Client;
 use compat::url;
+use config::arguments;
 use gateway::{Body, BoxFuture, Doors, Peer, Site, answer, health, profile};
 use http::{Method, Request, Response, StatusCode};
 use net::fetch::{Call, Client as Fetcher};
 use telemetry::metrics::{Format, Metrics, render};
 
 use super::upstream::Upstream;
-use crate::config::arguments;
 
 /// The key that is asked for; whether it exists does not matter.
 const KEY: &str = "a";

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use api::pb::etcdserverpb::AlarmType;
+use config::feature_gates::{FeatureGates, GATES};
 use telemetry::metrics::{Metrics, RUNTIME_VERSION};
 
-use crate::config::feature_gates::{FeatureGates, GATES};
 use crate::node::Node;
 
 /// Has the gauges of a node set whenever the metrics are shown.

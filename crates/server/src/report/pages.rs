@@ -23,7 +23,7 @@ impl MemberPages {
 
 impl Pages for MemberPages {
     fn command_line(&self) -> Vec<String> {
-        crate::config::shown_arguments(crate::config::arguments().into_iter())
+        config::shown_arguments(config::arguments().into_iter())
     }
 
     fn versions(&self) -> Versions {

@@ -3,6 +3,8 @@
 use std::sync::{Arc, OnceLock};
 
 use api::MemberId;
+use config::Config;
+use config::startup::Prepared;
 use member::bootstrap::{self, Note, OpenError};
 use member::cluster::Cluster;
 use member::replicate::Replicator;
@@ -17,8 +19,6 @@ use world::os::OsClock;
 use super::RunError;
 use super::open::Opened;
 use crate::auth::Proofs;
-use crate::config::Config;
-use crate::config::startup::Prepared;
 use crate::node::{Committer, Leadership, LearnerLimit, Limits, Node, Proposals, Reads};
 use crate::peers::Peers;
 use crate::peers::lookout::Lookout;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use compat::url::Url;
+use config::Config;
 use gateway::{Access, Http, Options};
 use net::accept::{Admission, Places};
 use net::tls::ServerTls;
@@ -12,7 +13,6 @@ use telemetry::log::{self, field};
 use super::RunError;
 use super::open::Listeners;
 use super::work::Working;
-use crate::config::Config;
 use crate::grpc::Services;
 use crate::report::MemberPages;
 use crate::serve::{Door, Workers};

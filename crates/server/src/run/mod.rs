@@ -8,13 +8,12 @@ mod work;
 
 use std::io;
 
+use config::discovery::DiscoveryError;
+use config::startup::{Prepared, Refusal};
 use member::bootstrap::OpenError;
 use telemetry::log;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::config;
-use crate::config::startup::{Prepared, Refusal};
-use crate::discovery::DiscoveryError;
 use crate::peers::join;
 use doors::Doors;
 use open::Sockets;

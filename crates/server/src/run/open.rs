@@ -4,6 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use compat::url::Url;
+use config::Config;
+use config::discovery;
+use config::startup::Prepared;
 use member::bootstrap::{self, ExistingCluster, OpenError};
 use net::accept::{Listener, Places};
 use telemetry::log::{self, field};
@@ -11,9 +14,6 @@ use world::os::{OsClock, OsDisk};
 use world::{Clock, DynDisk};
 
 use super::RunError;
-use crate::config::Config;
-use crate::config::startup::Prepared;
-use crate::discovery;
 use crate::peers::{Dialler, Peers, beside, join};
 use crate::upkeep::corruption;
 

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use compat::url::Url;
+use config::Config;
+use config::startup::Prepared;
 use net::accept::Places;
 use peer::Transport;
 use telemetry::log::{self, field};
@@ -16,8 +18,6 @@ use super::assemble::Assembled;
 use super::doors::Doors;
 use super::open::Listeners;
 use crate::backup::{self, Backup};
-use crate::config::Config;
-use crate::config::startup::Prepared;
 use crate::node::Node;
 use crate::peers::{NodeMember, PeerPages, beside, lookout};
 use crate::threads::{self, Settings, Threads};

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use client::{Client, Endpoint, Options, Repeat};
+use config::Config;
 use telemetry::log::{self, field};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 
 use super::otlp::{ExportTraceServiceRequest, KeyValue, Resource, ResourceSpans, Scope, ScopeSpans, Span};
-use crate::config::Config;
 
 const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 /// A batch is sent when it has so many spans, or is so old.

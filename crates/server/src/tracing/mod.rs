@@ -14,12 +14,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use api::{Code, Status};
 use aws_lc_rs::rand;
 use bytes::Bytes;
+use config::Config;
 use member::methods::{Entry, Method};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 use crate::auth::Caller;
-use crate::config::Config;
 use otlp::{KeyValue, Span};
 
 /// Spans that may wait to be sent.

@@ -12,9 +12,9 @@ use std::io;
 use std::sync::Arc;
 
 use compat::url;
+use config::Config;
 use peer::{BoxFuture, Connect, Io, PeerUrl, Timing, Transport};
 
-use crate::config::Config;
 use crate::node::Node;
 use crate::peers::Dialler;
 

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 
 use api::pb::etcdserverpb::CompactionRequest;
 use api::{Error, Status};
+use config::Retention;
 use member::propose::Body;
 use prost::Message;
 use telemetry::log::{self, Field, error_field, field};
 
-use crate::config::Retention;
 use crate::node::Node;
 
 /// Between two looks in revision mode.

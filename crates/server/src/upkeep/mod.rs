@@ -11,7 +11,8 @@ mod versions;
 
 use std::sync::Arc;
 
-use crate::config::startup::Prepared;
+use config::startup::Prepared;
+
 use crate::node::{self, Node};
 
 /// Starts it all. It runs as long as the process.

@@ -5,7 +5,7 @@
 
 use super::validate::{self, Invalid};
 use super::variables::{self, EnvironmentError};
-use super::{Config, flags, help, subcommands, yaml};
+use super::{Config, flags, help, yaml};
 use compat::goflag::{self, ParseError};
 use std::io::Write;
 use telemetry::log::{self, error_field, field};
@@ -43,9 +43,6 @@ pub fn environment() -> Vec<(String, String)> {
 /// `Exit` when there is nothing to serve: help, version, or settings that can't be used. The reason has been printed or
 /// logged.
 pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Config, Exit> {
-    if let Some(exit) = subcommands::run(arguments) {
-        return Err(exit);
-    }
     let mut config = Config::new();
     let rest = match goflag::parse(arguments.get(1..).unwrap_or_default(), &mut CommandLine(&mut config)) {
         Ok(rest) => rest,
@@ -72,13 +69,13 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Co
 }
 
 /// Prints to stdout. Whoever closed it (`etcd --help | head`) has read enough.
-pub(crate) fn say(text: &str) {
+pub fn say(text: &str) {
     telemetry::log::flush();
     let _ = std::io::stdout().lock().write_all(text.as_bytes());
 }
 
 /// Prints to stderr, likewise.
-pub(super) fn complain(text: &str) {
+pub fn complain(text: &str) {
     telemetry::log::flush();
     let _ = std::io::stderr().lock().write_all(text.as_bytes());
 }

@@ -1,12 +1,9 @@
-//! `etcd gateway` and `etcd grpc-proxy`: their command lines, as data. What they do is told in `proxy`.
+//! `etcd gateway` and `etcd grpc-proxy`: their command lines, as data.
 
 use std::ffi::OsString;
 
 use compat::cobra::{Command, Flag, Kind, Values};
-
-use super::Exit;
-use super::load::{complain, say};
-use crate::proxy;
+use config::{Exit, complain, say};
 
 /// Runs a command to its end.
 pub type Run = fn(&Values) -> Exit;
@@ -18,7 +15,7 @@ pub static ETCD: Command<Run> = Command {
         Command {
             commands: &[Command {
                 flags: GATEWAY,
-                run: Some(proxy::gateway::start),
+                run: Some(super::gateway::start),
                 ..Command::new("start", "Starts the TCP gateway")
             }],
             ..Command::new("gateway <subcommand>", "Forwards TCP connections to the members of a cluster")
@@ -26,7 +23,7 @@ pub static ETCD: Command<Run> = Command {
         Command {
             commands: &[Command {
                 flags: PROXY,
-                run: Some(proxy::grpc::start),
+                run: Some(super::grpc::start),
                 ..Command::new("start", "Starts the gRPC proxy")
             }],
             ..Command::new(

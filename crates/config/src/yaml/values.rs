@@ -3,7 +3,7 @@
 use compat::yaml::{Node, Value};
 
 use super::{FileError, Reason, SECTIONS};
-use crate::config::flags::{self, Bind, YamlForm};
+use crate::flags::{self, Bind, YamlForm};
 
 pub(super) fn text(node: Node, name: &str, wanted: &'static str) -> Result<String, FileError> {
     match node.value {

@@ -3,8 +3,8 @@
 //! The error texts are those of Go's `flag` package and of etcd's own flag types.
 
 use super::{Bind, Flag};
-use crate::config::feature_gates::GateError;
-use crate::config::settings::Config;
+use crate::feature_gates::GateError;
+use crate::settings::Config;
 use compat::duration::GoDuration;
 use compat::strconv::{self, NumError, NumErrorKind};
 use compat::url;
@@ -91,7 +91,7 @@ impl Flag {
     }
 
     /// Sets the default.
-    pub(in crate::config) fn reset(&self, config: &mut Config) {
+    pub(crate) fn reset(&self, config: &mut Config) {
         match self.bind {
             // Where the default is nothing, it is an empty list and not a list of one empty text.
             Bind::Urls(slot) if self.default.is_empty() => slot(config).clear(),

@@ -15,8 +15,8 @@ use net::tls::{TlsSettings, Trust};
 use net::upstream::{self, UpstreamError};
 use telemetry::log::{self, Field, error_field, field};
 
-use crate::config::startup::Prepared;
-use crate::config::{Config, InitialCluster};
+use crate::startup::Prepared;
+use crate::{Config, InitialCluster};
 
 /// The pause after a failure doubles up to 2^3 s. (Up to 2^8 s in etcd, which so sleeps for minutes while the others
 /// wait for it.)

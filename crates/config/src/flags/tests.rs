@@ -1,7 +1,7 @@
 //! The list against the contract's table, line by line.
 
 use super::*;
-use crate::config::feature_gates::{GATES, Stage};
+use crate::feature_gates::{GATES, Stage};
 use std::collections::BTreeMap;
 
 /// The rows of a table of the contract, each by column names.
@@ -206,8 +206,7 @@ fn a_file_says_what_the_command_line_says() {
         };
         let (sections, ends) = (key.replace('.', ": {"), "}".repeat(key.matches('.').count()));
         let file = format!("{sections}: {written}{ends}\n");
-        let mut from_file =
-            crate::config::parse_file(file.as_bytes()).unwrap_or_else(|error| panic!("{file}: {error}"));
+        let mut from_file = crate::parse_file(file.as_bytes()).unwrap_or_else(|error| panic!("{file}: {error}"));
         let mut from_line = Config::new();
         flag.set(&mut from_line, &value).unwrap();
         assert_eq!(flag.text(&mut from_file), flag.text(&mut from_line), "{file}");

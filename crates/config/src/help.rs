@@ -1,7 +1,7 @@
 //! What `etcd --help` and `etcd --version` print. The flags come from the list, the words around them from here.
 
 use super::flags::{Bind, Flag, GROUPS};
-use crate::config::feature_gates::GATES;
+use crate::feature_gates::GATES;
 use std::fmt::Write;
 
 /// The version of etcd that this server stands in for.
@@ -86,7 +86,7 @@ pub fn arch() -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::flags;
+    use crate::flags;
 
     #[test]
     fn help_names_every_flag_but_the_ignored() {

@@ -5,6 +5,7 @@
 
 mod cluster;
 mod describe;
+pub mod discovery;
 pub mod feature_gates;
 pub mod flags;
 pub mod help;
@@ -14,7 +15,6 @@ mod retention;
 mod settings;
 mod srv;
 pub mod startup;
-pub mod subcommands;
 mod validate;
 mod variables;
 mod yaml;
@@ -22,8 +22,7 @@ mod yaml;
 pub use cluster::{InitialCluster, RESOLVE_DEADLINE, log_resolving};
 pub use describe::describe;
 pub use listeners::Tls;
-pub(crate) use load::say;
-pub use load::{Exit, arguments, environment, load};
+pub use load::{Exit, arguments, complain, environment, load, say};
 pub use retention::Retention;
 pub use settings::Config;
 pub use validate::{check_tls_versions, tls_version};
