@@ -7,7 +7,7 @@ pub mod config {
 
     pub use ::config::*;
 
-    pub use crate::proxy::commands as subcommands;
+    pub use proxy::commands as subcommands;
 
     /// Runs a subcommand to its end, or else reads the member's configuration.
     ///
@@ -27,7 +27,6 @@ pub mod host {
 }
 pub mod node;
 pub mod peers;
-mod proxy;
 mod report;
 pub mod run;
 pub mod serve {

@@ -304,7 +304,7 @@ mod tests {
     use std::ffi::OsString;
 
     use super::check;
-    use crate::proxy::commands::ETCD;
+    use crate::commands::ETCD;
 
     #[test]
     fn refuses_with_etcds_words() {
