@@ -33,7 +33,7 @@ use parking_lot::Mutex;
 use world::fail;
 
 pub use batch::{Batch, RevisionKey};
-pub use bolt::{OpenError, Stage};
+pub use bolt::{OpenError, Reclaimed, Stage};
 pub use bucket::Bucket;
 pub use commit::{Committed, Committer};
 pub use error::BackendError;

@@ -11,10 +11,10 @@
 //! 2. One thread owns the `Replicator`: it feeds [`replicate::Input`]s and carries out the [`replicate::Effect`]s.
 //!    `Append` and `RecordSnapshot` go, in order, to the thread that owns the log ([`replicate::LogBatch`] says when a
 //!    sync is due); its acknowledgement comes back as `LogSynced`.
-//! 3. One thread owns the `Applier`: it takes what `Effect::Apply` hands over, answers the waiters with
-//!    [`apply::ApplyOutcome`]'s answers, and reports `Applied`. About every 500 ms it also asks [`duties::Duties`] what
-//!    the member itself has to propose.
-//! 4. Any thread reads: [`stats::Progress`], the store's views, [`lessor::Lessor::renew`], [`cluster::Cluster`].
+//! 3. One thread runs [`driver::ApplyStage`] on the commands that [`driver::route`] makes of those effects, and carries
+//!    out its effects in order.
+//! 4. Any thread reads [`handles::Handles`], and steps the state machines of single requests and of background work:
+//!    [`admission::gate`], [`lessor::call`], [`cluster::guards`], [`removal`] and [`maintenance`].
 
 pub mod admission;
 pub mod alarms;
@@ -23,13 +23,17 @@ pub mod auth;
 pub mod bootstrap;
 pub mod cluster;
 pub mod database;
+pub mod driver;
 pub mod duties;
+pub mod handles;
 pub mod lessor;
 pub mod limits;
+pub mod maintenance;
 pub mod methods;
 pub mod nospace;
 pub mod propose;
 pub mod quota;
+pub mod removal;
 pub mod replicate;
 pub mod request;
 pub mod snapshot;

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use api::{LeaseId, RaftIndex, Term};
 use parking_lot::Mutex;
@@ -22,6 +23,7 @@ pub struct Progress {
     reads_are_local: AtomicBool,
     proposals_failed: AtomicU64,
     leader_changes: AtomicU64,
+    leader_seen_at: Mutex<Option<Duration>>,
     snapshot_index: AtomicU64,
     queued_write_bytes: AtomicU64,
     write_window_bytes: AtomicU64,
@@ -97,6 +99,16 @@ impl Progress {
     pub fn is_lease_changing(&self, lease: LeaseId) -> bool {
         self.lease_changes.lock().contains_key(&lease.0)
     }
+    /// When this member learned of the newest leader; `None` if it has known none since startup.
+    pub fn leader_seen_at(&self) -> Option<Duration> {
+        *self.leader_seen_at.lock()
+    }
+
+    pub(crate) fn saw_leader(&self, now: Duration) {
+        *self.leader_seen_at.lock() = Some(now);
+        self.set_leader_changes(self.leader_changes() + 1);
+    }
+
     pub(crate) fn set_term(&self, term: Term) {
         self.term.store(term.0, Ordering::Release);
     }

@@ -10,6 +10,7 @@
 //! The replicator owns this state machine and supplies the time.
 
 mod estimator;
+pub mod gate;
 mod queue;
 mod schedule;
 #[cfg(test)]

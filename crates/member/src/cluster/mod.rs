@@ -3,6 +3,7 @@
 //! Written by the applier alone, read on any thread. Never talks to other members.
 
 mod conf;
+pub mod guards;
 pub mod id;
 mod member;
 pub(crate) mod store;

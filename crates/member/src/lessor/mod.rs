@@ -5,6 +5,7 @@
 //! leader counts time ("primary"); its scans name the leases to revoke, and the revoking goes through the log. Never
 //! reads a clock: every call is told the time.
 
+pub mod call;
 mod lease;
 mod promote;
 mod queue;
@@ -20,6 +21,7 @@ use api::pb::etcdserverpb::LeaseCheckpoint;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
+use crate::limits::LEASE_CHECKPOINT_INTERVAL;
 use lease::Lease;
 use queue::Queue;
 pub use writer::LeaseWriter;
@@ -86,6 +88,7 @@ type Shard = RwLock<HashMap<i64, Arc<Lease>>>;
 #[derive(Debug)]
 struct Inner {
     config: LessorConfig,
+    checkpoint_seconds: AtomicU64,
     primary: AtomicBool,
     count: AtomicUsize,
     /// Leases that ran out here and are gone.
@@ -105,6 +108,7 @@ impl Lessor {
         Lessor {
             inner: Arc::new(Inner {
                 config,
+                checkpoint_seconds: AtomicU64::new(LEASE_CHECKPOINT_INTERVAL.as_secs()),
                 primary: AtomicBool::new(false),
                 count: AtomicUsize::new(0),
                 expired: AtomicU64::new(0),
@@ -114,6 +118,11 @@ impl Lessor {
                 checkpoints: Mutex::default(),
             }),
         }
+    }
+
+    /// Replaces [`LEASE_CHECKPOINT_INTERVAL`], for simulations that last only seconds.
+    pub fn set_checkpoint_interval(&self, seconds: u64) {
+        self.inner.checkpoint_seconds.store(seconds, Ordering::Relaxed);
     }
 
     fn shard(&self, id: LeaseId) -> &Shard {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::Lessor;
 use super::lease::{Lease, nanos};
-use crate::limits::{LEASE_CHECKPOINT_INTERVAL, LEASE_SPREAD_ABOVE, LEASE_SPREAD_PER_SECOND};
+use crate::limits::{LEASE_SPREAD_ABOVE, LEASE_SPREAD_PER_SECOND};
 
 impl Lessor {
     /// This member has become the leader: every lease lives from now on for what is left of it and `extend` (one
@@ -35,8 +35,9 @@ impl Lessor {
 
     /// Puts a lease down for its next checkpoint, if it is so long that it needs one.
     pub(super) fn schedule_checkpoint(&self, lease: &Arc<Lease>, now: Duration) {
-        if self.inner.config.checkpoints && lease.time_to_live() > LEASE_CHECKPOINT_INTERVAL.as_secs() as i64 {
-            let at = nanos(now + LEASE_CHECKPOINT_INTERVAL);
+        let interval = self.inner.checkpoint_seconds.load(Ordering::Relaxed);
+        if self.inner.config.checkpoints && lease.time_to_live() > interval as i64 {
+            let at = nanos(now + Duration::from_secs(interval));
             self.inner.checkpoints.lock().push(at, lease.clone());
         }
     }

@@ -438,7 +438,7 @@ impl Replicator {
         self.leader = state.lead;
         self.backlog.window.release_lost(self.now);
         if self.leader != 0 {
-            self.progress.set_leader_changes(self.progress.leader_changes() + 1);
+            self.progress.saw_leader(self.now);
             // An answer from the leader before may be lost with it.
             self.reads.again();
             self.propose_early(effects);

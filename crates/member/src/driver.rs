@@ -1,0 +1,149 @@
+//! The order in which effects are carried out, shared by the server and the simulator.
+
+use std::time::Duration;
+
+use api::pb::raftpb::Snapshot;
+use api::{MemberId, RaftIndex};
+
+use crate::apply::{Answer, Applier, ApplyError, ApplyOutcome, Fact};
+use crate::duties::Duties;
+use crate::replicate::{Committed, Effect, Input, ReadContext};
+use crate::snapshot::{DiskSnapshot, Incoming};
+use crate::stats::Progress;
+
+/// Between two [`ApplyCommand::Duty`] ticks.
+pub const DUTY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Work for the applier. Commands run in the order in which they are queued.
+pub enum ApplyCommand {
+    Entries(Vec<Committed>),
+    /// Reads that wait for this index, whose entries are queued before them.
+    Reads(RaftIndex, Vec<ReadContext>),
+    /// Replace the database with the one that the leader sent.
+    Install(Snapshot),
+    /// This request does not fit the quota. It is answered when the alarm is raised.
+    Full(u64),
+    /// Propose what the member itself has to propose.
+    Duty,
+}
+
+/// Splits an effect of the replicator into what the caller carries out first, and what it then queues for the applier.
+pub fn route(effect: Effect, progress: &Progress) -> (Option<Effect>, Option<ApplyCommand>) {
+    match effect {
+        Effect::Apply(entries) => (None, Some(ApplyCommand::Entries(entries))),
+        Effect::InstallSnapshot(snapshot) => (None, Some(ApplyCommand::Install(snapshot))),
+        Effect::ReadAt(index, reads) if index > progress.applied() => (None, Some(ApplyCommand::Reads(index, reads))),
+        // Only the leader expires leases, so it must start and stop at once.
+        Effect::BecameLeader(_) | Effect::LeaderChanged(..) => (Some(effect), Some(ApplyCommand::Duty)),
+        effect => (Some(effect), None),
+    }
+}
+
+/// What follows from an [`ApplyCommand`]. The caller carries these out in order.
+pub enum ApplyEffect {
+    /// For the log and the metrics.
+    Report(Fact),
+    /// The received database is open, and about to replace this member's.
+    SnapshotOpened,
+    /// All state comes from a snapshot now, including the membership.
+    Restored,
+    /// This member was added, removed or given new peer URLs.
+    MemberChanged(MemberId),
+    /// Queue this for the replicator.
+    Replicate(Input),
+    Answer(Answer),
+    /// Wake the callers that were answered, then the watchers.
+    Notify,
+    ReleaseReads(RaftIndex, Vec<ReadContext>),
+    Compact(mvcc::CompactJob),
+    SaveSnapshot(DiskSnapshot),
+    /// This member has applied its own removal.
+    Removed,
+    /// This member's attributes are applied, so it may serve clients. Repeats.
+    Ready,
+}
+
+/// The state machines of the apply thread.
+pub struct ApplyStage<'a> {
+    pub applier: &'a mut Applier,
+    pub duties: &'a mut Duties,
+    pub progress: &'a Progress,
+    /// Reused between commands.
+    pub outcome: &'a mut ApplyOutcome,
+}
+
+impl ApplyStage<'_> {
+    /// Runs one command.
+    ///
+    /// # Errors
+    /// The member cannot continue, and must exit.
+    pub fn run(
+        &mut self,
+        command: ApplyCommand,
+        now: &impl Fn() -> Duration,
+        emit: &mut impl FnMut(ApplyEffect),
+    ) -> Result<(), ApplyError> {
+        let was_ready = self.duties.is_published();
+        match command {
+            ApplyCommand::Duty => return self.duty(now(), emit),
+            ApplyCommand::Reads(index, reads) => {
+                emit(ApplyEffect::ReleaseReads(index, reads));
+                return Ok(());
+            }
+            ApplyCommand::Entries(entries) => self.applier.apply(now(), &entries, self.outcome)?,
+            ApplyCommand::Full(request) => self.applier.refuse_for_space(request, now(), self.outcome),
+            ApplyCommand::Install(snapshot) => {
+                let mut opened = || emit(ApplyEffect::SnapshotOpened);
+                self.applier.install(&Incoming::new(snapshot), &mut opened, self.outcome)?;
+                self.duties.restored(now());
+                emit(ApplyEffect::Restored);
+            }
+        }
+        self.hand_out(emit);
+        // Any entry may be the one that makes a starting member ready.
+        if was_ready { Ok(()) } else { self.duty(now(), emit) }
+    }
+
+    fn hand_out(&mut self, emit: &mut impl FnMut(ApplyEffect)) {
+        let outcome = &mut *self.outcome;
+        outcome.facts.drain(..).for_each(|fact| emit(ApplyEffect::Report(fact)));
+        // Before the answers: a client that learns of a membership change may request the next one at once, and Raft
+        // drops a change while it believes that another is pending.
+        let conf_changes = std::mem::take(&mut outcome.conf_changes);
+        for change in conf_changes.iter().flat_map(|change| &change.changes) {
+            emit(ApplyEffect::MemberChanged(MemberId(change.node_id.unwrap_or(0))));
+        }
+        emit(ApplyEffect::Replicate(Input::Applied(outcome.applied, conf_changes)));
+        outcome.answers.drain(..).for_each(|answer| emit(ApplyEffect::Answer(answer)));
+        emit(ApplyEffect::Notify);
+        if !outcome.proposals.is_empty() {
+            emit(ApplyEffect::Replicate(Input::Propose(std::mem::take(&mut outcome.proposals))));
+        }
+        outcome.compactions.drain(..).for_each(|job| emit(ApplyEffect::Compact(job)));
+        if let Some(snapshot) = outcome.snapshot.take() {
+            emit(ApplyEffect::SaveSnapshot(snapshot));
+        }
+        if std::mem::take(&mut outcome.removed_self) {
+            emit(ApplyEffect::Removed);
+        }
+    }
+
+    fn duty(&mut self, now: Duration, emit: &mut impl FnMut(ApplyEffect)) -> Result<(), ApplyError> {
+        self.applier.tick(now, self.outcome)?;
+        // The next entry may never come.
+        self.hand_out(emit);
+        self.duties.follow_leadership(now);
+        // Proposals are rejected while a long WAL is replayed, and each would be retried only after its timeout.
+        if !self.progress.is_overloaded() {
+            let mut proposals = Vec::new();
+            self.duties.step(now, &mut proposals);
+            if !proposals.is_empty() {
+                emit(ApplyEffect::Replicate(Input::Propose(proposals)));
+            }
+        }
+        if self.duties.is_published() {
+            emit(ApplyEffect::Ready);
+        }
+        Ok(())
+    }
+}

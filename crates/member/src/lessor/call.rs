@@ -1,0 +1,189 @@
+//! A keep-alive or time-to-live request, from its arrival at any member to its response.
+//!
+//! Invariants:
+//! - Only the leader answers, and only after a quorum has confirmed it. A deposed leader would renew a lease that its
+//!   successor revokes.
+//! - A renewal is acknowledged only when no checkpoint holds less than the full TTL. The next leader would continue
+//!   from that checkpoint.
+//! - "Not found" means that the lease is gone. Every other failure is retried, and ends in an error that clients retry.
+
+use std::time::Duration;
+
+use api::pb::etcdserverpb::LeaseCheckpoint;
+use api::{Error, LeaseId, MemberId};
+
+use super::{LeaseError, LeaseInfo};
+use crate::cluster::Member;
+use crate::handles::Handles;
+
+/// Between two attempts to reach the leader.
+pub const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// Between two checks of an expired lease that is being revoked.
+const REVOKE_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Query {
+    Renew,
+    TimeToLive { keys: bool },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// With the TTL in seconds.
+    Renewed(i64),
+    Alive(LeaseInfo),
+    NotFound,
+}
+
+/// What the caller does next. It abandons a wait with [`Event::Failed`] when [`LeaseCall::leader`] no longer leads.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Step {
+    /// Have a quorum confirm leadership, and wait for the entries that grant or revoke the lease.
+    Confirm,
+    /// Wait for a read index: the response lists keys, which any entry may change.
+    ReadIndex,
+    /// Propose this checkpoint, and wait until it is applied.
+    ResetCheckpoint(LeaseCheckpoint),
+    /// Send the request to the leader.
+    Forward(Member),
+    Sleep(Duration),
+    Done(Result<Outcome, Error>),
+}
+
+/// The result of the previous step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// The step succeeded, or the call begins.
+    Continue,
+    Failed,
+    /// The leader's response to a forwarded request.
+    Answered(Outcome),
+}
+
+#[derive(Clone, Debug)]
+pub struct LeaseCall {
+    id: LeaseId,
+    query: Query,
+    deadline: Duration,
+    /// The member that forwarded a request retries it, so the leader does not.
+    is_forwarded: bool,
+    /// The leader of the current attempt; `None` between attempts.
+    leader: Option<MemberId>,
+}
+
+impl LeaseCall {
+    /// A client's request.
+    pub fn new(id: LeaseId, query: Query, deadline: Duration) -> LeaseCall {
+        LeaseCall {
+            id,
+            query,
+            deadline,
+            is_forwarded: false,
+            leader: None,
+        }
+    }
+
+    /// A request that another member forwarded to `local`, whose leadership the caller has just confirmed.
+    pub fn forwarded(id: LeaseId, query: Query, deadline: Duration, local: MemberId) -> LeaseCall {
+        LeaseCall {
+            is_forwarded: true,
+            leader: Some(local),
+            ..LeaseCall::new(id, query, deadline)
+        }
+    }
+
+    pub fn leader(&self) -> Option<MemberId> {
+        self.leader
+    }
+
+    pub fn step(&mut self, now: Duration, member: &Handles, event: Event) -> Step {
+        match event {
+            Event::Answered(outcome) => Step::Done(Ok(outcome)),
+            Event::Failed => self.retry(),
+            Event::Continue if self.leader.is_none() => self.attempt(now, member),
+            Event::Continue => self.answer(now, member),
+        }
+    }
+
+    fn attempt(&mut self, now: Duration, member: &Handles) -> Step {
+        let id = MemberId(member.progress.leader());
+        let remote = || member.cluster.member(id).filter(|leader| !leader.peer_urls.is_empty());
+        let step = match self.query {
+            _ if !member.leads() => remote().map(Step::Forward),
+            Query::Renew => Some(Step::Confirm),
+            Query::TimeToLive { .. } => Some(Step::ReadIndex),
+        };
+        match step {
+            None if now >= self.deadline => Step::Done(Err(Error::NoLeader)),
+            None => Step::Sleep(RETRY_INTERVAL),
+            Some(_) if now >= self.deadline => Step::Done(Err(Error::Timeout)),
+            Some(step) => {
+                self.leader = Some(id);
+                step
+            }
+        }
+    }
+
+    fn answer(&mut self, now: Duration, member: &Handles) -> Step {
+        let result = match self.query {
+            Query::TimeToLive { keys } => time_to_live(member, self.id, keys, now).map(Outcome::Alive),
+            Query::Renew => {
+                let renewed = renew(member, self.id, now);
+                // After the renewal, so that a checkpoint taken just before it is seen.
+                match member.lessor.reset_before_renewal(self.id).filter(|_| renewed.is_ok()) {
+                    Some(_) if now >= self.deadline => return self.retry(),
+                    Some(checkpoint) => return Step::ResetCheckpoint(checkpoint),
+                    None => renewed.map(Outcome::Renewed),
+                }
+            }
+        };
+        match result {
+            Ok(outcome) => Step::Done(Ok(outcome)),
+            Err(LeaseError::Expired) if now < self.deadline => Step::Sleep(REVOKE_POLL_INTERVAL),
+            Err(LeaseError::Expired | LeaseError::NotFound) => Step::Done(Ok(Outcome::NotFound)),
+            Err(_) => self.retry(),
+        }
+    }
+
+    fn retry(&mut self) -> Step {
+        self.leader = None;
+        if self.is_forwarded {
+            Step::Done(Err(Error::NotLeader))
+        } else {
+            Step::Sleep(RETRY_INTERVAL)
+        }
+    }
+}
+
+fn renew(member: &Handles, id: LeaseId, now: Duration) -> Result<i64, LeaseError> {
+    if !member.leads() {
+        return Err(LeaseError::NotPrimary);
+    }
+    member.lessor.renew(id, now)
+}
+
+/// Looks a lease up on a confirmed leader.
+///
+/// # Errors
+/// `NotFound`, or `NotPrimary` if leadership was lost meanwhile.
+pub fn time_to_live(member: &Handles, id: LeaseId, keys: bool, now: Duration) -> Result<LeaseInfo, LeaseError> {
+    let info = member.lessor.lookup(id, now, keys)?;
+    if member.lessor.is_primary() && member.leads() {
+        Ok(info)
+    } else {
+        Err(LeaseError::NotPrimary)
+    }
+}
+
+/// Renews one lease of a forwarded batch, which is confirmed without waiting for the applier. `None` if the renewal
+/// would have to wait, and delay the others.
+pub fn renew_in_batch(member: &Handles, id: LeaseId, now: Duration) -> Option<Outcome> {
+    if member.progress.is_lease_changing(id) {
+        return None;
+    }
+    let mut call = LeaseCall::forwarded(id, Query::Renew, Duration::MAX, member.member_id);
+    match call.step(now, member, Event::Continue) {
+        Step::Done(result) => result.ok(),
+        _ => None,
+    }
+}

@@ -1,0 +1,115 @@
+//! Automatic compaction (`--auto-compaction-mode`, `--auto-compaction-retention`).
+//!
+//! Invariant: the revision that is compacted to is at least as old as the retention. Every member samples its
+//! revision, so that a new leader knows at once which one that is.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// Between two checks in revision mode.
+pub const REVISION_INTERVAL: Duration = Duration::from_secs(300);
+/// After the first periodic compaction, one is due at least this often.
+const MAX_INTERVAL: Duration = Duration::from_secs(3600);
+/// Samples between two periodic compactions.
+const SAMPLES: u32 = 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    Periodic(Duration),
+    Revision { keep: i64, interval: Duration },
+}
+
+#[derive(Debug)]
+pub struct AutoCompactor {
+    mode: Mode,
+    /// The oldest sample is as old as the period, once there are enough.
+    samples: VecDeque<i64>,
+    compacted: i64,
+    not_before: Duration,
+}
+
+impl AutoCompactor {
+    pub fn new(mode: Mode, now: Duration, revision: i64) -> AutoCompactor {
+        AutoCompactor {
+            mode,
+            samples: VecDeque::from([revision]),
+            compacted: 0,
+            not_before: match mode {
+                Mode::Periodic(period) => now + period,
+                Mode::Revision { .. } => now,
+            },
+        }
+    }
+
+    /// The minimum time before each [`AutoCompactor::step`].
+    pub fn interval(&self) -> Duration {
+        match self.mode {
+            Mode::Periodic(period) => period.min(MAX_INTERVAL) / SAMPLES,
+            Mode::Revision { interval, .. } => interval,
+        }
+    }
+
+    /// Takes the store's current revision. Returns the revision that this member is to compact to, if one is due.
+    pub fn step(&mut self, now: Duration, revision: i64, leads: bool) -> Option<i64> {
+        let target = match self.mode {
+            Mode::Revision { keep, .. } => revision.saturating_sub(keep),
+            Mode::Periodic(period) => {
+                let oldest = self.samples[0];
+                self.samples.push_back(revision);
+                if self.samples.len() as u128 > period.as_nanos() / self.interval().as_nanos().max(1) + 1 {
+                    self.samples.pop_front();
+                }
+                oldest
+            }
+        };
+        (leads && now >= self.not_before && target > 0 && target != self.compacted).then_some(target)
+    }
+
+    /// The history before this revision is gone, whichever client compacted it.
+    pub fn compacted(&mut self, now: Duration, revision: i64) {
+        self.compacted = revision;
+        if let Mode::Periodic(period) = self.mode {
+            self.not_before = now + period.min(MAX_INTERVAL);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    /// The minute and the revision of each compaction.
+    fn run(mode: Mode, hours: u32, revisions_per_hour: u64) -> Vec<(u64, i64)> {
+        let mut compactor = AutoCompactor::new(mode, Duration::ZERO, 1);
+        let (mut now, mut compactions) = (Duration::ZERO, Vec::new());
+        while now < HOUR * hours {
+            now += compactor.interval();
+            if let Some(revision) = compactor.step(now, (now.as_secs() * revisions_per_hour / 3600) as i64 + 1, true) {
+                compactor.compacted(now, revision);
+                compactions.push((now.as_secs() / 60, revision));
+            }
+        }
+        compactions
+    }
+
+    #[test]
+    fn keeps_the_period() {
+        // The samples reach back a little further than the period: 66 minutes for an hour.
+        assert_eq!(run(Mode::Periodic(HOUR), 3, 100), [(60, 1), (120, 91), (180, 191)]);
+        assert_eq!(run(Mode::Periodic(HOUR / 2), 1, 100), [(30, 1), (60, 46)]);
+        assert_eq!(run(Mode::Periodic(5 * HOUR), 7, 100), [(300, 1), (360, 91), (420, 191)]);
+    }
+
+    #[test]
+    fn keeps_the_revisions() {
+        let (keep, interval) = (60, HOUR / 2);
+        assert_eq!(run(Mode::Revision { keep, interval }, 2, 100), [(60, 41), (90, 91), (120, 141)]);
+    }
+
+    #[test]
+    fn an_idle_store_is_compacted_once() {
+        assert_eq!(run(Mode::Periodic(HOUR), 5, 0), [(60, 1)]);
+    }
+}

@@ -1,0 +1,264 @@
+//! The leader's comparison of all members' hashes, which raises the CORRUPT alarm.
+//!
+//! Invariant: members with equal data never raise it, however far they lag or have compacted. A false alarm would stop
+//! all writes.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use api::MemberId;
+use mvcc::HashKv;
+
+use crate::cluster::Version;
+use crate::handles::Handles;
+
+/// From this cluster version on, all releases hash alike. Older ones differ in what a compaction deletes.
+const HASHED_ALIKE_FROM: Version = Version::new(3, 6, 0);
+
+/// Another member's hash up to the requested revision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PeerHash {
+    pub hash: u32,
+    pub compact_revision: i64,
+    /// That member's current revision.
+    pub revision: i64,
+}
+
+/// Each other member, with its response if it gave one.
+pub type Responses = Vec<(MemberId, Option<PeerHash>)>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// Hashes all data (`--corrupt-check-time`).
+    Full,
+    /// Compares what compactions have hashed anyway (`CompactHashCheck`). Unless it is `forced`, it waits until every
+    /// member hashes alike.
+    Compaction { forced: bool },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Hash the local store at its current revision.
+    HashLocal,
+    /// Ask all other members for their hash up to this revision.
+    AskPeers(i64),
+    /// Wait for a read index.
+    ReadIndex,
+    /// The check is over. Raise the alarm for the members of the mismatch.
+    Done {
+        /// The peers (`Full`) or compactions that were compared; `None` if the check was not due.
+        compared: Option<usize>,
+        mismatch: Option<Mismatch>,
+    },
+}
+
+/// The result of the previous step. After a failed step, the caller begins again with `Start`.
+#[derive(Clone, Debug)]
+pub enum Event {
+    Start,
+    Hashed(HashKv),
+    Responses(Responses),
+    CaughtUp,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Mismatch {
+    /// Member 0 stands for the whole cluster, where no majority agrees.
+    pub members: Vec<MemberId>,
+    /// The leader's.
+    pub hash: HashKv,
+    /// etcd's log message.
+    pub reason: &'static str,
+}
+
+#[derive(Debug)]
+pub struct CorruptionCheck {
+    kind: Kind,
+    /// The local hashes that the peers are being asked about, the current one first.
+    hashes: VecDeque<HashKv>,
+    responses: Responses,
+    compared: usize,
+    /// The newest compaction with a verdict.
+    settled: i64,
+}
+
+impl CorruptionCheck {
+    pub fn new(kind: Kind) -> CorruptionCheck {
+        CorruptionCheck {
+            kind,
+            hashes: VecDeque::new(),
+            responses: Vec::new(),
+            compared: 0,
+            settled: 0,
+        }
+    }
+
+    pub fn step(&mut self, member: &Handles, event: Event) -> Step {
+        match event {
+            Event::Start => self.start(member),
+            Event::Hashed(hash) => match self.hashes.pop_front() {
+                None => {
+                    self.hashes.push_back(hash);
+                    self.ask()
+                }
+                Some(before) => Step::Done {
+                    compared: Some(self.responses.iter().filter(|(_, hash)| hash.is_some()).count()),
+                    mismatch: first_mismatch(member.member_id, before, hash, &self.responses),
+                },
+            },
+            // If another member has led meanwhile, the peers may be ahead of this one.
+            Event::Responses(responses) if self.kind == Kind::Full => {
+                self.responses = responses;
+                Step::ReadIndex
+            }
+            Event::CaughtUp => Step::HashLocal,
+            Event::Responses(responses) => self.compare_compaction(member.member_id, &responses),
+        }
+    }
+
+    fn start(&mut self, member: &Handles) -> Step {
+        self.hashes.clear();
+        self.compared = 0;
+        let hash_alike = member.cluster.version().is_some_and(|version| version >= HASHED_ALIKE_FROM);
+        match self.kind {
+            Kind::Full if member.leads() => return Step::HashLocal,
+            Kind::Compaction { forced } if member.leads() && (forced || hash_alike) => {
+                let newest_first = member.store.compaction_hashes().into_iter();
+                self.hashes.extend(newest_first.filter(|hash| hash.revision > self.settled));
+            }
+            _ => {}
+        }
+        self.ask()
+    }
+
+    fn ask(&self) -> Step {
+        self.hashes
+            .front()
+            .map_or_else(|| self.done(None), |hash| Step::AskPeers(hash.revision))
+    }
+
+    fn done(&self, mismatch: Option<Mismatch>) -> Step {
+        let compared = Some(self.compared).filter(|count| *count > 0);
+        Step::Done { compared, mismatch }
+    }
+
+    /// Goes back through the compactions until one gives a verdict.
+    fn compare_compaction(&mut self, local: MemberId, responses: &Responses) -> Step {
+        let Some(hash) = self.hashes.pop_front() else {
+            return self.done(None);
+        };
+        self.compared += 1;
+        let Some(members) = dissenters(local, hash, responses) else {
+            return self.ask();
+        };
+        self.settled = hash.revision;
+        let reason = "Detected compaction hash mismatch";
+        self.done((!members.is_empty()).then_some(Mismatch { members, hash, reason }))
+    }
+}
+
+/// Whether a peer's hash shows other data; `None` if the hashes differ and cannot be compared.
+pub fn differs(own: HashKv, peer: PeerHash) -> Option<bool> {
+    (peer.hash == own.hash || peer.compact_revision == own.compact_revision).then_some(peer.hash != own.hash)
+}
+
+/// The peers were asked about `before`. `after` was taken when all that they can know was applied here.
+fn first_mismatch(local: MemberId, before: HashKv, after: HashKv, responses: &Responses) -> Option<Mismatch> {
+    let mismatch = |id, reason| Mismatch {
+        members: vec![id],
+        hash: before,
+        reason,
+    };
+    if (after.revision, after.compact_revision) == (before.revision, before.compact_revision)
+        && after.hash != before.hash
+    {
+        return Some(mismatch(local, "found hash mismatch"));
+    }
+    responses.iter().find_map(|&(id, peer)| {
+        let peer = peer?;
+        let reason = if peer.revision > after.revision {
+            "revision from follower must be less than or equal to leader's"
+        } else if peer.compact_revision > after.compact_revision {
+            "compact revision from follower must be less than or equal to leader's"
+        } else if differs(before, peer) == Some(true) {
+            "same compact revision then hashes must match"
+        } else {
+            return None;
+        };
+        Some(mismatch(id, reason))
+    })
+}
+
+/// The members whose hash differs from the majority's. `None` if all comparable hashes agree, but some are missing.
+fn dissenters(local: MemberId, own: HashKv, responses: &Responses) -> Option<Vec<MemberId>> {
+    let mut by_hash = BTreeMap::from([(own.hash, vec![local])]);
+    for (id, peer) in responses {
+        if let Some(peer) = peer.filter(|peer| peer.compact_revision == own.compact_revision) {
+            by_hash.entry(peer.hash).or_default().push(*id);
+        }
+    }
+    if by_hash.len() == 1 {
+        return (by_hash[&own.hash].len() > responses.len()).then(Vec::new);
+    }
+    let quorum = responses.len().div_ceil(2) + 1;
+    if by_hash.values().all(|ids| ids.len() < quorum) {
+        return Some(vec![MemberId(0)]);
+    }
+    Some(by_hash.into_values().filter(|ids| ids.len() < quorum).flatten().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LOCAL: MemberId = MemberId(1);
+
+    fn own(hash: u32, revision: i64, compact_revision: i64) -> HashKv {
+        HashKv {
+            hash,
+            revision,
+            compact_revision,
+        }
+    }
+
+    fn told(id: u64, hash: u32, revision: i64, compact_revision: i64) -> (MemberId, Option<PeerHash>) {
+        let hash = PeerHash {
+            hash,
+            compact_revision,
+            revision,
+        };
+        (MemberId(id), Some(hash))
+    }
+
+    #[test]
+    fn the_majority_is_right() {
+        let peer = |id, hash| told(id, hash, 12, 5);
+        let silent = (MemberId(3), None);
+        for (responses, expected) in [
+            (vec![], Some(vec![])),
+            (vec![peer(2, 7), peer(3, 7)], Some(vec![])),
+            (vec![peer(2, 7), silent], None),
+            (vec![peer(2, 7), told(3, 8, 12, 4)], None),
+            (vec![peer(2, 7), peer(3, 8)], Some(vec![3])),
+            (vec![peer(2, 8), peer(3, 8)], Some(vec![1])),
+            (vec![peer(2, 8)], Some(vec![0])),
+            (vec![peer(2, 8), silent], Some(vec![0])),
+            (vec![peer(2, 7), peer(3, 7), peer(4, 8)], Some(vec![4])),
+            (vec![peer(2, 7), peer(3, 8), peer(4, 8)], Some(vec![0])),
+        ] {
+            let expected = expected.map(|ids: Vec<u64>| ids.into_iter().map(MemberId).collect());
+            assert_eq!(dissenters(LOCAL, own(7, 10, 5), &responses), expected, "{responses:?}");
+        }
+    }
+
+    #[test]
+    fn impossible_states_are_found() {
+        let (before, after) = (own(7, 10, 5), own(9, 12, 5));
+        let odd = |after, told| first_mismatch(LOCAL, before, after, &told).map(|found| found.members[0].0);
+        assert_eq!(odd(after, vec![told(2, 7, 10, 5), told(3, 7, 12, 5), (MemberId(4), None)]), None);
+        assert_eq!(odd(after, vec![told(2, 7, 13, 5)]), Some(2), "ahead of the leader");
+        assert_eq!(odd(after, vec![told(2, 7, 10, 6)]), Some(2), "compacted further than the leader");
+        assert_eq!(odd(after, vec![told(2, 7, 10, 5), told(3, 8, 10, 5)]), Some(3));
+        assert_eq!(odd(after, vec![told(2, 8, 10, 4)]), None, "compacted less: nothing to compare");
+        assert_eq!(odd(own(8, 10, 5), vec![]), Some(1), "two hashes of one revision");
+    }
+}

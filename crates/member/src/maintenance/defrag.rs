@@ -1,0 +1,186 @@
+//! Automatic defragmentation: when free space is worth reclaiming, and how fast.
+//!
+//! Each step is a commit on the disk that also syncs the WAL, so steps take at most a tenth of the time.
+
+use std::time::Duration;
+
+use crate::handles::Handles;
+
+/// Between two checks for free space.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A pause is this many times as long as the step before it.
+const PAUSE_FACTOR: u32 = 9;
+const MIN_PAUSE: Duration = Duration::from_millis(10);
+/// The maximum time between two attempts while readers hold pages.
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
+
+/// Pages that one step moves: half a megabyte, less than many commits.
+pub const STEP_PAGES: usize = 128;
+/// Free space up to this is left for the next writes.
+pub const MIN_FREE_BYTES: u64 = 1 << 20;
+/// So is less than one part in this many of the file: a steady workload would allocate it again.
+const MIN_FREE_SHARE: u64 = 4;
+const MIN_FREE_SHARE_NEAR_QUOTA: u64 = 64;
+
+/// The state of the database, as far as it can make another run worthwhile.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Trigger {
+    /// Only compactions free much.
+    pub finished_compaction: Option<i64>,
+    pub is_near_quota: bool,
+}
+
+impl Trigger {
+    pub fn of(member: &Handles) -> Trigger {
+        Trigger {
+            finished_compaction: member.store.finished_compaction(),
+            is_near_quota: !member.quota.has_room(member.backend.size()),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Call [`AutoDefrag::poll`] at [`AutoDefrag::due_at`].
+    Idle,
+    /// Commit, and pass the file's sizes to [`AutoDefrag::measured`].
+    Measure,
+    /// Move some pages, and pass the result to [`AutoDefrag::reclaimed`].
+    Reclaim,
+    /// A run has ended. Otherwise like `Idle`.
+    Finished { freed_bytes: u64, took: Duration },
+}
+
+#[derive(Debug)]
+struct Run {
+    started: Duration,
+    step_started: Duration,
+    trigger: Trigger,
+    freed_bytes: u64,
+    backoff: Duration,
+}
+
+#[derive(Debug)]
+pub struct AutoDefrag {
+    min_free_bytes: u64,
+    due_at: Duration,
+    run: Option<Run>,
+    /// The trigger of the last complete run.
+    last: Option<Trigger>,
+}
+
+impl AutoDefrag {
+    /// `min_free_bytes` is [`MIN_FREE_BYTES`], except for the small databases of simulations.
+    pub fn new(min_free_bytes: u64) -> AutoDefrag {
+        AutoDefrag {
+            min_free_bytes,
+            due_at: Duration::ZERO,
+            run: None,
+            last: None,
+        }
+    }
+
+    pub fn due_at(&self) -> Duration {
+        self.due_at
+    }
+
+    pub fn poll(&mut self, now: Duration, trigger: Trigger, is_compacting: bool) -> Step {
+        if now < self.due_at {
+            return Step::Idle;
+        }
+        self.due_at = now + POLL_INTERVAL;
+        if let Some(run) = &mut self.run {
+            run.step_started = now;
+            return Step::Reclaim;
+        }
+        // A compaction in progress is about to free more.
+        if self.last == Some(trigger) || is_compacting {
+            return Step::Idle;
+        }
+        self.run = Some(Run {
+            started: now,
+            step_started: now,
+            trigger,
+            freed_bytes: 0,
+            backoff: POLL_INTERVAL,
+        });
+        Step::Measure
+    }
+
+    pub fn measured(&mut self, size: u64, free: u64) -> Step {
+        let min_free = self.min_free_bytes;
+        self.run
+            .take_if(|run| !is_worthwhile(size, free, min_free, run.trigger.is_near_quota));
+        if self.run.is_some() { Step::Reclaim } else { Step::Idle }
+    }
+
+    pub fn reclaimed(&mut self, now: Duration, result: &backend::Reclaimed) -> Step {
+        let Some(run) = &mut self.run else { return Step::Idle };
+        run.freed_bytes += result.truncated;
+        if !result.done {
+            run.backoff = POLL_INTERVAL;
+            self.due_at = now + ((now - run.step_started) * PAUSE_FACTOR).max(MIN_PAUSE);
+            return Step::Idle;
+        }
+        if result.held {
+            self.due_at = now + run.backoff;
+            run.backoff = (run.backoff * 2).min(MAX_BACKOFF);
+            return Step::Idle;
+        }
+        let finished = Step::Finished {
+            freed_bytes: run.freed_bytes,
+            took: now - run.started,
+        };
+        (self.last, self.due_at) = (Some(run.trigger), now + POLL_INTERVAL);
+        self.run = None;
+        finished
+    }
+}
+
+fn is_worthwhile(size: u64, free: u64, min_free: u64, is_near_quota: bool) -> bool {
+    match is_near_quota {
+        true => free > size / MIN_FREE_SHARE_NEAR_QUOTA,
+        false => free > min_free.max(size / MIN_FREE_SHARE),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MB: u64 = 1 << 20;
+
+    #[test]
+    fn the_churn_of_a_steady_workload_is_left_alone() {
+        assert!(!is_worthwhile(100 * MB, 20 * MB, MB, false));
+        assert!(is_worthwhile(100 * MB, 90 * MB, MB, false));
+        assert!(!is_worthwhile(MB, MB / 2, MB, false));
+        assert!(is_worthwhile(100 * MB, 5 * MB, MB, true), "the quota is near");
+        assert!(!is_worthwhile(100 * MB, MB, MB, true));
+    }
+
+    #[test]
+    fn steps_take_a_tenth_of_the_time_and_a_run_is_not_repeated() {
+        let trigger = Trigger {
+            finished_compaction: Some(7),
+            is_near_quota: false,
+        };
+        let result = |done| backend::Reclaimed {
+            moved: 1,
+            truncated: MB,
+            done,
+            held: false,
+        };
+        let ms = Duration::from_millis;
+        let mut defrag = AutoDefrag::new(MB);
+        assert_eq!(defrag.poll(ms(0), trigger, true), Step::Idle, "a compaction is in progress");
+        assert_eq!(defrag.poll(ms(1000), trigger, false), Step::Measure);
+        assert_eq!(defrag.measured(100 * MB, 90 * MB), Step::Reclaim);
+        assert_eq!(defrag.reclaimed(ms(1020), &result(false)), Step::Idle);
+        assert_eq!(defrag.poll(ms(1199), trigger, false), Step::Idle);
+        assert_eq!(defrag.poll(ms(1200), trigger, false), Step::Reclaim);
+        let (freed_bytes, took) = (2 * MB, ms(220));
+        assert_eq!(defrag.reclaimed(ms(1220), &result(true)), Step::Finished { freed_bytes, took });
+        assert_eq!(defrag.poll(ms(9000), trigger, false), Step::Idle);
+    }
+}

@@ -1,0 +1,5 @@
+//! The policies of background maintenance: when to compact, to defragment, and to raise a corruption alarm.
+
+pub mod compaction;
+pub mod corruption;
+pub mod defrag;
