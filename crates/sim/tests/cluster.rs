@@ -116,6 +116,16 @@ fn one_member_begins_a_new_cluster_when_all_others_are_lost() {
 fn rare_things_happen() {
     let sum = hold(6_500..6_600, &Settings::default());
     for path in [
+        "a lease request was forwarded",
+        "a lease checkpoint was reset",
+        "a guard rejected a membership change",
+        "a member learned of its removal from its peers",
+        "a member yielded to a forced cluster",
+        "the only voter skipped a read index",
+        "a write was lost with its leader",
+        "members' hashes were compared",
+        "a store was compacted automatically",
+        "a database was defragmented automatically",
         "a database was looked through",
         "damage to a disk did no harm",
         "damage to a disk was noticed",
@@ -163,7 +173,10 @@ fn a_seed_is_the_same_run_twice() {
 
 /// The first seed that finds a planted fault, and what it says of it. The same seed without the fault holds.
 fn found(planted: Planted, within: u64, operations: Operations) -> String {
-    let without = with(3, operations);
+    found_with(planted, within, with(3, operations))
+}
+
+fn found_with(planted: Planted, within: u64, without: Settings) -> String {
     let settings = Settings {
         planted: Some(planted),
         ..without.clone()
@@ -210,6 +223,47 @@ fn a_lease_ended_by_a_deposed_leader_is_found() {
 #[test]
 fn a_member_that_keeps_a_lost_history_is_found() {
     found(Planted::LostHistory, 60, Operations::PutDisksBack);
+}
+
+#[test]
+fn a_bug_in_each_decision_is_found() {
+    use Operations::{ChangeMembers, None};
+    for (planted, operations, symptom) in [
+        (Planted::ForwardFailureIsNotFound, None, "is reported as not found"),
+        (Planted::CheckpointKept, None, "had to live until"),
+        (Planted::GuardsIgnoreLinks, ChangeMembers, "leaves no quorum"),
+        (Planted::FirstClaimBelieved, None, "stops as removed"),
+        (Planted::ShedWriteSubmitted, None, "not linearizable"),
+        (Planted::TimeoutIsRejection, None, "not linearizable"),
+        (Planted::CompactionsConfused, None, "false CORRUPT alarm"),
+        (Planted::CheckSkipsReadIndex, None, "false CORRUPT alarm"),
+        (Planted::RetentionShort, None, "compacts to revision"),
+        (Planted::DefragStopsEarly, None, "ends a defragmentation"),
+        (Planted::AnswerBeforeApplied, ChangeMembers, "still holds as pending"),
+    ] {
+        let what = found(planted, 1_000, operations);
+        assert!(what.contains(symptom), "{planted:?}: {what}");
+    }
+}
+
+#[test]
+fn a_former_only_voter_that_reads_locally_is_found() {
+    let what = found_with(Planted::ReadsStayLocal, 2_000, with(1, Operations::ChangeMembers));
+    assert!(is_stale_read(&what) || what.contains("false CORRUPT alarm"), "{what}");
+}
+
+/// The only voter answered reads at once while a learner, or a member that was being promoted, was ahead of it.
+#[test]
+fn a_cluster_that_grows_from_one_member_serves_no_stale_read() {
+    for seed in [1905, 2308, 2493, 2953, 4345, 4578] {
+        hold(seed..seed + 1, &Settings::default());
+    }
+}
+
+/// A learner that had caught up and then failed was promoted.
+#[test]
+fn a_promotion_keeps_the_quorum() {
+    hold(4756..4757, &Settings::default());
 }
 
 /// Found by seed 14: the killed start had made the folders and not synced them, the next one took them as they were,

@@ -92,6 +92,18 @@ impl LeaseCall {
         }
     }
 
+    pub fn id(&self) -> LeaseId {
+        self.id
+    }
+
+    pub fn query(&self) -> Query {
+        self.query
+    }
+
+    pub fn deadline(&self) -> Duration {
+        self.deadline
+    }
+
     pub fn leader(&self) -> Option<MemberId> {
         self.leader
     }

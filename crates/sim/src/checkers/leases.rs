@@ -19,6 +19,8 @@ pub struct Leases {
 struct Lease {
     /// It lives until then at least.
     until: Nanos,
+    /// When a client first saw that it exists.
+    seen: Option<Nanos>,
     /// Somebody has asked for its end.
     is_unwanted: bool,
     /// What comes later is about the same end, or of the past.
@@ -46,6 +48,22 @@ impl Leases {
         let least = (u128::from(nanos) * 1_000_000 / u128::from(1_000_000 + self.drift)) as u64;
         let lease = self.known.entry(id).or_default();
         lease.until = lease.until.max(begun + least);
+    }
+
+    /// A response that arrived at this time shows that the lease exists.
+    pub fn exists(&mut self, id: i64, at: Nanos) {
+        self.known.entry(id).or_default().seen.get_or_insert(at);
+    }
+
+    /// A snapshot was restored: any lease may be missing from it.
+    pub fn restored(&mut self) {
+        self.known.values_mut().for_each(|lease| lease.seen = None);
+    }
+
+    /// Whether it was known to exist at that time, and has not ended.
+    pub fn is_alive_since(&self, id: i64, since: Nanos) -> bool {
+        let is_alive = |lease: &Lease| !lease.has_ended && lease.seen.is_some_and(|seen| seen <= since);
+        self.known.get(&id).is_some_and(is_alive)
     }
 
     /// Somebody asks for its end.

@@ -4,6 +4,7 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 
 use api::pb::raftpb;
+use member::removal::Probe;
 
 use super::Micros;
 use super::life::{Image, Work};
@@ -22,6 +23,10 @@ pub(super) enum Event {
     Unsent(usize, u64, Box<raftpb::Message>),
     /// Whether a snapshot was received by this member.
     SnapshotSent(usize, u64, u64, bool),
+    /// A removal detector's probe reaches its address.
+    Probe(usize, u64, Probe),
+    /// The peers hash their data for a round of a corruption check, up to a revision.
+    Hashes(usize, u64, u64, i64),
     Request(usize, u64, Request),
     Reply(u64, Reply),
     Client(usize),

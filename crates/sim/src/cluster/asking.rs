@@ -15,17 +15,7 @@ impl Cluster {
             let late = self.chance.between(100, 3_000);
             return self.plan(late, Event::Reply(id, Reply::NotDone));
         }
-        if let (Request::Renew(_), Some(leader)) = (&request, self.leader_beside(host)) {
-            let late = self.chance.between(50, 3_000);
-            return self.plan(late, Event::Request(leader, id, request));
-        }
         self.at(host, None, |l, out| l.request(id, request, out));
-    }
-
-    /// The machine of the leader that this one knows, if it is another: renewals are sent on to it.
-    fn leader_beside(&self, host: usize) -> Option<usize> {
-        let (_, leader) = self.hosts[host].life.as_ref()?.leader();
-        self.places.get(&leader).copied().filter(|place| *place != host)
     }
 
     pub(super) fn client(&mut self, client: usize) {
@@ -62,6 +52,11 @@ impl Cluster {
         if revision > self.timeline.last() && !self.has_forgotten {
             let last = self.timeline.last();
             return self.fail(format!("an answer is of revision {revision}, and {last} is the newest: {reply:?}"));
+        }
+        if matches!(reply, Reply::NoLease)
+            && let Some(lease) = self.clients.live_lease(id).filter(|_| !self.has_forgotten)
+        {
+            return self.fail(format!("lease {lease} is reported as not found, and exists"));
         }
         let Some((client, well)) = self.clients.replied(id, reply, self.now) else {
             return;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::request_op::Request as Op;
 use bytes::Bytes;
+use member::lessor::call::Query;
 
 use super::chance::Chance;
 use super::options::Options;
@@ -172,10 +173,13 @@ impl Clients {
         let request = match chance.below(8) {
             0 | 1 => {
                 self.leases += 1;
-                let request = requests::grant(self.leases, chance.between(2, 4) as i64);
+                let request = requests::grant(self.leases, chance.between(2, 6) as i64);
                 return self.begin(client, host, now, Asked::Lease(self.leases), request);
             }
-            5 | 6 => return self.begin(client, host, now, Asked::Lease(lease), Request::Renew(lease)),
+            5 | 6 => {
+                let query = chance.pick(&[Query::Renew, Query::Renew, Query::Renew, Query::TimeToLive { keys: false }]);
+                return self.begin(client, host, now, Asked::Lease(lease), Request::Lease(lease, query));
+            }
             // A lease has many keys.
             2..=4 => {
                 let put = pb::PutRequest {
@@ -204,6 +208,15 @@ impl Clients {
         Call { id, host, request }
     }
 
+    /// The lease of a pending call, if it existed when the call began and has not ended.
+    pub fn live_lease(&self, id: u64) -> Option<i64> {
+        let pending = self.pending.get(&id)?;
+        match pending.asked {
+            Asked::Lease(lease) if self.lease_ends.is_alive_since(lease, nanos(pending.call)) => Some(lease),
+            _ => None,
+        }
+    }
+
     /// A reply has come. Gives the client, who is free again, and whether it got what it wanted; `None` if it waits no
     /// longer.
     pub fn replied(&mut self, id: u64, reply: &Reply, now: Micros) -> Option<(usize, bool)> {
@@ -212,6 +225,7 @@ impl Clients {
         if let Asked::Lease(id) = pending.asked {
             if let Some(seconds) = requests::lives(reply) {
                 self.lease_ends.lives(id, nanos(pending.call), seconds);
+                self.lease_ends.exists(id, nanos(now));
                 self.answered += 1;
             }
             return Some((client, false));

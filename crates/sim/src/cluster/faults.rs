@@ -257,6 +257,7 @@ impl Cluster {
         self.trace.mark(self.now, NONE, "all faults are over", [0; 4]);
         self.calm_since = Some(self.now);
         self.network.calm();
+        self.impostor = None;
         for host in &mut self.hosts {
             host.heal_disk();
             host.wake(self.now);

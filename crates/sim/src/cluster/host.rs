@@ -81,7 +81,7 @@ impl Host {
         self.began = now;
         // The wall clock may have been set, in either direction.
         let wall = unix_ms(now) + chance.pick(&[0, 0, 0, HOUR_MS]) - chance.pick(&[0, 0, 0, HOUR_MS]);
-        let life = Life::open(self.disk.dyn_disk(), &self.config, number, wall, options.planted)?;
+        let life = Life::open(self.disk.dyn_disk(), &self.config, number, wall, options.policies, options.planted)?;
         self.life = Some(life);
         // Whoever was forced to be alone is.
         self.config.force_new_cluster = false;
@@ -268,6 +268,8 @@ fn config(number: usize, options: &Options) -> Config {
     config.snapshot_bytes = options.snapshot_count * 200;
     config.compaction_batch_limit = options.compaction_batch;
     config.quota_backend_bytes = options.quota as i64;
+    config.lease_checkpoint = options.policies.lease_checkpoints;
+    config.lease_checkpoint_persist = options.policies.lease_checkpoints;
     config.max_snapshots = 2;
     config.max_wals = 2;
     config.wal_options.segment_bytes = options.segment_bytes;

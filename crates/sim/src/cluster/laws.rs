@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use member::maintenance::compaction::Mode;
+
+use super::Micros;
 use super::life::StateHash;
 
 /// What was seen first, and by whom.
@@ -12,6 +15,8 @@ pub struct Laws {
     states: BTreeMap<u64, (StateHash, usize)>,
     /// By compact revision and revision.
     compactions: BTreeMap<(i64, i64), (u32, usize)>,
+    /// When each revision was first applied.
+    revisions: BTreeMap<i64, Micros>,
     /// What stands in the log from terms up to this one, some members may have forgotten.
     forgotten: u64,
 }
@@ -95,6 +100,32 @@ impl Laws {
             Err(format!(
                 "compactions {at:?} differ: {first:x} (m{by}) and {:x} (m{host})",
                 hash.hash
+            ))
+        }
+    }
+
+    pub fn revision(&mut self, revision: i64, now: Micros) {
+        self.revisions.entry(revision).or_insert(now);
+    }
+
+    /// A leader, whose clock may run fast by `drift` millionths, compacts automatically to this revision.
+    ///
+    /// # Errors
+    /// That deletes history within the retention.
+    pub fn retention(&self, mode: Mode, revision: i64, now: Micros, drift: u64) -> Result<(), String> {
+        let age = self.revisions.get(&revision).map(|applied| now - applied);
+        let newest = self.revisions.last_key_value().map_or(revision, |(newest, _)| *newest);
+        let is_kept = match mode {
+            Mode::Periodic(period) => {
+                age.is_none_or(|age| u128::from(age * (1_000_000 + drift) / 1_000_000) >= period.as_micros())
+            }
+            Mode::Revision { keep, .. } => newest - revision >= keep,
+        };
+        if is_kept {
+            Ok(())
+        } else {
+            Err(format!(
+                "compacts to revision {revision} of {newest}, aged {age:?} µs, within {mode:?}"
             ))
         }
     }

@@ -1,6 +1,7 @@
 //! Members come and go: added as voters or as learners that are promoted, removed, moved to another address.
 //!
-//! As the handbook says: one at a time, and none while another is down. What a call was answered does not matter: what
+//! One at a time, and without `--strict-reconfig-check` none while a member is down.
+//! What a call was answered does not matter: what
 //! came of it is looked up at a living member, and what is missing is asked for again.
 
 use api::MemberId;
@@ -30,7 +31,8 @@ pub(super) enum Change {
 impl Cluster {
     pub(super) fn change_members(&mut self) {
         let Some(change) = self.change else {
-            if self.calm_since.is_none() && self.chance.one_in(3) && self.is_complete() {
+            let is_safe = self.options.policies.strict_reconfig || self.is_complete();
+            if self.calm_since.is_none() && self.chance.one_in(3) && is_safe {
                 self.change = self.next_change();
             }
             return;
@@ -103,13 +105,15 @@ impl Cluster {
         let asked = match change {
             Change::Remove(member) if self.is_removed(member) => return,
             Change::Remove(member) => MemberChange::Remove(member.0),
-            Change::Promote(member) => match self.ready_leader(member) {
-                Some(leader) => {
-                    through = leader;
-                    MemberChange::Promote(member.0)
+            Change::Promote(member) => {
+                match self.hosts.iter().position(|host| host.life.as_ref().is_some_and(Life::leads)) {
+                    Some(leader) => {
+                        through = leader;
+                        MemberChange::Promote(member.0)
+                    }
+                    None => return,
                 }
-                None => return,
-            },
+            }
             Change::Move(member, host) => MemberChange::Update(Member {
                 id: member.0,
                 peer_urls: self.hosts[host].config.peer_urls.clone(),
@@ -138,14 +142,6 @@ impl Cluster {
         self.at(through, None, |life, out| life.change_members(&asked, out));
     }
 
-    /// The leader, if it finds that this learner has nearly all of its log.
-    fn ready_leader(&self, learner: MemberId) -> Option<usize> {
-        let leader = self.hosts.iter().position(|host| host.life.as_ref().is_some_and(Life::leads))?;
-        let status = self.hosts[leader].life.as_ref()?.status();
-        let matched = status.peers.iter().find(|peer| peer.id == learner)?.matched;
-        (matched * 10 >= status.last.0 * 9).then_some(leader)
-    }
-
     fn join(&mut self, host: usize, existing: ExistingCluster) {
         if self.hosts[host].is_member {
             return;
@@ -169,6 +165,11 @@ impl Cluster {
     /// A member has applied its removal, or was told by another one: it has a second left.
     pub(super) fn goes(&mut self, host: usize, life: u64) {
         self.plan(REMOVED_GRACE, Event::Gone(host, life));
+    }
+
+    /// A removed member that too few peers can tell keeps running, until the operator stops it.
+    pub(super) fn stop_by_operator(&mut self, host: usize, life: u64) {
+        self.plan(3 * SECOND, Event::Gone(host, life));
     }
 
     pub(super) fn gone(&mut self, host: usize, life: u64) {

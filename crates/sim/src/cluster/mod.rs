@@ -6,15 +6,15 @@
 //!
 //! | file | what |
 //! | --- | --- |
-//! | `options`, `parts` | what a run is like, drawn from the seed; what can be left out of it |
+//! | `options`, `policies`, `parts` | what a run is like, drawn from the seed; what can be left out of it |
 //! | `run`, `agenda` | the events, and who gets them |
 //! | `host`, `life` | a machine; one life of the member on it, with actors where the server has threads |
-//! | `network`, `traffic` | what goes between members |
+//! | `network`, `traffic`, `peers` | what goes between members |
 //! | `faults`, `disks` | what goes wrong, and when; what rests on a disk |
 //! | `operator`, `members`, `restoring`, `housekeeping` | what those who run the cluster do to it |
 //! | `planted` | faults of the driver's own, which have to be found |
 //! | `clients`, `users`, `watchers`, `requests`, `asking` | who asks, and in what words |
-//! | `laws` | what must hold of the members at every moment |
+//! | `laws`, `observe` | what must hold of the members at every moment |
 //! | `judge` | what must hold in the end |
 //! | `trace`, `story` | the log hash, and the last events; how a failure is told |
 
@@ -31,10 +31,13 @@ mod laws;
 mod life;
 mod members;
 mod network;
+mod observe;
 mod operator;
 mod options;
 mod parts;
+mod peers;
 mod planted;
+mod policies;
 mod requests;
 mod restoring;
 mod run;
@@ -50,6 +53,7 @@ pub use chance::Chance;
 pub use options::{Operations, Options, Settings};
 pub use parts::{PARTS, shrink};
 pub use planted::Planted;
+pub use policies::Policies;
 pub use users::User;
 use world::recovery::Way;
 

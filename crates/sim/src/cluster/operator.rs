@@ -20,6 +20,7 @@ impl Cluster {
         let after = self.chance.between(200_000, SECOND);
         self.plan(after, Event::Operate);
         self.keep_house();
+        self.start_impostor();
         if self.chance.one_in(4) {
             self.look_through_a_database();
         }

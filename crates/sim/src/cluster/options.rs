@@ -2,6 +2,7 @@
 
 use super::chance::Chance;
 use super::planted::Planted;
+use super::policies::Policies;
 use super::{Micros, SECOND};
 
 /// What those who run the cluster do to it.
@@ -111,6 +112,7 @@ pub struct Options {
     /// Between two faults, at most; 0: none.
     pub fault_every: Micros,
     pub weights: Weights,
+    pub policies: Policies,
     /// How long a member stays down.
     pub down: (Micros, Micros),
     pub operations: Operations,
@@ -166,6 +168,7 @@ impl Options {
             fault_every: c.pick(&[0, 500_000, 1_000_000, 2_000_000, 4_000_000]),
             weights: Weights::drawn(c),
             down: c.pick(&[(10_000, 300_000), (100_000, 3_000_000), (2_000_000, 6_000_000)]),
+            policies: Policies::PLAIN,
             operations: Operations::None,
             spares: 0,
         };
@@ -183,6 +186,7 @@ impl Options {
             options.held_back = true;
             options.late_permille = options.late_permille.max(5);
         }
+        options.policies = Policies::drawn(members, c);
         for part in &settings.without {
             options.leave_out(part);
         }

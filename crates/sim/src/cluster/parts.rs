@@ -1,12 +1,14 @@
 //! What can be left out of a run, and the smallest run that still fails.
 
 use super::options::{Operations, Options, Settings, Weights};
+use super::policies::Policies;
 use super::{Failure, run};
 
 /// Parts that a run can do without, the coarse ones first.
-pub const PARTS: [&str; 36] = [
+pub const PARTS: [&str; 37] = [
     "faults",
     "operations",
+    "policies",
     "haste",
     "clients",
     "loss",
@@ -50,6 +52,7 @@ impl Options {
         match part {
             "faults" => (self.fault_every, *weights) = (0, Weights::default()),
             "operations" => (self.operations, self.spares) = (Operations::None, 0),
+            "policies" => self.policies = Policies::PLAIN,
             "haste" => self.think = (50_000, 400_000),
             "clients" => self.clients = 2,
             "loss" => self.loss_percent = 0,

@@ -30,11 +30,23 @@ pub enum Planted {
     CompactedTooMuch,
     WatchLate,
     LeaseOfTheDeposed,
+    ForwardFailureIsNotFound,
+    CheckpointKept,
+    GuardsIgnoreLinks,
+    FirstClaimBelieved,
+    ReadsStayLocal,
+    ShedWriteSubmitted,
+    TimeoutIsRejection,
+    CompactionsConfused,
+    CheckSkipsReadIndex,
+    RetentionShort,
+    DefragStopsEarly,
+    AnswerBeforeApplied,
 }
 
 impl Planted {
     /// With the names that the command line takes, and what each is.
-    pub const ALL: [(&str, Planted, &str); 14] = [
+    pub const ALL: [(&str, Planted, &str); 26] = [
         (
             "ack",
             Planted::AckBeforeSync,
@@ -92,6 +104,66 @@ impl Planted {
             "lease",
             Planted::LeaseOfTheDeposed,
             "who led once goes on ending the leases that it knew",
+        ),
+        (
+            "forward",
+            Planted::ForwardFailureIsNotFound,
+            "a lease request whose forwarding fails is answered as not found",
+        ),
+        (
+            "checkpoint",
+            Planted::CheckpointKept,
+            "a renewal is acknowledged without resetting the lease's checkpoint",
+        ),
+        (
+            "guard",
+            Planted::GuardsIgnoreLinks,
+            "the quorum guards count every member as connected",
+        ),
+        (
+            "removal",
+            Planted::FirstClaimBelieved,
+            "one peer that claims a removal stops a member that has had a leader",
+        ),
+        (
+            "local-read",
+            Planted::ReadsStayLocal,
+            "a former only voter keeps skipping the read index",
+        ),
+        (
+            "shed",
+            Planted::ShedWriteSubmitted,
+            "a write that is rejected for overload enters the Raft log",
+        ),
+        (
+            "timeout",
+            Planted::TimeoutIsRejection,
+            "a write that times out is reported as not applied",
+        ),
+        (
+            "hash",
+            Planted::CompactionsConfused,
+            "the corruption check compares hashes of different compactions",
+        ),
+        (
+            "stale-check",
+            Planted::CheckSkipsReadIndex,
+            "the corruption check skips its read index",
+        ),
+        (
+            "retention",
+            Planted::RetentionShort,
+            "automatic compaction samples revisions twice as often as it assumes",
+        ),
+        (
+            "defrag",
+            Planted::DefragStopsEarly,
+            "automatic defragmentation ends after its first step",
+        ),
+        (
+            "order",
+            Planted::AnswerBeforeApplied,
+            "callers are answered before Raft learns what was applied",
         ),
     ];
 

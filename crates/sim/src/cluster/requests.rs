@@ -7,6 +7,7 @@ use api::pb::etcdserverpb::response_op::Response as OpResponse;
 use api::pb::mvccpb;
 use bytes::Bytes;
 use member::apply::Response;
+use member::lessor::call::Query;
 use member::propose::Body;
 use mvcc::{MvccError, Store};
 use prost::Message;
@@ -17,16 +18,9 @@ use crate::checkers::{Action, Answer, Expect, Key, Revision, Seen, Value};
 /// A request as it arrives at a member.
 #[derive(Clone, Debug)]
 pub enum Request {
-    Propose {
-        body: Body,
-        raw: Vec<u8>,
-    },
-    Read {
-        what: Op,
-        linearizable: bool,
-    },
-    /// Keeps a lease alive.
-    Renew(i64),
+    Propose { body: Body, raw: Vec<u8> },
+    Read { what: Op, linearizable: bool },
+    Lease(i64, Query),
 }
 
 impl Request {
@@ -44,7 +38,7 @@ impl Request {
             Request::Propose { .. } => "will be asked for a lease or its end: call {} of client {}",
             Request::Read { linearizable: true, .. } => "will be asked to read: call {} of client {}",
             Request::Read { .. } => "will be asked to read what it has: call {} of client {}",
-            Request::Renew(_) => "will be asked to renew a lease: call {} of client {}",
+            Request::Lease(..) => "will be asked to renew a lease, or for its TTL: call {} of client {}",
         }
     }
 }
@@ -57,6 +51,10 @@ pub enum Reply {
     Read(OpResponse, u64),
     /// The lease lives on for so many seconds.
     Renewed(i64),
+    /// The lease does not exist.
+    NoLease,
+    /// The write timed out, and may still be applied.
+    Unknown,
     /// It had no effect and will have none.
     NotDone,
 }
@@ -197,9 +195,10 @@ pub fn read(store: &Store, request: &Request, life: u64) -> Result<Reply, MvccEr
     }
 }
 
-/// Whether it had an effect all the same: a request that made a database too large is told so, and done.
+/// Whether a failed write may have taken effect. One that makes the database exceed its quota is applied and fails.
 pub fn may_be_done(reply: &Reply) -> bool {
-    matches!(reply, Reply::Applied(Err(status)) if *status == Status::from(api::Error::NoSpace))
+    matches!(reply, Reply::Unknown)
+        || matches!(reply, Reply::Applied(Err(status)) if *status == Status::from(api::Error::NoSpace))
 }
 
 /// How long a lease has to live, if the reply says so.

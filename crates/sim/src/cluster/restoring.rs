@@ -95,6 +95,8 @@ impl Cluster {
         self.agenda.retain(|event| !matches!(event, Event::Request(..)));
         self.places.clear();
         self.laws = Laws::default();
+        self.laws.revision(raised, self.now);
+        self.clients.lease_ends.restored();
         self.timeline = self.timeline.restored(saved.revision, raised);
         self.reach("a snapshot was restored");
         Ok(())

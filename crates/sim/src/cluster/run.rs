@@ -1,7 +1,7 @@
 //! A run from its start to its end: the events one after the other, and who gets them.
 
 use std::any::Any;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use api::MemberId;
@@ -23,7 +23,7 @@ use super::planted::Planted;
 use super::restoring::Saved;
 use super::trace::{NONE, Trace};
 use super::watchers::Watcher;
-use super::{Failure, Micros, Report, SECOND, nanos};
+use super::{Failure, Micros, Report, SECOND};
 use crate::checkers::timeline::Timeline;
 
 /// Between two looks whether all is well again.
@@ -56,6 +56,10 @@ pub(super) struct Cluster {
     pub was_full: bool,
     /// Disks have been put back.
     pub has_forgotten: bool,
+    /// The host whose address a forced copy has taken.
+    pub impostor: Option<usize>,
+    /// Members whose removal any member has applied.
+    pub was_removed: BTreeSet<MemberId>,
     pub joined: u64,
     pub removed: u64,
     pub contradicted: u64,
@@ -113,6 +117,8 @@ impl Cluster {
             downgrade: Downgrade::default(),
             was_full: false,
             has_forgotten: false,
+            impostor: None,
+            was_removed: BTreeSet::new(),
             joined: 0,
             removed: 0,
             contradicted: 0,
@@ -221,6 +227,8 @@ impl Cluster {
                 self.at(host, Some(life), |l, out| l.step(Input::Unsent(message), out));
             }
             Event::SnapshotSent(host, life, peer, received) => self.snapshot_sent(host, life, peer, received),
+            Event::Probe(host, life, probe) => self.probe(host, life, &probe),
+            Event::Hashes(host, life, round, revision) => self.collect_hashes(host, life, round, revision),
             Event::Request(host, id, request) => self.requested(host, id, request),
             Event::Reply(id, reply) => self.replied(id, &reply),
             Event::Operate => self.operate(),
@@ -233,6 +241,7 @@ impl Cluster {
             Event::Mend => {
                 self.trace.mark(self.now, NONE, "links and disks are mended", [0; 4]);
                 self.network.mend();
+                self.impostor = None;
                 self.hosts.iter_mut().for_each(Host::free_disk);
             }
             Event::Calm => self.calm(),
@@ -247,7 +256,7 @@ impl Cluster {
                 *host
             }
             Event::Unreachable(host, ..) | Event::Unsent(host, ..) | Event::SnapshotSent(host, ..) => *host,
-            Event::Image(_, _, host, _) => *host,
+            Event::Image(_, _, host, _) | Event::Probe(host, ..) => *host,
             _ => return Some(event),
         };
         match self.hosts[host].still_paused(self.now) {
@@ -292,9 +301,10 @@ impl Cluster {
         }
         let after = self.hosts[host].tick(&self.options);
         self.plan(after, Event::Tick(host, life));
-        self.at(host, Some(life), |l, out| l.step(Input::Tick, out));
+        self.at(host, Some(life), Life::tick);
+        self.dial_peers(host);
         if self.is_turned_away(host) {
-            self.goes(host, life);
+            self.stop_by_operator(host, life);
         }
     }
 
@@ -329,53 +339,6 @@ impl Cluster {
         }
     }
 
-    /// What the life has shown of itself is held against the laws.
-    fn look_at(&mut self, host: usize, out: &mut Out) {
-        if self.has_forgotten {
-            // Two histories: neither is the timeline's.
-            out.changes.clear();
-            out.revoked.clear();
-        }
-        for entry in out.committed.drain(..) {
-            self.trace.line(
-                self.now,
-                host,
-                "is to apply: entry {} of term {}, sum {x}",
-                [entry.0, entry.1, u64::from(entry.2), 0],
-            );
-            self.laws.committed(host, entry).unwrap_or_else(|what| self.fail(what));
-        }
-        for hash in out.compacted.drain(..) {
-            self.laws.compacted(host, hash).unwrap_or_else(|what| self.fail(what));
-        }
-        for lease in out.revoked.drain(..) {
-            if let Err(early) = self.clients.lease_ends.ends(lease, nanos(self.now)) {
-                self.fail(early.to_string());
-            }
-        }
-        for (revision, events) in out.changes.drain(..) {
-            if let Err(fault) = self.timeline.record(revision, events) {
-                self.failure.get_or_insert(format!("m{host}: {fault}"));
-            }
-        }
-        for (index, term, state) in out.hashes.drain(..) {
-            self.trace.line(
-                self.now,
-                host,
-                "state: after entry {}, keys {x}, others {x}",
-                [index, u64::from(state.kv), u64::from(state.others), 0],
-            );
-            self.laws.state(host, (index, term), state).unwrap_or_else(|what| self.fail(what));
-        }
-        let is_well = !self.has_forgotten && !self.hosts[host].is_sick();
-        if let Some(reason) = out.refused.take().filter(|_| is_well) {
-            self.fail(format!("m{host} refuses a message: {reason}"));
-        }
-        for path in out.reached.drain(..) {
-            self.reach(path);
-        }
-    }
-
     /// Counts a path that is seldom taken.
     pub fn reach(&mut self, path: &'static str) {
         *self.reached.entry(path).or_default() += 1;
@@ -391,6 +354,15 @@ impl Cluster {
                 self.plan(1, Event::Voted(host, life));
             }
             self.send(host, life, message);
+        }
+        for (leader, forward) in out.forwards {
+            self.forward(host, leader, forward);
+        }
+        for (forward, event) in out.forwarded {
+            self.respond(host, forward, event);
+        }
+        if let Some(request) = out.hash_request {
+            self.ask_for_hashes(host, life, request);
         }
         for image in out.images {
             self.send_image(host, life, image);

@@ -30,14 +30,14 @@ impl Cluster {
             }
             _ => self.trace.line(self.now, to, heard, numbers),
         }
-        if !self.turns_away(from, to, &message) {
+        if !self.turns_away(to, &message) {
             self.at(to, None, |l, out| l.hear(message, out));
         }
     }
 
     /// Whoever was removed is told so, and not listened to; and what is for a member that was here before concerns
     /// nobody.
-    fn turns_away(&mut self, from: usize, to: usize, message: &raftpb::Message) -> bool {
+    fn turns_away(&mut self, to: usize, message: &raftpb::Message) -> bool {
         let sender = MemberId(message.from.unwrap_or(0));
         let knows = |life: &Life| life.parts.cluster.is_removed(sender);
         let life = self.hosts[to].life.as_ref();
@@ -54,10 +54,6 @@ impl Cluster {
             return false;
         }
         self.reach("a message of a removed member was turned away");
-        if let Some(life) = self.hosts[from].life.as_ref().filter(|life| life.member == sender) {
-            let number = life.number;
-            self.goes(from, number);
-        }
         true
     }
 
@@ -115,7 +111,7 @@ impl Cluster {
         let is_lost =
             self.network.is_cut(from, to) || self.places.get(&peer) != Some(&to) || self.hosts[to].life.is_none();
         let mut received = false;
-        if !is_lost && !self.turns_away(from, to, &image.message) {
+        if !is_lost && !self.turns_away(to, &image.message) {
             let size = image.bytes.len();
             let breaks = self.calm_since.is_none() && self.chance.one_in(8);
             let arrives = if breaks { self.chance.below(size as u64) as usize } else { size };

@@ -6,30 +6,22 @@ use std::sync::Arc;
 
 use api::pb::etcdserverpb::watch_request::RequestUnion;
 use api::pb::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest};
-use api::pb::{mvccpb, raftpb};
-use api::{LeaseId, RaftIndex, Term};
+use api::pb::mvccpb;
+use api::{RaftIndex, Term};
 use bytes::Bytes;
-use member::apply::Answer;
-use member::replicate::{Committed, EntryKind, Input, ReadContext};
-use member::snapshot::Incoming;
+use member::apply::Response;
+use member::driver::{ApplyCommand, ApplyEffect, ApplyStage};
+use member::replicate::{Committed, EntryKind, Input};
 use mvcc::Store;
 use mvcc::watch::{Polled, WatchStream};
 use prost::Message;
 
 use super::super::planted::{self, Planted};
-use super::super::requests::{Reply, Request, read};
+use super::super::requests::Reply;
 use super::{Actor, Life, Out, Stop, Work, stop};
 
 /// The state hash is taken at each multiple of this index.
 const HASH_EVERY: u64 = 16;
-
-enum ApplyCommand {
-    Entries(Vec<Committed>),
-    Reads(RaftIndex, Vec<ReadContext>),
-    Install(raftpb::Snapshot),
-    /// A request does not fit the quota: it is answered once the alarm is raised.
-    Full(u64),
-}
 
 pub(super) struct ApplyActor {
     waiting: VecDeque<ApplyCommand>,
@@ -48,7 +40,7 @@ impl ApplyActor {
     }
 
     pub fn is_idle(&self) -> bool {
-        self.waiting.is_empty()
+        self.waiting.iter().all(|command| matches!(command, ApplyCommand::Duty))
     }
 }
 
@@ -79,26 +71,13 @@ fn revoked(entry: &Committed) -> Option<i64> {
 }
 
 impl Life {
-    pub(super) fn give_entries(&mut self, entries: Vec<Committed>, out: &mut Out) {
-        let sum = |entry: &Committed| (entry.index.0, entry.term.0, crc32c::crc32c(&entry.data) ^ entry.kind as u32);
-        out.committed.extend(entries.iter().map(sum));
-        out.revoked.extend(entries.iter().filter_map(revoked));
-        self.give_apply(ApplyCommand::Entries(entries), out);
-    }
-
-    pub(super) fn give_reads(&mut self, index: RaftIndex, contexts: Vec<ReadContext>, out: &mut Out) {
-        self.give_apply(ApplyCommand::Reads(index, contexts), out);
-    }
-
-    pub(super) fn give_snapshot(&mut self, snapshot: raftpb::Snapshot, out: &mut Out) {
-        self.give_apply(ApplyCommand::Install(snapshot), out);
-    }
-
-    pub(super) fn give_full(&mut self, waiter: u64, out: &mut Out) {
-        self.give_apply(ApplyCommand::Full(waiter), out);
-    }
-
-    fn give_apply(&mut self, command: ApplyCommand, out: &mut Out) {
+    pub(super) fn give_apply(&mut self, command: ApplyCommand, out: &mut Out) {
+        if let ApplyCommand::Entries(entries) = &command {
+            let sum =
+                |entry: &Committed| (entry.index.0, entry.term.0, crc32c::crc32c(&entry.data) ^ entry.kind as u32);
+            out.committed.extend(entries.iter().map(sum));
+            out.revoked.extend(entries.iter().filter_map(revoked));
+        }
         self.apply.waiting.push_back(command);
         self.begin_apply(out);
     }
@@ -111,100 +90,74 @@ impl Life {
     }
 
     pub(super) fn apply_next(&mut self, out: &mut Out) -> Result<(), Stop> {
-        self.apply.is_busy = false;
         match self.apply.waiting.pop_front() {
             Some(ApplyCommand::Entries(mut entries)) => {
                 if self.planted == Some(Planted::ChangeEarly) {
                     planted::change_early(&mut entries);
                 }
                 self.apply_entries(&entries, out)?;
-                self.hand_out(out)?;
             }
-            Some(ApplyCommand::Reads(index, contexts)) => self.answer_reads(index, contexts, out)?,
-            Some(ApplyCommand::Install(snapshot)) => self.install(snapshot, out)?,
-            Some(ApplyCommand::Full(waiter)) => {
-                self.parts.applier.refuse_for_space(waiter, self.now, &mut self.outcome);
-                self.hand_out(out)?;
-            }
+            Some(command) => self.run_stage(command, out)?,
             None => {}
         }
+        self.apply.is_busy = false;
         self.begin_apply(out);
-        Ok(())
-    }
-
-    pub(super) fn answer_reads(
-        &mut self,
-        index: RaftIndex,
-        contexts: Vec<ReadContext>,
-        out: &mut Out,
-    ) -> Result<(), Stop> {
-        let applied = self.applied();
-        assert!(index.0 <= applied, "reads at {} while {applied} is applied", index.0);
-        for context in contexts {
-            let Some((operation, request)) = self.reads.remove(&context.0) else {
-                continue;
-            };
-            let reply = match request {
-                Request::Renew(id) if self.leads() => match self.parts.lessor.renew(LeaseId(id), self.now) {
-                    Ok(seconds) => Reply::Renewed(seconds),
-                    Err(_) => Reply::NotDone,
-                },
-                request => read(&self.parts.store, &request, self.number).map_err(stop)?,
-            };
-            out.replies.push((operation, reply));
-        }
         Ok(())
     }
 
     /// Applies, with stops where all members take the hash of their state.
     fn apply_entries(&mut self, entries: &[Committed], out: &mut Out) -> Result<(), Stop> {
         for part in entries.chunk_by(|a, _| !a.index.0.is_multiple_of(HASH_EVERY)) {
-            self.parts.applier.apply(self.now, part, &mut self.outcome).map_err(stop)?;
+            self.run_stage(ApplyCommand::Entries(part.to_vec()), out)?;
             let (RaftIndex(index), Term(term)) = self.parts.applier.applied();
             if index.is_multiple_of(HASH_EVERY) && index > self.held {
                 out.hashes.push((index, term, self.state_hash()?));
             }
-            // Shown now: who falls behind may find a compaction in the way, and nobody else may have come this far.
-            self.show_changes(out)?;
         }
         Ok(())
     }
 
-    /// Everything that this member holds comes from the leader's database from now on.
-    fn install(&mut self, snapshot: raftpb::Snapshot, out: &mut Out) -> Result<(), Stop> {
-        let incoming = Incoming::new(snapshot);
-        self.parts.applier.install(&incoming, &mut || {}, &mut self.outcome).map_err(stop)?;
-        self.held = self.parts.backend.consistent_index().0;
-        self.parts.duties.restored(self.now);
-        self.hand_out(out)
+    fn run_stage(&mut self, command: ApplyCommand, out: &mut Out) -> Result<(), Stop> {
+        let mut stage = ApplyStage {
+            applier: &mut self.parts.applier,
+            duties: &mut self.parts.duties,
+            progress: &self.parts.progress,
+            outcome: &mut self.outcome,
+        };
+        let mut effects = Vec::new();
+        stage.run(command, &|| self.now, &mut |effect| effects.push(effect)).map_err(stop)?;
+        if self.planted == Some(Planted::AnswerBeforeApplied) {
+            effects.sort_by_key(|effect| !matches!(effect, ApplyEffect::Answer(_)));
+        }
+        effects.into_iter().try_for_each(|effect| self.carry_out_applied(effect, out))
     }
 
-    pub(super) fn hand_out(&mut self, out: &mut Out) -> Result<(), Stop> {
-        self.outcome.facts.clear();
-        for answer in std::mem::take(&mut self.outcome.answers) {
-            self.answer(answer, out);
+    fn carry_out_applied(&mut self, effect: ApplyEffect, out: &mut Out) -> Result<(), Stop> {
+        match effect {
+            ApplyEffect::Report(_) | ApplyEffect::SnapshotOpened | ApplyEffect::Ready => {}
+            ApplyEffect::MemberChanged(id) => {
+                out.ousted.extend(Some(id).filter(|id| self.parts.cluster.is_removed(*id)))
+            }
+            ApplyEffect::Restored => self.held = self.parts.backend.consistent_index().0,
+            ApplyEffect::Replicate(input) => {
+                if let Input::Applied(index, _) = &input {
+                    self.reported = index.0;
+                }
+                self.step(input, out)?;
+            }
+            ApplyEffect::Answer(answer) => {
+                if matches!(answer.result, Ok(Response::Members(_))) && self.reported < self.applied() {
+                    out.violation = Some("answers a membership change that Raft still holds as pending".to_owned());
+                }
+                self.finish(answer.id, Reply::Applied(answer.result), out);
+            }
+            ApplyEffect::Notify => self.show_changes(out)?,
+            ApplyEffect::ReleaseReads(index, reads) => self.release_reads(index, reads, out)?,
+            ApplyEffect::Compact(job) => self.compact.add(Some(job)),
+            ApplyEffect::SaveSnapshot(snapshot) => self.commit.save(snapshot),
+            ApplyEffect::Removed => (self.removed, out.removed) = (true, true),
         }
-        self.show_changes(out)?;
-        let conf_changes = std::mem::take(&mut self.outcome.conf_changes);
-        let applied = self.parts.applier.applied().0;
-        self.step(Input::Applied(applied, conf_changes), out)?;
-        for compaction in std::mem::take(&mut self.outcome.compactions) {
-            self.compact.add(Some(compaction));
-        }
-        self.commit.save(self.outcome.snapshot.take());
-        let proposals = std::mem::take(&mut self.outcome.proposals);
-        if !proposals.is_empty() {
-            self.step(Input::Propose(proposals), out)?;
-        }
-        self.removed |= self.outcome.removed_self;
-        out.removed |= std::mem::take(&mut self.outcome.removed_self);
         Ok(())
-    }
-
-    pub(super) fn answer(&mut self, answer: Answer, out: &mut Out) {
-        if let Some(operation) = self.waiters.remove(&answer.id) {
-            out.replies.push((operation, Reply::Applied(answer.result)));
-        }
     }
 
     fn show_changes(&mut self, out: &mut Out) -> Result<(), Stop> {

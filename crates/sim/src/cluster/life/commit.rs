@@ -12,7 +12,7 @@ use super::super::planted::{self, Planted};
 use super::{Image, Life, Out, Stop, stop};
 
 /// Pages that one step of giving space back moves.
-const RECLAIM_PAGES: usize = 4;
+pub(super) const RECLAIM_PAGES: usize = 4;
 
 /// Commits that come while a slow reader reads one snapshot, where that is a fault.
 const READ_COMMITS: u32 = 5;
@@ -27,8 +27,8 @@ pub(super) struct CommitActor {
 }
 
 impl CommitActor {
-    pub fn save(&mut self, snapshot: Option<DiskSnapshot>) {
-        self.to_save.extend(snapshot);
+    pub fn save(&mut self, snapshot: DiskSnapshot) {
+        self.to_save.push_back(snapshot);
     }
 
     pub fn send_snapshot(&mut self, message: raftpb::Message) {
@@ -75,7 +75,7 @@ impl Life {
                 out.reached.push("a database was defragmented");
             }
         }
-        Ok(())
+        self.auto_defrag(out)
     }
 
     fn make_image(&mut self, mut message: raftpb::Message, out: &mut Out) -> Result<(), Stop> {

@@ -7,8 +7,11 @@
 mod apply;
 mod commit;
 mod compact;
+mod leases;
 mod log;
+mod maintenance;
 mod receive;
+mod requests;
 mod state;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -17,27 +20,35 @@ use std::time::Duration;
 use api::MemberId;
 use api::pb::mvccpb;
 use api::pb::raftpb;
-use member::admission::{Content, Origin, Submission};
+use member::admission::gate::{PendingWrite, WriteGate};
 use member::apply::ApplyOutcome;
 use member::bootstrap::{self, Config, Opened};
-use member::cluster::{MemberChange, Version};
+use member::cluster::Version;
+use member::driver::{self, ApplyCommand};
 use member::duties::Agreement;
+use member::handles::Handles;
+use member::lessor::call;
+use member::maintenance::corruption::{self, Mismatch};
 use member::propose::Body;
-use member::replicate::{
-    Effect, Effects, EntryKind, Input, Proposal, ProposalId, ReadContext, ReplicationStatus, Replicator,
-};
+use member::removal::RemovalDetector;
+use member::replicate::{Effect, Effects, Input, ReplicationStatus, Replicator};
 use member::snapshot;
 use prost::Message;
 use world::DynDisk;
 
 use super::Micros;
 use super::planted::{self, Planted};
-use super::requests::{Reply, Request, read};
+use super::policies::Policies;
+use super::requests::Reply;
 use apply::ApplyActor;
 use commit::CommitActor;
 use compact::CompactActor;
+use leases::ActiveCall;
 use log::{LogActor, LogCommand};
+use maintenance::Maintenance;
+use requests::Waiter;
 
+pub use leases::Forward;
 pub use receive::Image;
 pub use state::StateHash;
 
@@ -66,6 +77,12 @@ pub enum Work {
     Compact,
     Duty,
     Prepare(wal::PrepareJob),
+    /// A lease call's wait, by its token, has ended.
+    Lease(u64, call::Event),
+    Forwarded(Forward),
+    AutoCompact,
+    /// The next event of a round of the corruption check.
+    Check(u64, corruption::Event),
 }
 
 /// Who is busy, for the delays.
@@ -97,8 +114,20 @@ pub struct Out {
     pub changes: Vec<(i64, Vec<mvccpb::Event>)>,
     /// The member has applied its own removal.
     pub removed: bool,
+    /// Members whose removal it has applied.
+    pub ousted: Vec<MemberId>,
     /// What the member could not take, in its words.
     pub refused: Option<String>,
+    /// Lease requests for this leader, and responses to those of other members.
+    pub forwards: Vec<(MemberId, Forward)>,
+    pub forwarded: Vec<(Forward, call::Event)>,
+    /// The round of a corruption check, and the revision whose hashes it needs.
+    pub hash_request: Option<(u64, i64)>,
+    pub mismatch: Option<Mismatch>,
+    /// The revision that automatic compaction proposed.
+    pub auto_compaction: Option<i64>,
+    /// An invariant that the member broke.
+    pub violation: Option<String>,
     /// Paths that are seldom taken, and were.
     pub reached: Vec<&'static str>,
 }
@@ -121,8 +150,24 @@ pub struct Life {
     apply: ApplyActor,
     commit: CommitActor,
     compact: CompactActor,
-    waiters: BTreeMap<u64, u64>,
-    reads: BTreeMap<u64, (u64, Request)>,
+    handles: Handles,
+    policies: Policies,
+    gate: WriteGate,
+    waiters: BTreeMap<u64, Waiter>,
+    writes: BTreeMap<u64, PendingWrite>,
+    lease_calls: BTreeMap<u64, ActiveCall>,
+    maintenance: Maintenance,
+    /// Since when the connection to each peer is up.
+    pub links: BTreeMap<MemberId, Duration>,
+    pub detector: RemovalDetector,
+    /// A peer has said that this member was removed.
+    pub is_doubted: bool,
+    pub is_probing: bool,
+    /// One false claim may stop it: it had no leader yet, or is one of two.
+    pub may_yield: bool,
+    had_local_reads: bool,
+    /// The last applied index that the replicator was told.
+    reported: u64,
     /// What the database held at the start, or came with a snapshot: below it, states are not those of the entries.
     pub(super) held: u64,
     /// [`Planted::LeaseOfTheDeposed`]: when each lease was to end, as this member last knew it as leader.
@@ -138,6 +183,7 @@ impl Life {
         config: &Config,
         number: u64,
         unix_ms: u64,
+        policies: Policies,
         planted: Option<Planted>,
     ) -> Result<Life, Stop> {
         if planted == Some(Planted::IndexApart) {
@@ -149,12 +195,15 @@ impl Life {
         if (parts.member_id.0 ^ number).is_multiple_of(3) {
             replicator.set_write_budget(TIGHT_WRITE_BUDGET);
         }
+        parts.lessor.set_checkpoint_interval(1);
         let unfinished = parts.unfinished_compaction.take();
         let held = parts.backend.consistent_index().0;
         let mut life = Life {
             number,
             member: parts.member_id,
             apply: ApplyActor::new(&parts.store),
+            handles: Handles::of(&parts),
+            maintenance: Maintenance::new(&policies, parts.store.revision()),
             parts,
             replicator,
             config: config.clone(),
@@ -169,7 +218,17 @@ impl Life {
             commit: CommitActor::default(),
             compact: CompactActor::default(),
             waiters: BTreeMap::new(),
-            reads: BTreeMap::new(),
+            policies,
+            gate: policies.gate(config),
+            writes: BTreeMap::new(),
+            lease_calls: BTreeMap::new(),
+            links: BTreeMap::new(),
+            detector: RemovalDetector::default(),
+            is_doubted: false,
+            is_probing: false,
+            may_yield: false,
+            had_local_reads: false,
+            reported: 0,
             held,
             ends: BTreeMap::new(),
             heard: false,
@@ -187,6 +246,7 @@ impl Life {
         out.work.push((Work::Commit, Actor::Commit));
         out.work.push((Work::Compact, Actor::Other(20_000)));
         out.work.push((Work::Duty, Actor::Other(0)));
+        self.begin_maintenance(out);
     }
 
     pub fn leader(&self) -> (u64, u64) {
@@ -217,7 +277,13 @@ impl Life {
             self.replicator.step(input, &mut self.effects);
             let effects: Vec<Effect> = self.effects.drain().collect();
             for effect in effects {
-                self.carry_out(effect, &mut inputs, out)?;
+                let (effect, command) = driver::route(effect, &self.parts.progress);
+                if let Some(effect) = effect {
+                    self.carry_out(effect, &mut inputs, out)?;
+                }
+                if let Some(command) = command {
+                    self.give_apply(command, out);
+                }
             }
         }
         Ok(())
@@ -242,21 +308,13 @@ impl Life {
         match effect {
             Effect::Append(batch) => self.give_log(LogCommand::Append(batch), inputs, out)?,
             Effect::RecordSnapshot(record) => self.give_log(LogCommand::RecordSnapshot(record), inputs, out)?,
-            Effect::Apply(entries) => self.give_entries(entries, out),
-            Effect::ReadAt(index, contexts) if index.0 <= self.applied() => self.answer_reads(index, contexts, out)?,
-            Effect::ReadAt(index, contexts) => self.give_reads(index, contexts, out),
-            Effect::InstallSnapshot(snapshot) => self.give_snapshot(snapshot, out),
-            Effect::Refuse(id, _) => {
-                let waiter = self.waiters.remove(&id.0);
-                out.replies.extend(waiter.map(|operation| (operation, Reply::NotDone)));
-            }
-            Effect::RefuseReads(contexts) => {
-                let waiters = contexts.iter().filter_map(|context| self.reads.remove(&context.0));
-                out.replies.extend(waiters.map(|(operation, _)| (operation, Reply::NotDone)));
-            }
+            Effect::Apply(_) | Effect::InstallSnapshot(_) => unreachable!("routed to the applier"),
+            Effect::ReadAt(index, reads) => self.release_reads(index, reads, out)?,
+            Effect::Refuse(id, _) => self.finish(id.0, Reply::NotDone, out),
+            Effect::RefuseReads(reads) => reads.iter().for_each(|read| self.finish(read.0, Reply::NotDone, out)),
             Effect::BadMessage(_, reason) => out.refused = reason.map(str::to_owned).or(out.refused.take()),
-            Effect::BecameLeader(_) => inputs.extend(self.duties()),
-            Effect::LogStalled | Effect::ReadLate(_) | Effect::LeaderChanged(..) => {}
+            Effect::LeaderChanged(leader, _) => self.fail_calls_of_other_leaders(leader, out),
+            Effect::LogStalled | Effect::ReadLate(_) | Effect::BecameLeader(_) => {}
             Effect::Send(messages) => out.sends.extend(messages),
             Effect::SendSnapshot(message) => self.commit.send_snapshot(message),
             Effect::Purge => {
@@ -290,6 +348,10 @@ impl Life {
                 self.compact(out)
             }
             Work::Duty => self.duty(out),
+            Work::Lease(token, event) => self.resume_lease_call(token, event, out),
+            Work::Forwarded(forward) => self.serve_forwarded(forward, out),
+            Work::AutoCompact => self.auto_compact(out),
+            Work::Check(round, event) => self.check(round, event, out),
             Work::Prepare(job) => {
                 let prepared = job.run(&self.disk);
                 let mut inputs = VecDeque::new();
@@ -299,27 +361,16 @@ impl Life {
         }
     }
 
-    fn duties(&mut self) -> Option<Input> {
-        let mut proposals = Vec::new();
-        self.parts.duties.step(self.now, &mut proposals);
-        (!proposals.is_empty()).then_some(Input::Propose(proposals))
+    pub fn tick(&mut self, out: &mut Out) -> Result<(), Stop> {
+        self.step(Input::Tick, out)?;
+        self.check_writes(out)
     }
 
     fn duty(&mut self, out: &mut Out) -> Result<(), Stop> {
-        let again = if self.parts.duties.is_published() { 500_000 } else { 100_000 };
-        out.work.push((Work::Duty, Actor::Other(again)));
-        self.parts.applier.tick(self.now, &mut self.outcome).map_err(stop)?;
-        if !self.outcome.proposals.is_empty() || self.outcome.snapshot.is_some() {
-            self.hand_out(out)?;
-        }
+        out.work.push((Work::Duty, Actor::Other(driver::DUTY_INTERVAL.as_micros() as u64)));
+        self.give_apply(ApplyCommand::Duty, out);
         if self.planted == Some(Planted::LeaseOfTheDeposed) {
             self.end_old_leases(out)?;
-        }
-        self.parts.duties.follow_leadership(self.now);
-        if !self.parts.progress.is_overloaded()
-            && let Some(input) = self.duties()
-        {
-            self.step(input, out)?;
         }
         self.agree_on_version(out)
     }
@@ -356,86 +407,6 @@ impl Life {
             }
             None => Ok(()),
         }
-    }
-
-    /// Proposes a request, in the name of whoever may do everything once somebody has to be named.
-    fn propose(&mut self, id: u64, body: Body, raw: &[u8], out: &mut Out) -> Result<(), Stop> {
-        let auth = &self.parts.auth;
-        let asker = if auth.is_enabled() {
-            auth.asker("root".into())
-        } else {
-            Default::default()
-        };
-        let header = api::pb::etcdserverpb::RequestHeader {
-            id,
-            username: asker.username,
-            auth_revision: asker.revision,
-        };
-        let write = Submission {
-            origin: Origin {
-                identity: id % 2,
-                connection: id % 3,
-            },
-            deadline: self.now + member::limits::REQUEST_TIMEOUT,
-            content: Content::Request(header, body, raw.to_vec().into()),
-        };
-        self.step(Input::Submit(vec![write]), out)
-    }
-
-    /// A client's request has arrived.
-    pub fn request(&mut self, operation: u64, request: Request, out: &mut Out) -> Result<(), Stop> {
-        let id = self.parts.ids.next();
-        match request {
-            Request::Propose { body, raw } => {
-                self.waiters.insert(id, operation);
-                let cost = member::request::Request::read(body, raw.clone().into()).map_err(stop)?.cost();
-                if !self.parts.quota.fits(self.parts.backend.size(), cost) {
-                    self.give_full(id, out);
-                    return Ok(());
-                }
-                self.propose(id, body, &raw, out)
-            }
-            Request::Read { linearizable: false, .. } => {
-                out.replies
-                    .push((operation, read(&self.parts.store, &request, self.number).map_err(stop)?));
-                Ok(())
-            }
-            // Only the leader counts its time, and only while the others still follow it.
-            Request::Renew(_) if !self.leads() => {
-                out.replies.push((operation, Reply::NotDone));
-                Ok(())
-            }
-            Request::Read { .. } | Request::Renew(_) => {
-                let input = match request {
-                    Request::Renew(lease) => Input::Confirm(ReadContext(id), vec![api::LeaseId(lease)]),
-                    _ => Input::Read(ReadContext(id)),
-                };
-                self.reads.insert(id, (operation, request));
-                let unasked = match self.planted {
-                    Some(Planted::ReadOfTheDeposed) => self.leads(),
-                    Some(Planted::ReadOfTheRemoved) => self.removed,
-                    _ => false,
-                };
-                if unasked {
-                    let index = self.parts.applier.applied().0;
-                    self.give_reads(index, vec![ReadContext(id)], out);
-                    return Ok(());
-                }
-                self.step(input, out)
-            }
-        }
-    }
-
-    /// Proposes a change of the members; who asked looks for what comes of it.
-    pub fn change_members(&mut self, change: &MemberChange, out: &mut Out) -> Result<(), Stop> {
-        let id = self.parts.ids.next();
-        let proposal = Proposal {
-            id: ProposalId(id),
-            kind: EntryKind::ConfChange,
-            data: change.to_entry(id),
-            of_leader: false,
-        };
-        self.step(Input::Propose(vec![proposal]), out)
     }
 
     /// A clean stop.

@@ -1,0 +1,155 @@
+//! Drives `member::lessor::call`: keep-alives and time-to-live requests, from clients and forwarded by other members.
+
+use api::pb::etcdserverpb::LeaseCheckpointRequest;
+use api::{LeaseId, MemberId};
+use member::lessor::call::{Event, LeaseCall, Outcome, Query, Step, renew_in_batch};
+use member::propose::Body;
+use member::replicate::{Input, ReadContext};
+use prost::Message;
+
+use super::super::SECOND;
+use super::super::planted::Planted;
+use super::super::requests::Reply;
+use super::{Actor, Life, Out, Stop, Waiter, Work};
+
+/// A step that has no result after this long has failed.
+const STEP_TIMEOUT: u64 = 2 * SECOND;
+
+/// A request on its way to the leader.
+#[derive(Clone, Copy, Debug)]
+pub struct Forward {
+    pub from: MemberId,
+    /// The wait that it belongs to at that member, in this life.
+    pub token: (u64, u64),
+    pub lease: LeaseId,
+    pub query: Query,
+}
+
+#[derive(Clone, Copy)]
+enum Caller {
+    Client(u64),
+    Member(Forward),
+}
+
+pub(super) struct ActiveCall {
+    call: LeaseCall,
+    caller: Caller,
+    /// It was confirmed as part of a batch, without waiting for the applier.
+    is_batched: bool,
+}
+
+impl Life {
+    pub(super) fn begin_lease_call(
+        &mut self,
+        id: u64,
+        lease: LeaseId,
+        query: Query,
+        out: &mut Out,
+    ) -> Result<(), Stop> {
+        let active = ActiveCall {
+            call: LeaseCall::new(lease, query, self.now + self.gate.request_timeout),
+            caller: Caller::Client(id),
+            is_batched: false,
+        };
+        self.step_lease_call(active, Event::Continue, out)
+    }
+
+    pub(super) fn serve_forwarded(&mut self, forward: Forward, out: &mut Out) -> Result<(), Stop> {
+        let Forward { lease, query, .. } = forward;
+        let active = ActiveCall {
+            call: LeaseCall::forwarded(lease, query, self.now + self.gate.request_timeout, self.member),
+            caller: Caller::Member(forward),
+            is_batched: query == Query::Renew && forward.token.1.is_multiple_of(2),
+        };
+        let step = if query == Query::Renew { Step::Confirm } else { Step::ReadIndex };
+        self.run_lease_step(active, step, out)
+    }
+
+    /// The wait with this token has ended. Results of earlier waits find no call.
+    pub(super) fn resume_lease_call(&mut self, token: u64, event: Event, out: &mut Out) -> Result<(), Stop> {
+        let Some(mut active) = self.lease_calls.remove(&token) else {
+            return Ok(());
+        };
+        if std::mem::take(&mut active.is_batched) && event == Event::Continue {
+            let outcome = renew_in_batch(&self.handles, active.call.id(), self.now);
+            return self.run_lease_step(active, outcome.map_or(Step::Confirm, |done| Step::Done(Ok(done))), out);
+        }
+        match event {
+            Event::Failed if self.planted == Some(Planted::ForwardFailureIsNotFound) => {
+                self.step_lease_call(active, Event::Answered(Outcome::NotFound), out)
+            }
+            event => self.step_lease_call(active, event, out),
+        }
+    }
+
+    pub(super) fn fail_calls_of_other_leaders(&mut self, leader: MemberId, out: &mut Out) {
+        for (token, active) in &self.lease_calls {
+            if active.call.leader().is_some_and(|asked| asked != leader) {
+                out.work.push((Work::Lease(*token, Event::Failed), Actor::Other(0)));
+            }
+        }
+    }
+
+    fn step_lease_call(&mut self, mut active: ActiveCall, event: Event, out: &mut Out) -> Result<(), Stop> {
+        let mut step = active.call.step(self.now, &self.handles, event);
+        if matches!(step, Step::ResetCheckpoint(_)) && self.planted == Some(Planted::CheckpointKept) {
+            let lease = self.handles.lessor.lookup(active.call.id(), self.now, false);
+            step = Step::Done(Ok(lease.map_or(Outcome::NotFound, |lease| Outcome::Renewed(lease.granted_ttl))));
+        }
+        self.run_lease_step(active, step, out)
+    }
+
+    fn run_lease_step(&mut self, active: ActiveCall, step: Step, out: &mut Out) -> Result<(), Stop> {
+        let token = self.handles.ids.next();
+        let (lease, query) = (active.call.id(), active.call.query());
+        let (caller, is_batched) = (active.caller, active.is_batched);
+        let (after, event) = match &step {
+            Step::Done(result) => {
+                respond(caller, result.clone().ok(), out);
+                return Ok(());
+            }
+            Step::Sleep(time) => (time.as_micros() as u64, Event::Continue),
+            _ => (STEP_TIMEOUT, Event::Failed),
+        };
+        out.work.push((Work::Lease(token, event), Actor::Other(after)));
+        self.lease_calls.insert(token, active);
+        match step {
+            Step::Confirm => {
+                let leases = if is_batched { Vec::new() } else { vec![lease] };
+                self.confirm(token, Waiter::Lease, Input::Confirm(ReadContext(token), leases), out)
+            }
+            Step::ReadIndex => self.confirm(token, Waiter::Lease, Input::Read(ReadContext(token)), out),
+            Step::ResetCheckpoint(checkpoint) => {
+                out.reached.push("a lease checkpoint was reset");
+                let request = LeaseCheckpointRequest {
+                    checkpoints: vec![checkpoint],
+                };
+                self.waiters.insert(token, Waiter::Lease);
+                self.propose(token, Body::LeaseCheckpoint, &request.encode_to_vec(), out)
+            }
+            Step::Forward(leader) => {
+                let forward = Forward {
+                    from: self.member,
+                    token: (self.number, token),
+                    lease,
+                    query,
+                };
+                out.forwards.push((leader.id(), forward));
+                Ok(())
+            }
+            Step::Sleep(_) | Step::Done(_) => Ok(()),
+        }
+    }
+}
+
+fn respond(caller: Caller, outcome: Option<Outcome>, out: &mut Out) {
+    match caller {
+        Caller::Member(forward) => out.forwarded.push((forward, outcome.map_or(Event::Failed, Event::Answered))),
+        Caller::Client(id) => out.replies.push(match outcome {
+            Some(Outcome::Renewed(seconds)) => (id, Reply::Renewed(seconds)),
+            Some(Outcome::Alive(lease)) => (id, Reply::Renewed(lease.remaining)),
+            Some(Outcome::NotFound) => (id, Reply::NoLease),
+            None => (id, Reply::NotDone),
+        }),
+    }
+}

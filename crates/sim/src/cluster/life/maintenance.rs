@@ -1,0 +1,135 @@
+//! Drives `member::maintenance`: automatic compaction and defragmentation, and the corruption checks.
+
+use api::pb::etcdserverpb::CompactionRequest;
+use member::maintenance::compaction::AutoCompactor;
+use member::maintenance::corruption::{self, CorruptionCheck};
+use member::maintenance::defrag::{self, AutoDefrag, Trigger};
+use member::propose::Body;
+use member::replicate::{Input, ReadContext};
+use prost::Message;
+
+use super::super::SECOND;
+use super::super::planted::Planted;
+use super::super::policies::Policies;
+use super::commit::RECLAIM_PAGES;
+use super::{Actor, Life, Out, Stop, Waiter, Work, stop};
+
+const MIN_FREE_BYTES: u64 = 32 << 10;
+
+pub(super) struct Maintenance {
+    compactor: Option<AutoCompactor>,
+    defrag: Option<AutoDefrag>,
+    check: Option<CorruptionCheck>,
+    /// Each check abandons the one before it, whose results are then ignored.
+    round: u64,
+}
+
+impl Maintenance {
+    pub fn new(policies: &Policies, revision: i64) -> Maintenance {
+        Maintenance {
+            compactor: policies
+                .compaction
+                .map(|mode| AutoCompactor::new(mode, Default::default(), revision)),
+            defrag: policies.auto_defrag.then(|| AutoDefrag::new(MIN_FREE_BYTES)),
+            check: policies.corruption_check.map(CorruptionCheck::new),
+            round: 0,
+        }
+    }
+}
+
+impl Life {
+    pub(super) fn begin_maintenance(&mut self, out: &mut Out) {
+        self.plan_auto_compaction(out);
+        if self.maintenance.check.is_some() {
+            out.work.push((Work::Check(0, corruption::Event::Start), Actor::Other(SECOND)));
+        }
+    }
+
+    fn plan_auto_compaction(&self, out: &mut Out) {
+        let Some(compactor) = &self.maintenance.compactor else { return };
+        let haste = if self.planted == Some(Planted::RetentionShort) { 2 } else { 1 };
+        out.work
+            .push((Work::AutoCompact, Actor::Other(compactor.interval().as_micros() as u64 / haste)));
+    }
+
+    pub(super) fn auto_compact(&mut self, out: &mut Out) -> Result<(), Stop> {
+        self.plan_auto_compaction(out);
+        let (now, member) = (self.now, &self.handles);
+        let compactor = self.maintenance.compactor.as_mut();
+        let Some(revision) = compactor.and_then(|it| it.step(now, member.store.revision(), member.leads())) else {
+            return Ok(());
+        };
+        out.auto_compaction = Some(revision);
+        let id = member.ids.next();
+        self.waiters.insert(id, Waiter::Compaction(revision));
+        let request = CompactionRequest { revision, physical: false };
+        self.propose(id, Body::Compaction, &request.encode_to_vec(), out)
+    }
+
+    pub(super) fn auto_compacted(&mut self, revision: i64) {
+        if let Some(compactor) = &mut self.maintenance.compactor {
+            compactor.compacted(self.now, revision);
+        }
+    }
+
+    /// Runs after a commit.
+    pub(super) fn auto_defrag(&mut self, out: &mut Out) -> Result<(), Stop> {
+        let Some(defrag) = &mut self.maintenance.defrag else {
+            return Ok(());
+        };
+        let (member, committer) = (&self.handles, &mut self.parts.committer);
+        let mut step = defrag.poll(self.now, Trigger::of(member), !self.compact.is_idle());
+        loop {
+            step = match step {
+                defrag::Step::Idle => return Ok(()),
+                defrag::Step::Measure => defrag.measured(member.backend.size(), committer.free_bytes()),
+                defrag::Step::Reclaim => {
+                    let mut result = committer.reclaim(RECLAIM_PAGES).map_err(stop)?;
+                    result.done |= self.planted == Some(Planted::DefragStopsEarly);
+                    defrag.reclaimed(self.now, &result)
+                }
+                defrag::Step::Finished { .. } => {
+                    out.reached.push("a database was defragmented automatically");
+                    let (size, free) = (member.backend.size(), committer.free_bytes());
+                    if free > 2 * MIN_FREE_BYTES && free > size / 2 {
+                        out.violation = Some(format!("ends a defragmentation with {free} of {size} bytes free"));
+                    }
+                    return Ok(());
+                }
+            };
+        }
+    }
+
+    pub(super) fn check(&mut self, round: u64, mut event: corruption::Event, out: &mut Out) -> Result<(), Stop> {
+        if matches!(event, corruption::Event::Start) {
+            self.maintenance.round = round;
+            out.work.push((Work::Check(round + 1, event.clone()), Actor::Other(SECOND)));
+        }
+        let is_current = round == self.maintenance.round;
+        let Some(check) = self.maintenance.check.as_mut().filter(|_| is_current) else {
+            return Ok(());
+        };
+        loop {
+            match check.step(&self.handles, event) {
+                corruption::Step::HashLocal => {
+                    event = corruption::Event::Hashed(self.handles.store.hash_kv(0).map_err(stop)?);
+                    continue;
+                }
+                corruption::Step::AskPeers(revision) => out.hash_request = Some((round, revision)),
+                corruption::Step::ReadIndex if self.planted == Some(Planted::CheckSkipsReadIndex) => {
+                    event = corruption::Event::CaughtUp;
+                    continue;
+                }
+                corruption::Step::ReadIndex => {
+                    let id = self.handles.ids.next();
+                    return self.confirm(id, Waiter::CorruptionCheck(round), Input::Read(ReadContext(id)), out);
+                }
+                corruption::Step::Done { compared, mismatch } => {
+                    out.reached.extend(compared.map(|_| "members' hashes were compared"));
+                    out.mismatch = mismatch;
+                }
+            }
+            return Ok(());
+        }
+    }
+}

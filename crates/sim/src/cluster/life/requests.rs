@@ -1,0 +1,225 @@
+//! What the server's handlers do: writes pass `member::admission::gate`, reads wait for their confirmation, and
+//! membership changes pass `member::cluster::guards`.
+
+use std::time::Duration;
+
+use api::pb::etcdserverpb::RequestHeader;
+use api::{Error, LeaseId, MemberId, RaftIndex, Status};
+use member::admission::Origin;
+use member::admission::gate::{Space, check_space};
+use member::apply::Response;
+use member::cluster::MemberChange;
+use member::cluster::guards::Guards;
+use member::lessor::call::Event;
+use member::maintenance::corruption;
+use member::propose::Body;
+use member::replicate::{EntryKind, Input, Proposal, ProposalId, ReadContext};
+
+use super::super::planted::Planted;
+use super::super::requests::{Reply, Request, read};
+use super::{Actor, Life, Out, Stop, Work, stop};
+
+/// The caller that waits for a proposal or a read index.
+pub(super) enum Waiter {
+    Write(u64),
+    Read(u64, Request),
+    /// The lease call with the same token.
+    Lease,
+    Compaction(i64),
+    CorruptionCheck(u64),
+}
+
+impl Life {
+    /// A client's request has arrived.
+    pub fn request(&mut self, operation: u64, request: Request, out: &mut Out) -> Result<(), Stop> {
+        let id = self.parts.ids.next();
+        match request {
+            Request::Propose { body, raw } => {
+                self.waiters.insert(id, Waiter::Write(operation));
+                let cost = member::request::Request::read(body, raw.clone().into()).map_err(stop)?.cost();
+                match check_space(&self.handles, cost) {
+                    Space::Fits => return self.propose(id, body, &raw, out),
+                    Space::Full => self.finish(id, Reply::NotDone, out),
+                    Space::RaiseAlarm => self.give_apply(member::driver::ApplyCommand::Full(id), out),
+                }
+                Ok(())
+            }
+            Request::Read { linearizable: false, .. } => {
+                out.replies
+                    .push((operation, read(&self.parts.store, &request, self.number).map_err(stop)?));
+                Ok(())
+            }
+            Request::Read { .. } => {
+                self.confirm(id, Waiter::Read(operation, request), Input::Read(ReadContext(id)), out)
+            }
+            Request::Lease(lease, query) => self.begin_lease_call(operation, LeaseId(lease), query, out),
+        }
+    }
+
+    /// Has the replicator confirm a read, unless this member is the only voter.
+    pub(super) fn confirm(&mut self, id: u64, waiter: Waiter, input: Input, out: &mut Out) -> Result<(), Stop> {
+        self.waiters.insert(id, waiter);
+        let is_local = self.handles.progress.reads_are_local();
+        if is_local {
+            self.had_local_reads = true;
+            out.reached.push("the only voter skipped a read index");
+        }
+        let skips = match self.planted {
+            Some(Planted::ReadOfTheDeposed) => self.leads(),
+            Some(Planted::ReadOfTheRemoved) => self.removed,
+            Some(Planted::ReadsStayLocal) => self.had_local_reads,
+            _ => false,
+        };
+        if is_local || skips {
+            return self.release_reads(self.handles.progress.applied(), vec![ReadContext(id)], out);
+        }
+        self.step(input, out)
+    }
+
+    pub(super) fn release_reads(
+        &mut self,
+        index: RaftIndex,
+        reads: Vec<ReadContext>,
+        out: &mut Out,
+    ) -> Result<(), Stop> {
+        let applied = self.applied();
+        assert!(index.0 <= applied, "reads at {} while {applied} is applied", index.0);
+        for ReadContext(id) in reads {
+            match self.waiters.remove(&id) {
+                Some(Waiter::Read(operation, request)) => {
+                    let reply = read(&self.parts.store, &request, self.number).map_err(stop)?;
+                    out.replies.push((operation, reply));
+                }
+                // Handlers run on other threads, so the member may move on first.
+                Some(Waiter::Lease) => out.work.push((Work::Lease(id, Event::Continue), Actor::Apply)),
+                Some(Waiter::CorruptionCheck(round)) => {
+                    out.work.push((Work::Check(round, corruption::Event::CaughtUp), Actor::Apply));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Proposes a request, as root if authentication is enabled.
+    pub(super) fn propose(&mut self, id: u64, body: Body, raw: &[u8], out: &mut Out) -> Result<(), Stop> {
+        let auth = &self.parts.auth;
+        let asker = if auth.is_enabled() {
+            auth.asker("root".into())
+        } else {
+            Default::default()
+        };
+        let header = RequestHeader {
+            id,
+            username: asker.username,
+            auth_revision: asker.revision,
+        };
+        let origin = Origin {
+            identity: id % 2,
+            connection: id % 3,
+        };
+        if self.gate.check_backlog(body, &self.handles, || true).is_err() {
+            out.reached.push("a write was shed");
+            self.finish(id, Reply::NotDone, out);
+            if self.planted != Some(Planted::ShedWriteSubmitted) {
+                return Ok(());
+            }
+        }
+        let write = self.gate.submission(self.now, origin, None, (header, body, raw.to_vec().into()));
+        self.writes.insert(id, self.gate.wait(self.now, &self.handles));
+        self.step(Input::Submit(vec![write.map_err(stop)?]), out)
+    }
+
+    /// Ends the waits that have timed out.
+    pub(super) fn check_writes(&mut self, out: &mut Out) -> Result<(), Stop> {
+        let check = |(id, write): (&u64, &member::admission::gate::PendingWrite)| {
+            Some((*id, write.check(self.now, &self.handles, &|id| self.uptime(id)).err()?))
+        };
+        for (id, status) in self.writes.iter().filter_map(check).collect::<Vec<_>>() {
+            if status.is(Error::TimeoutDueToLeaderFail) {
+                out.reached.push("a write was lost with its leader");
+            }
+            let reply = match self.planted {
+                Some(Planted::TimeoutIsRejection) => Reply::NotDone,
+                _ => Reply::Unknown,
+            };
+            self.finish(id, reply, out);
+            self.step(Input::Cancel(ProposalId(id)), out)?;
+        }
+        Ok(())
+    }
+
+    /// A proposal has its result, or a read is refused.
+    pub(super) fn finish(&mut self, id: u64, reply: Reply, out: &mut Out) {
+        self.writes.remove(&id);
+        let result: Option<&Result<Response, Status>> = match &reply {
+            Reply::Applied(result) => Some(result),
+            _ => None,
+        };
+        let succeeded = result.is_some_and(|result| result.as_ref().err().is_none_or(|e| e.is(Error::Compacted)));
+        match self.waiters.remove(&id) {
+            Some(Waiter::Write(operation) | Waiter::Read(operation, _)) => out.replies.push((operation, reply)),
+            Some(Waiter::Lease) => {
+                let event = if succeeded { Event::Continue } else { Event::Failed };
+                out.work.push((Work::Lease(id, event), Actor::Apply));
+            }
+            Some(Waiter::Compaction(revision)) if succeeded => self.auto_compacted(revision),
+            _ => {}
+        }
+    }
+
+    pub fn uptime(&self, id: MemberId) -> Option<Duration> {
+        Some(self.now - *self.links.get(&id)?)
+    }
+
+    /// Proposes a membership change if the guards accept it. The operator looks up what came of it.
+    pub fn change_members(&mut self, change: &MemberChange, out: &mut Out) -> Result<(), Stop> {
+        let ignores_links = self.planted == Some(Planted::GuardsIgnoreLinks);
+        let uptime = |id| if ignores_links { Some(Duration::MAX) } else { self.uptime(id) };
+        let guards = Guards {
+            local: self.member,
+            members: self.parts.cluster.members(),
+            uptime: &uptime,
+            strict: self.policies.strict_reconfig,
+            stable_after: self.policies.stable_after,
+        };
+        let verdict = match change {
+            MemberChange::Add(member) => guards.check_add(member.is_learner),
+            MemberChange::Remove(id) => guards.check_remove(MemberId(*id)),
+            MemberChange::Promote(id) => guards.check_promote(MemberId(*id), &self.status()),
+            MemberChange::Update(_) => Ok(()),
+        };
+        if verdict.is_err() {
+            out.reached.push("a guard rejected a membership change");
+            return Ok(());
+        }
+        if guards.strict && self.breaks_quorum(change) {
+            out.violation = Some(format!("accepts a membership change that leaves no quorum: {change:?}"));
+        }
+        let id = self.parts.ids.next();
+        let proposal = Proposal {
+            id: ProposalId(id),
+            kind: EntryKind::ConfChange,
+            data: change.to_entry(id),
+            of_leader: false,
+        };
+        self.step(Input::Propose(vec![proposal]), out)
+    }
+
+    /// Whether this member reaches a majority of the voters before the change, and not after it.
+    fn breaks_quorum(&self, change: &MemberChange) -> bool {
+        let members = self.parts.cluster.members();
+        let before: Vec<u64> = members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
+        let mut after = before.clone();
+        after.retain(|id| *id != change.member_id());
+        match change {
+            MemberChange::Add(member) if !member.is_learner && before.len() > 1 => after.push(member.id),
+            MemberChange::Promote(id) => after.push(*id),
+            MemberChange::Remove(_) => {}
+            _ => return false,
+        }
+        let is_up = |id: &&u64| **id == self.member.0 || self.links.contains_key(&MemberId(**id));
+        let has_quorum = |voters: &[u64]| 2 * voters.iter().filter(is_up).count() > voters.len();
+        has_quorum(&before) && !has_quorum(&after)
+    }
+}

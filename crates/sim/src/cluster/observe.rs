@@ -1,0 +1,74 @@
+//! Checks what a member showed of itself in one step against the invariants.
+
+use super::life::Out;
+use super::nanos;
+use super::run::Cluster;
+
+impl Cluster {
+    pub(super) fn look_at(&mut self, host: usize, out: &mut Out) {
+        if self.has_forgotten {
+            // Two histories: neither is the timeline's.
+            out.changes.clear();
+            out.revoked.clear();
+        }
+        for entry in out.committed.drain(..) {
+            self.trace.line(
+                self.now,
+                host,
+                "is to apply: entry {} of term {}, sum {x}",
+                [entry.0, entry.1, u64::from(entry.2), 0],
+            );
+            self.laws.committed(host, entry).unwrap_or_else(|what| self.fail(what));
+        }
+        for hash in out.compacted.drain(..) {
+            self.laws.compacted(host, hash).unwrap_or_else(|what| self.fail(what));
+        }
+        for lease in out.revoked.drain(..) {
+            if let Err(early) = self.clients.lease_ends.ends(lease, nanos(self.now)) {
+                self.fail(early.to_string());
+            }
+        }
+        for (revision, events) in out.changes.drain(..) {
+            self.laws.revision(revision, self.now);
+            if let Err(fault) = self.timeline.record(revision, events) {
+                self.fail(format!("m{host}: {fault}"));
+            }
+        }
+        for (index, term, state) in out.hashes.drain(..) {
+            self.trace.line(
+                self.now,
+                host,
+                "state: after entry {}, keys {x}, others {x}",
+                [index, u64::from(state.kv), u64::from(state.others), 0],
+            );
+            self.laws.state(host, (index, term), state).unwrap_or_else(|what| self.fail(what));
+        }
+        self.look_at_decisions(host, out);
+        let is_well = !self.has_forgotten && !self.hosts[host].is_sick();
+        if let Some(reason) = out.refused.take().filter(|_| is_well) {
+            self.fail(format!("m{host} refuses a message: {reason}"));
+        }
+        for path in out.reached.drain(..) {
+            self.reach(path);
+        }
+    }
+
+    fn look_at_decisions(&mut self, host: usize, out: &mut Out) {
+        self.was_removed.extend(out.ousted.drain(..));
+        if let Some(violation) = out.violation.take() {
+            self.fail(format!("m{host} {violation}"));
+        }
+        // With two histories, members do differ, and revisions have no single age.
+        if self.has_forgotten {
+            return;
+        }
+        if let Some(mismatch) = out.mismatch.take() {
+            self.fail(format!("m{host} raises a false CORRUPT alarm: {mismatch:?}"));
+        }
+        if let Some((revision, mode)) = out.auto_compaction.zip(self.options.policies.compaction) {
+            self.reach("a store was compacted automatically");
+            let retained = self.laws.retention(mode, revision, self.now, self.options.drift);
+            retained.unwrap_or_else(|what| self.fail(format!("m{host} {what}")));
+        }
+    }
+}
