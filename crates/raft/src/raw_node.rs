@@ -262,6 +262,11 @@ impl<S: Storage> RawNode<S> {
         self.raft.is_only_voter()
     }
 
+    /// Whether this node is the only voter, and has no learners.
+    pub fn is_only_member(&self) -> bool {
+        self.is_only_voter() && self.raft.tracker.config.learners.is_empty()
+    }
+
     /// The last message to `id` could not be sent.
     pub fn report_unreachable(&mut self, id: u64) {
         self.report(Message {

@@ -48,6 +48,8 @@ pub struct Replicator {
     /// The first committed entry of the term that this member leads: before it, a leader does not know what is
     /// committed.
     pub(super) own_first: Option<u64>,
+    /// While this is the only member: the last index that another member may have received.
+    alone_after: Option<u64>,
     pub(super) commit: u64,
     /// Index and term of the last entry given to the applier.
     handed_over: (u64, u64),
@@ -133,6 +135,7 @@ impl Replicator {
             leader: 0,
             role: Role::Follower,
             own_first: None,
+            alone_after: None,
             commit: hard_state.commit.unwrap_or(0),
             handed_over: (snapshot_index.0, snapshot_term.0),
             applied: snapshot_index.0,
@@ -505,9 +508,15 @@ impl Replicator {
         self.progress.set_write_window_bytes(self.backlog.window.size());
         // Who was removed has no leader, and is none.
         self.progress.set_leader(if self.removed { 0 } else { self.leader });
-        let knows = self.own_first.is_some_and(|first| first <= self.applied);
+        // Another member may apply an entry first, and acknowledge it: a learner that applies its promotion, or a
+        // voter that is being removed.
+        let last_shared = || self.alone_after.unwrap_or_else(|| self.node.last_index());
+        self.alone_after = self.node.is_only_member().then(last_shared);
+        let is_current = [self.own_first, self.alone_after]
+            .iter()
+            .all(|at| at.is_some_and(|at| at <= self.applied));
         self.progress
-            .set_reads_are_local(knows && !self.is_going() && self.role == Role::Leader && self.node.is_only_voter());
+            .set_reads_are_local(is_current && !self.is_going() && self.role == Role::Leader);
     }
 }
 

@@ -11,8 +11,8 @@
 //! - A member that was removed: it turns all reads away. Before it has heard of it, a leader that still answers names
 //!   the index of now. A leader that was removed counts itself in no quorum: if one voter is left, it has to ask that
 //!   one.
-//! - The only voter: it answers at once. Nobody is elected without its vote, and it stops answering alone with the
-//!   entry that adds a second voter. After a restart it waits until it has committed something in its new term.
+//! - The only member: it answers at once, when it has applied every entry that another member may have received, and
+//!   one of its own term. It stops with the entry that adds a member, even a learner.
 //! - A leader whose disk was put back to an older state, and whoever it leads: it names an index below what a member
 //!   knows to be committed, or one at which other entries stand here. Neither is believed.
 //! - A member with a history that the others have lost, also beside a forced new cluster: the same, until the first
