@@ -108,10 +108,14 @@ impl Guards<'_> {
         let own = matched(self.local).filter(|_| status.leader == self.local);
         let own = own.ok_or(Rejection::NotLeader)?;
         let (voters, started) = self.count(None);
+        let is_down_learner = !self.is_up(id) && self.voters().all(|voter| voter.id() != id);
         if matched(id).ok_or(Rejection::UnknownLearner)? < READY_SHARE * own {
             Err(Rejection::LearnerNotReady)
         } else if self.strict && started + 1 < quorum(voters + 1) {
             Err(Rejection::NotEnoughStarted)
+        } else if self.strict && is_down_learner && self.spare_voters_after_add().is_none() {
+            // It has caught up and then failed. etcd promotes it, and loses its quorum.
+            Err(Rejection::LearnerNotReady)
         } else {
             Ok(())
         }
@@ -183,6 +187,13 @@ mod tests {
         for (text, spare) in [("v", None), ("vv", Some(0)), ("vvv", Some(0)), ("vvvv", Some(1)), ("vvd", None)] {
             assert_eq!(with(text, |guards, _| guards.spare_voters_after_add()), spare, "{text}");
         }
+    }
+
+    #[test]
+    fn a_learner_that_is_down_is_promoted_only_if_a_quorum_remains() {
+        assert_eq!(promote_last("vx"), Err(Rejection::LearnerNotReady));
+        assert_eq!(promote_last("vvdx"), Err(Rejection::LearnerNotReady));
+        assert_eq!(promote_last("vvvx"), Ok(()));
     }
 
     #[test]
