@@ -26,6 +26,8 @@ pub(super) struct Lease {
     pub ttl: i64,
     /// Seconds that the last checkpoint recorded; 0 for none.
     checkpointed: AtomicI64,
+    /// A checkpoint was taken, and is not applied yet.
+    checkpoint_in_flight: AtomicBool,
     /// Nanoseconds since the process began.
     deadline: AtomicU64,
     revoked: AtomicBool,
@@ -40,6 +42,7 @@ impl Lease {
             id,
             ttl,
             checkpointed: AtomicI64::new(checkpointed),
+            checkpoint_in_flight: AtomicBool::new(false),
             deadline: AtomicU64::new(NEVER),
             revoked: AtomicBool::new(false),
             ran_out: AtomicBool::new(false),
@@ -79,6 +82,16 @@ impl Lease {
 
     pub fn set_checkpointed(&self, seconds: i64) {
         self.checkpointed.store(seconds.max(0), Ordering::Release);
+        self.checkpoint_in_flight.store(false, Ordering::Release);
+    }
+
+    pub fn begin_checkpoint(&self) {
+        self.checkpoint_in_flight.store(true, Ordering::Release);
+    }
+
+    /// Whether a checkpoint holds, or is about to hold, less than the full TTL.
+    pub fn has_checkpoint(&self) -> bool {
+        self.checkpoint_in_flight.load(Ordering::Acquire) || self.checkpointed() > 0
     }
 
     pub fn is_expired(&self, now: Duration) -> bool {

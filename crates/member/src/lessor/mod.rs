@@ -135,8 +135,8 @@ impl Lessor {
         self.shard(id).read().get(&id.0).cloned()
     }
 
-    /// Renews a lease and gives its time to live in seconds. Any thread. With checkpoints on, ask
-    /// [`Lessor::reset_before_renewal`] first.
+    /// Renews a lease and gives its time to live in seconds. Any thread. With checkpoints on, it counts
+    /// only if [`Lessor::reset_before_renewal`] then has nothing to reset.
     ///
     /// # Errors
     /// `NotFound`, `Expired` or `NotPrimary`.
@@ -156,7 +156,7 @@ impl Lessor {
     /// A renewal gives a lease its whole time again. Where a checkpoint has recorded less, that has to be proposed, and
     /// applied, before the client is answered; `None` where there is nothing to take back.
     pub fn reset_before_renewal(&self, id: LeaseId) -> Option<LeaseCheckpoint> {
-        let recorded = self.inner.config.checkpoints && self.get(id)?.checkpointed() > 0;
+        let recorded = self.inner.config.checkpoints && self.get(id)?.has_checkpoint();
         recorded.then_some(LeaseCheckpoint {
             id: id.0,
             remaining_ttl: 0,
@@ -260,6 +260,7 @@ impl Lessor {
             // Nothing has passed since it was renewed, or it has run out: the next grant, renewal or checkpoint puts it
             // back.
             if left < lease.ttl && left > 0 {
+                lease.begin_checkpoint();
                 due.push(LeaseCheckpoint {
                     id: lease.id.0,
                     remaining_ttl: left,

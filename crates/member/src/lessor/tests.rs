@@ -163,3 +163,22 @@ fn restored_leases_wait_for_a_leader() {
     assert_eq!(lessor.lookup(LeaseId(5), SECOND, false).unwrap().granted_ttl, 2);
     assert!(lessor.lookup(LeaseId(5), SECOND, false).unwrap().remaining > 1_000_000_000);
 }
+
+/// Otherwise it is applied after the renewal, and the next leader continues from it.
+#[test]
+fn a_checkpoint_in_flight_has_to_be_reset() {
+    let lessor = Lessor::new(LessorConfig {
+        min_ttl_seconds: 1,
+        checkpoints: true,
+        revoke_retry: Duration::from_secs(3),
+    });
+    LeaseWriter::new(lessor.clone()).restore(api::pb::leasepb::Lease {
+        id: 7,
+        ttl: 1000,
+        remaining_ttl: 0,
+    });
+    lessor.promote(Duration::ZERO, Duration::ZERO);
+    assert_eq!(lessor.reset_before_renewal(LeaseId(7)), None);
+    assert_eq!(lessor.due_checkpoints(Duration::from_secs(300), 1).len(), 1);
+    assert!(lessor.reset_before_renewal(LeaseId(7)).is_some());
+}
