@@ -125,3 +125,36 @@ fn the_core_touches_no_operating_system() {
     }
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
+
+#[test]
+fn the_modules_of_service_have_no_cycle() {
+    let source = root().join("crates/service/src");
+    let mut uses: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    let mut paths = vec![source.clone()];
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths.extend(
+                std::fs::read_dir(&path)
+                    .expect("a directory")
+                    .map(|entry| entry.expect("an entry").path()),
+            );
+            continue;
+        }
+        let top = path.strip_prefix(&source).expect("below src").iter().next().expect("a name");
+        let module = top.to_string_lossy().trim_end_matches(".rs").to_owned();
+        let text = read(&path);
+        assert!(!text.contains("crate::{"), "{}: import each module by itself", path.display());
+        let name = |rest: &str| rest.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect::<String>();
+        let used: Vec<String> = text.split("crate::").skip(1).map(name).filter(|used| *used != module).collect();
+        uses.entry(module).or_default().extend(used);
+    }
+    assert!(uses["run"].contains("node"), "the imports were not found");
+    while let Some(leaf) = uses
+        .keys()
+        .find(|name| uses[*name].iter().all(|used| !uses.contains_key(used)))
+        .cloned()
+    {
+        uses.remove(&leaf);
+    }
+    assert!(uses.is_empty(), "these modules are in a cycle, or depend on one: {uses:#?}");
+}

@@ -108,7 +108,7 @@ fn settings_without_effect_are_told() {
         }
     }
     let mut code = String::new();
-    for name in ["config", "server"] {
+    for name in ["config", "service"] {
         collect(&root().join("crates").join(name).join("src"), &mut code);
     }
     let used: BTreeSet<&str> = code

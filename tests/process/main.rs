@@ -23,6 +23,7 @@ mod machine;
 mod private;
 mod proxy;
 mod recovery;
+mod refusals;
 mod rights;
 mod slips;
 mod space;

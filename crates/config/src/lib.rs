@@ -22,7 +22,7 @@ mod yaml;
 pub use cluster::{InitialCluster, RESOLVE_DEADLINE, log_resolving};
 pub use describe::describe;
 pub use listeners::Tls;
-pub use load::{Exit, arguments, complain, environment, load, say};
+pub use load::{Exit, arguments, complain, environment, from_flags, load, say};
 pub use retention::Retention;
 pub use settings::Config;
 pub use validate::{check_tls_versions, tls_version};

@@ -3,12 +3,12 @@
 //! Makes nothing but the certificates of `--auto-tls` and `--peer-auto-tls`. Order and words are those of etcd's own
 //! start.
 
-use super::startup::{Refusal, start};
-use super::{Config, Exit};
+use super::Config;
+use super::startup::{Refusal, StartupError, start};
 use compat::url::Url;
 use net::tls::{self, ClientTls, ServerTls, TlsSettings, Trust};
 use std::sync::Arc;
-use telemetry::log::{self, Level, error_field, field};
+use telemetry::log::{self, field};
 
 /// How TLS is spoken.
 #[derive(Clone)]
@@ -22,7 +22,7 @@ pub struct Tls {
 }
 
 /// Peers first, then clients, as etcd opens its listeners.
-pub(super) fn check(config: &Config) -> Result<Tls, Refusal> {
+pub(super) fn check(config: &Config) -> Result<Tls, StartupError> {
     tls::check_suites(&config.cipher_suites).map_err(|error| Refusal::Start(error.to_string()))?;
     let (peers, dialling) = check_peers(config)?;
     Ok(Tls {
@@ -34,7 +34,7 @@ pub(super) fn check(config: &Config) -> Result<Tls, Refusal> {
 
 type PeerSide = (Option<Arc<ServerTls>>, (TlsSettings, Trust));
 
-fn check_peers(config: &Config) -> Result<PeerSide, Refusal> {
+fn check_peers(config: &Config) -> Result<PeerSide, StartupError> {
     let mut settings = TlsSettings::peer(config);
     let mut trust = Trust::Authorities;
     if config.peer_auto_tls {
@@ -43,7 +43,7 @@ fn check_peers(config: &Config) -> Result<PeerSide, Refusal> {
                 log::warn("ignoring peer client cert auth: --peer-auto-tls uses self-signed certificates", &[]);
             }
             settings = settings.without_checks();
-            self_signed(config, PEER, &config.listen_peer_urls, &mut settings);
+            self_signed(config, PEER, &config.listen_peer_urls, &mut settings)?;
             trust = Trust::Anybody;
         } else {
             log::warn("ignoring peer auto TLS since certs given", &[]);
@@ -97,7 +97,7 @@ fn warn_ignored_by_peers(url: &Url, tls: &TlsSettings) {
     }
 }
 
-fn check_clients(config: &Config) -> Result<Option<Arc<ServerTls>>, Refusal> {
+fn check_clients(config: &Config) -> Result<Option<Arc<ServerTls>>, StartupError> {
     let mut client_tls = TlsSettings::client(config);
     let urls: Vec<Url> = config
         .listen_client_urls
@@ -107,7 +107,7 @@ fn check_clients(config: &Config) -> Result<Option<Arc<ServerTls>>, Refusal> {
         .collect();
     if config.auto_tls {
         if client_tls.is_empty() {
-            self_signed(config, CLIENT, &urls, &mut client_tls);
+            self_signed(config, CLIENT, &urls, &mut client_tls)?;
         } else {
             log::warn("ignoring client auto TLS since certs given", &[]);
         }
@@ -133,7 +133,7 @@ fn check_clients(config: &Config) -> Result<Option<Arc<ServerTls>>, Refusal> {
     }
     match ServerTls::new(client_tls) {
         Ok(tls) => Ok(Some(Arc::new(tls))),
-        Err(error) => Err(Refusal::Listener(error.to_string())),
+        Err(error) => Err(Refusal::Listener(error.to_string()).into()),
     }
 }
 
@@ -195,14 +195,19 @@ type Kind = (&'static str, &'static str);
 const CLIENT: Kind = ("client", "failed to get client self-signed certs");
 const PEER: Kind = ("peer", "failed to get peer self-signed certs");
 
-fn self_signed(config: &Config, (name, failure): Kind, urls: &[Url], tls: &mut TlsSettings) {
+fn self_signed(
+    config: &Config,
+    (name, heading): Kind,
+    urls: &[Url],
+    tls: &mut TlsSettings,
+) -> Result<(), StartupError> {
     let hosts: Vec<String> = urls.iter().filter_map(|url| url.host_port().map(|(host, _)| host)).collect();
     let directory = config.data_dir_path().join("fixtures").join(name);
-    match tls::auto::certificate(&directory, &hosts, config.self_signed_cert_validity) {
-        Ok(files) => (tls.cert_file, tls.key_file) = files,
-        Err(error) => {
-            log::current().log(Level::Fatal, failure, &[error_field(&error)]);
-            std::process::exit(Exit::REFUSED.0)
-        }
-    }
+    let files = tls::auto::certificate(&directory, &hosts, config.self_signed_cert_validity);
+    (tls.cert_file, tls.key_file) = files.map_err(|error| StartupError {
+        heading,
+        directory: None,
+        reason: error.to_string(),
+    })?;
+    Ok(())
 }

@@ -68,6 +68,20 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Co
     Ok(config)
 }
 
+/// Reads the settings from flag names and values. It reads no environment variable, and prints nothing.
+///
+/// # Errors
+/// The first setting that cannot be used.
+pub fn from_flags(flags: &[(String, String)]) -> Result<Config, String> {
+    let mut config = Config::new();
+    for (name, value) in flags {
+        let set = goflag::Flags::set(&mut CommandLine(&mut config), name, value);
+        set.map_err(|reason| format!("--{name}: {reason}"))?;
+    }
+    settle(&mut config, &[]).map_err(|failure| failure.to_string())?;
+    Ok(config)
+}
+
 /// Prints to stdout. Whoever closed it (`etcd --help | head`) has read enough.
 pub fn say(text: &str) {
     telemetry::log::flush();

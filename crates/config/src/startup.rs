@@ -11,7 +11,7 @@ use client::srv::Resolver;
 use compat::{errno, initial_cluster, url};
 use std::net::UdpSocket;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Component, Path};
+use std::path::{Component, Path, PathBuf};
 use telemetry::log::{self, Level, error_field, field};
 
 /// Everything the server needs to begin.
@@ -43,24 +43,70 @@ pub enum Refusal {
 impl Refusal {
     /// Says it in the log, as etcd would.
     pub fn report(&self) -> Exit {
-        let heading = match self {
-            Refusal::Start(_) => "discovery failed",
-            Refusal::Listener(_) => "listener failed",
+        StartupError::from(self.clone()).report()
+    }
+}
+
+/// A failed check before startup, under the heading that etcd logs for it.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{heading}: {reason}")]
+pub struct StartupError {
+    pub(crate) heading: &'static str,
+    pub(crate) directory: Option<PathBuf>,
+    pub(crate) reason: String,
+}
+
+impl From<Refusal> for StartupError {
+    fn from(refusal: Refusal) -> StartupError {
+        let (heading, reason) = match refusal {
+            Refusal::Start(reason) => (START_HEADING, reason),
+            Refusal::Listener(reason) => ("listener failed", reason),
         };
-        log::current().log(Level::Fatal, heading, &[error_field(self)]);
+        StartupError {
+            heading,
+            directory: None,
+            reason,
+        }
+    }
+}
+
+impl StartupError {
+    /// The reason, with the heading unless that is etcd's misleading catch-all.
+    pub fn message(&self) -> String {
+        if self.heading == START_HEADING {
+            self.reason.clone()
+        } else {
+            self.to_string()
+        }
+    }
+
+    fn report(&self) -> Exit {
+        let mut fields: Vec<_> = self.directory.iter().map(|path| log::display("dir", &path.display())).collect();
+        fields.push(error_field(&self.reason));
+        log::current().log(Level::Fatal, self.heading, &fields);
         Exit::REFUSED
     }
 }
 
-pub(super) fn start<T>(error: impl ToString) -> Result<T, Refusal> {
-    Err(Refusal::Start(error.to_string()))
+const START_HEADING: &str = "discovery failed";
+
+pub(super) fn start<T>(error: impl ToString) -> Result<T, StartupError> {
+    Err(Refusal::Start(error.to_string()).into())
 }
 
 /// Fills in what depends on the machine, looks at the data directory and checks the rest.
 ///
 /// # Errors
 /// `Exit` after the reason was logged.
-pub fn prepare(mut config: Config) -> Result<Prepared, Exit> {
+pub fn prepare(config: Config) -> Result<Prepared, Exit> {
+    try_prepare(config).map_err(|error| error.report())
+}
+
+/// As [`prepare`].
+///
+/// # Errors
+/// The first check that fails, which is not logged.
+pub fn try_prepare(mut config: Config) -> Result<Prepared, StartupError> {
     fill_in(&mut config);
     let directory = config.data_dir_path();
     let kind = identify(&directory)?;
@@ -75,34 +121,31 @@ pub fn prepare(mut config: Config) -> Result<Prepared, Exit> {
             &[log::display("data-dir", &directory.display()), field("dir-type", kind)],
         );
     }
-    listeners::check(&config)
-        .and_then(|mut tls| {
-            let member_initialized = has_log(&config.wal_dir_path());
-            let initial_cluster = if member_initialized {
-                InitialCluster::default()
-            } else {
-                initial_cluster(&config)?
-            };
-            if !config.discovery_srv.is_empty() && initial_cluster.is_secure() && config.peer_trusted_ca_file.is_empty()
-            {
-                // Whoever can answer for the domain's names may not pass for its members: their certificates are for
-                // the domain.
-                tls.dialling.0.server_name.clone_from(&config.discovery_srv);
-            }
-            let retention = Retention::parse(&config.auto_compaction_mode, &config.auto_compaction_retention)
-                .map_err(|error| Refusal::Start(format!("error parsing CompactionRetention: {error}")))?;
-            if config.max_learners < 0 {
-                return start("membership: too many learner members in cluster");
-            }
-            Ok(Prepared {
-                member_initialized,
-                initial_cluster,
-                tls,
-                retention,
-                config: config.clone(),
-            })
+    listeners::check(&config).and_then(|mut tls| {
+        let member_initialized = has_log(&config.wal_dir_path());
+        let initial_cluster = if member_initialized {
+            InitialCluster::default()
+        } else {
+            initial_cluster(&config)?
+        };
+        if !config.discovery_srv.is_empty() && initial_cluster.is_secure() && config.peer_trusted_ca_file.is_empty() {
+            // Whoever can answer for the domain's names may not pass for its members: their certificates are for
+            // the domain.
+            tls.dialling.0.server_name.clone_from(&config.discovery_srv);
+        }
+        let retention = Retention::parse(&config.auto_compaction_mode, &config.auto_compaction_retention)
+            .map_err(|error| Refusal::Start(format!("error parsing CompactionRetention: {error}")))?;
+        if config.max_learners < 0 {
+            return start("membership: too many learner members in cluster");
+        }
+        Ok(Prepared {
+            member_initialized,
+            initial_cluster,
+            tls,
+            retention,
+            config: config.clone(),
         })
-        .map_err(|refusal| refusal.report())
+    })
 }
 
 /// The defaults that follow from other settings and from the machine.
@@ -180,14 +223,11 @@ fn default_host() -> Option<String> {
 }
 
 /// What the data directory holds: `member` or `empty`, in etcd's words.
-fn identify(directory: &Path) -> Result<&'static str, Exit> {
-    let refuse = |message: &str, error: String| {
-        log::current().log(
-            Level::Fatal,
-            message,
-            &[log::display("dir", &directory.display()), error_field(&error)],
-        );
-        Exit::REFUSED
+fn identify(directory: &Path) -> Result<&'static str, StartupError> {
+    let refuse = |heading, reason| StartupError {
+        heading,
+        directory: Some(directory.to_owned()),
+        reason,
     };
     let failed = |operation, error: &std::io::Error| {
         refuse("failed to list data directory", errno::at_path(operation, directory, error))

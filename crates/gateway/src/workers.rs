@@ -70,7 +70,7 @@ impl<S: http2::Service + Clone> Workers<S> {
                 .build()?;
             runtimes.push(runtime.handle().clone());
             let (shutdown, open) = (shutdown.clone(), open.clone());
-            std::thread::Builder::new().name(format!("net-{number}")).spawn(move || {
+            host::threads::spawn(&format!("net-{number}"), move || {
                 runtime.block_on(async move {
                     tokio::spawn(keep_a_timer_near());
                     on_start();
@@ -106,7 +106,7 @@ impl<S: http2::Service + Clone> Workers<S> {
         let hand_over = |arrival| {
             let worker = self.next.fetch_add(1, Ordering::Relaxed) % self.queues.len();
             let door = door.clone();
-            // A worker lives as long as the process.
+            // A worker lives as long as its queue.
             let _ = self.queues[worker].send(Arrived { arrival, door });
         };
         accept::accept(listener, places, self.shutdown.clone(), hand_over).await;

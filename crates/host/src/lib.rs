@@ -1,6 +1,7 @@
 //! The process and its host: systemd notification, resource limits, sizing, and failpoints in test builds.
 
 mod sizing;
+pub mod threads;
 
 use std::io;
 use std::os::linux::net::SocketAddrExt;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::LazyLock;
 
-use super::{RESERVED_FILES, raise_file_limit};
+use super::{RESERVED_FILES, file_limit};
 
 /// Raft and the applier are single threads, which this many workers saturate.
 const MAX_WORKERS: u64 = 32;
@@ -37,7 +37,7 @@ impl Sizing {
     }
 }
 
-static SIZING: LazyLock<Sizing> = LazyLock::new(|| Sizing::new(processors(), raise_file_limit()));
+static SIZING: LazyLock<Sizing> = LazyLock::new(|| Sizing::new(processors(), file_limit()));
 
 static MEMORY_LIMIT: LazyLock<Option<u64>> = LazyLock::new(|| {
     let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;

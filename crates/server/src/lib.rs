@@ -1,7 +1,7 @@
-//! The shell of the server: flags, listeners, threads, gRPC, HTTP and metrics around the core crates.
+//! The binary `etcd`: the command line, signals and the exit status around a [`quorate::Server`].
+//!
+//! The modules re-export the crates that a member is built from. To embed a member, use the crate `quorate`.
 
-pub mod auth;
-mod backup;
 pub mod config {
     //! The configuration of `etcd` and of its subcommands.
 
@@ -17,18 +17,16 @@ pub mod config {
         subcommands::run(arguments).map_or_else(|| ::config::load(arguments, environment), Err)
     }
 }
-pub mod grpc;
+
 pub mod host {
     //! The process and its host.
 
     pub use ::host::*;
-
-    pub use crate::upkeep::files::warn_of_open_files;
+    pub use service::warn_of_open_files;
 }
-pub mod node;
-pub mod peers;
-mod report;
+
 pub mod run;
+
 pub mod serve {
     //! The threads that serve client connections.
 
@@ -37,16 +35,13 @@ pub mod serve {
     pub type Door<S = Services> = gateway::workers::Door<S>;
     pub type Workers<S = Services> = gateway::workers::Workers<S>;
 }
-pub mod threads;
-mod tracing;
-mod traffic;
-mod upkeep;
 
 pub use ::config::discovery;
 use backend::BackendError;
 pub use gateway as http;
 use member::bootstrap::OpenError;
 pub use net::{accept, tls, upstream};
+pub use service::{auth, grpc, node, peers, threads};
 pub use telemetry::{log, metrics};
 
 /// Runs the server with these arguments (its own name first) and variables; the exit status.
@@ -59,6 +54,7 @@ pub fn main(arguments: &[String], environment: &[(String, String)]) -> u8 {
 }
 
 fn run_configured(arguments: &[String], environment: &[(String, String)]) -> u8 {
+    host::raise_file_limit();
     if let Err(error) = host::arm_failpoints() {
         log::fatal("failed to arm failpoints", &[log::error_field(&error)]);
     }
@@ -78,6 +74,10 @@ fn run_configured(arguments: &[String], environment: &[(String, String)]) -> u8 
                 let fields = [log::display("path", &path.display()), log::error_field(&reason)];
                 log::panic("failed to open database", &fields)
             }
+            Err(run::RunError::FileLimit(limit)) => log::fatal(
+                "file descriptor limit of etcd process is too low; please set higher",
+                &[log::field("limit", limit), log::field("recommended-limit", host::RESERVED_FILES)],
+            ),
             // etcd's heading for all that goes wrong before it serves.
             Err(error) => log::fatal("discovery failed", &[log::error_field(&error)]),
         },

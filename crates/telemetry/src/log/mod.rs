@@ -146,6 +146,13 @@ pub fn install(logger: Logger) {
     CURRENT.store(Some(Arc::new(logger)));
 }
 
+/// Flushes and closes all outputs, and stops their threads. Later lines go to `Logger::preliminary`.
+pub fn uninstall() {
+    CURRENT.store(None);
+    LEVEL.store(Level::Info as u8, Ordering::Relaxed);
+    sink::close_stderr();
+}
+
 /// The logger of the functions below.
 pub fn current() -> Logger {
     match &*CURRENT.load() {

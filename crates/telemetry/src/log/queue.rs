@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
@@ -34,17 +35,19 @@ struct Shared {
     changed: Condvar,
 }
 
-pub(super) struct Queue(Arc<Shared>);
+pub(super) struct Queue(Arc<Shared>, Option<JoinHandle<()>>);
 
 impl Queue {
     pub fn start(write: impl FnMut(Level, &[u8]) -> io::Result<()> + Send + 'static) -> io::Result<Queue> {
         let shared = Arc::new(Shared::default());
-        QUEUES.lock().push(Arc::downgrade(&shared));
+        let mut queues = QUEUES.lock();
+        queues.retain(|queue| queue.strong_count() > 0);
+        queues.push(Arc::downgrade(&shared));
         let writer = shared.clone();
-        std::thread::Builder::new()
+        let thread = std::thread::Builder::new()
             .name("log-output".to_owned())
             .spawn(move || writer.drain(write))?;
-        Ok(Queue(shared))
+        Ok(Queue(shared, Some(thread)))
     }
 
     pub fn push(&self, level: Level, line: &[u8]) {
@@ -72,6 +75,11 @@ impl Drop for Queue {
         self.0.state.lock().is_closed = true;
         self.0.changed.notify_all();
         self.0.flush(Instant::now() + FLUSH_TIMEOUT);
+        // A blocked output keeps its thread.
+        let is_flushed = self.0.state.lock().bytes == 0;
+        if let Some(thread) = self.1.take().filter(|_| is_flushed) {
+            let _ = thread.join();
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use compat::errno;
 use compat::strconv::quote;
 use std::io::{self, Write};
 use std::path::Path;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 
@@ -30,7 +30,25 @@ enum Place {
 }
 
 /// Shared by all loggers, so that their lines stay in order.
-static STDERR: LazyLock<io::Result<Queue>> = LazyLock::new(|| Queue::start(|_, line| io::stderr().write_all(line)));
+static STDERR: Mutex<Option<Queue>> = Mutex::new(None);
+
+fn write_stderr(level: Level, line: &[u8]) {
+    let mut queue = STDERR.lock();
+    if queue.is_none() {
+        *queue = Queue::start(|_, line| io::stderr().write_all(line)).ok();
+    }
+    match &*queue {
+        Some(queue) => queue.push(level, line),
+        // A process that cannot start threads is about to exit, and has to say why.
+        None => drop(io::stderr().write_all(line)),
+    }
+}
+
+/// Stops the thread that writes to stderr, until the next line.
+pub(super) fn close_stderr() {
+    let queue = STDERR.lock().take();
+    drop(queue);
+}
 
 /// What was written by a logger of a test.
 #[derive(Clone, Default)]
@@ -92,11 +110,7 @@ impl Sinks {
     pub(super) fn write(&self, level: Level, line: &[u8]) {
         for place in &self.places {
             match place {
-                Place::Stderr => match &*STDERR {
-                    Ok(queue) => queue.push(level, line),
-                    // A process that cannot start threads is about to exit, and has to say why.
-                    Err(_) => drop(io::stderr().write_all(line)),
-                },
+                Place::Stderr => write_stderr(level, line),
                 Place::Queued(queue) => queue.push(level, line),
                 Place::Memory(memory) => memory.0.lock().extend_from_slice(line),
             }

@@ -110,7 +110,6 @@ impl Grpc {
         &self.methods[number]
     }
 
-    #[cfg(test)]
     pub(super) fn touch(&self) {
         self.methods.iter().for_each(Method::started);
     }

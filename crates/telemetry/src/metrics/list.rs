@@ -88,7 +88,6 @@ macro_rules! list {
             }
 
             /// Gives every metric with labels a value.
-            #[cfg(test)]
             pub(super) fn touch_all(&self) {
                 $(self.$field.touch();)*
                 self.grpc.touch();
@@ -229,6 +228,13 @@ impl Metrics {
             metrics.promhttp_metric_handler_requests_total.with(&[code]);
         }
         Arc::new(metrics)
+    }
+
+    /// Every metric that a member can serve, each with a sample that shows its labels.
+    pub fn catalog() -> Vec<Metric> {
+        let metrics = Metrics::new(true);
+        metrics.touch_all();
+        metrics.collect()
     }
 
     /// A request was answered, or refused.

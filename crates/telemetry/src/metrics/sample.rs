@@ -100,7 +100,6 @@ pub(super) trait Collect {
     fn metric(&self, name: &'static str, help: &'static str) -> Metric;
 
     /// Makes sure that there is a value.
-    #[cfg(test)]
     fn touch(&self);
 }
 
@@ -117,7 +116,6 @@ impl<T: Read> Collect for T {
         )
     }
 
-    #[cfg(test)]
     fn touch(&self) {}
 }
 
@@ -134,7 +132,6 @@ impl<T: Read> Collect for Family<T> {
         Metric::new(name, help, T::KIND, samples)
     }
 
-    #[cfg(test)]
     fn touch(&self) {
         self.with(&vec!["x"; self.labels().len()]);
     }

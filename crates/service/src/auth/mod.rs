@@ -1,0 +1,120 @@
+//! Who calls, and what proves it: tokens of two kinds and the names in client certificates.
+//!
+//! What somebody may do is the member's business (`member::auth`); here only names are found.
+
+mod caller;
+pub mod jwt;
+
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use config::Config;
+use config::startup::Refusal;
+use member::auth::password;
+use telemetry::log::{self, field};
+
+pub use caller::Caller;
+use jwt::Jwt;
+
+/// Letters of a simple token.
+const SIMPLE_LETTERS: usize = 16;
+
+/// `--auth-token`.
+pub(crate) enum Tokens {
+    /// Random letters, which every member learns from the log.
+    Simple,
+    Jwt(Box<Jwt>),
+    /// None are given out, and none accepted.
+    None,
+}
+
+/// What the flags say about authentication.
+#[derive(Clone)]
+pub struct Proofs {
+    pub(crate) tokens: Arc<Tokens>,
+    /// `--client-cert-auth`: a certificate's name is its user's.
+    pub(crate) certificates: bool,
+    /// `--bcrypt-cost`.
+    pub(crate) cost: u32,
+}
+
+impl Proofs {
+    /// Reads the keys of `--auth-token`.
+    ///
+    /// # Errors
+    /// `Refusal` for options that can't be used.
+    pub fn new(config: &Config) -> Result<Proofs, Refusal> {
+        let (kind, options) = options(&config.auth_token)?;
+        let tokens = match kind {
+            "simple" => {
+                log::warn("simple token is not cryptographically signed", &[]);
+                Tokens::Simple
+            }
+            "jwt" => Tokens::Jwt(Box::new(Jwt::new(&options).map_err(|error| Refusal::Start(error.to_string()))?)),
+            "" => Tokens::None,
+            _ => return Err(Refusal::Start(jwt::INVALID_OPTIONS.to_owned())),
+        };
+        Ok(Proofs {
+            tokens: Arc::new(tokens),
+            certificates: config.client_cert_auth,
+            cost: cost(config.bcrypt_cost),
+        })
+    }
+}
+
+/// Names and values behind the kind of token.
+type Options<'t> = Vec<(&'t str, &'t str)>;
+
+/// `simple`, or `jwt,name=value,...`
+fn options(text: &str) -> Result<(&str, Options<'_>), Refusal> {
+    let mut parts = text.split(',');
+    let kind = parts.next().unwrap_or_default();
+    let mut options = Options::new();
+    for part in parts {
+        let pair = part.split_once('=').filter(|(_, value)| !value.contains('='));
+        match pair {
+            Some((name, value)) if options.iter().all(|(other, _)| *other != name) => options.push((name, value)),
+            _ => return Err(Refusal::Start(jwt::INVALID_OPTIONS.to_owned())),
+        }
+    }
+    Ok((kind, options))
+}
+
+/// bcrypt knows costs from 4 to 31.
+fn cost(given: u64) -> u32 {
+    match u32::try_from(given) {
+        Ok(cost @ 4..=31) => cost,
+        _ => {
+            let fields = [
+                field("min-cost", 4),
+                field("max-cost", 31),
+                field("default-cost", password::DEFAULT_COST),
+                field("given-cost", given),
+            ];
+            log::warn("use default bcrypt cost instead of the invalid given cost", &fields);
+            password::DEFAULT_COST
+        }
+    }
+}
+
+pub(crate) fn unix_seconds() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
+}
+
+/// Letters for a simple token, from the system's own chance.
+pub(crate) fn letters() -> String {
+    const ALPHABET: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
+    let mut letters = String::with_capacity(SIMPLE_LETTERS);
+    while letters.len() < SIMPLE_LETTERS {
+        let mut bytes = [0; 32];
+        fill(&mut bytes);
+        // Those above a multiple of 52 would make the first letters likelier.
+        let fair = bytes.iter().filter(|byte| **byte < 208).map(|byte| ALPHABET[*byte as usize % 52]);
+        letters.extend(fair.map(char::from).take(SIMPLE_LETTERS - letters.len()));
+    }
+    letters
+}
+
+pub(crate) fn fill(bytes: &mut [u8]) {
+    aws_lc_rs::rand::fill(bytes).expect("the system has random numbers");
+}

@@ -1,0 +1,156 @@
+//! Steps the uploader and carries out its effects. Decides nothing.
+
+use std::hash::{BuildHasher, RandomState};
+use std::io;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::Duration;
+
+use backup::Target;
+use backup::object::Meta;
+use backup::state::State;
+use backup::uploader::{self, Effect, Event, Lane, Observation, Request, Response, Severity, Timing, Uploader};
+use telemetry::log::{self, field};
+use tokio::sync::oneshot;
+
+use super::entries::WalEntries;
+use super::snapshots::Pinned;
+use super::{Handle, Settings, WalHold};
+use crate::node::Node;
+
+const STEP_INTERVAL: Duration = Duration::from_millis(100);
+
+type SnapshotWaiter = oneshot::Sender<Result<(), String>>;
+
+pub enum Input {
+    Observed(Observation),
+    Finished(Lane, Result<Response, String>),
+    Snapshot(SnapshotWaiter),
+    Stop,
+}
+
+pub struct Driver {
+    node: Arc<Node>,
+    uploader: Uploader,
+    entries: WalEntries,
+    settings: Settings,
+    handle: Handle,
+    hold: Arc<WalHold>,
+    lanes: Vec<Sender<Request>>,
+    waiters: Vec<(u64, SnapshotWaiter)>,
+}
+
+impl Driver {
+    pub fn new(node: &Arc<Node>, settings: Settings, handle: Handle, hold: Arc<WalHold>) -> io::Result<Driver> {
+        let state = State::load(&settings.disk, &settings.member_dir).unwrap_or_else(|error| {
+            let fields = [
+                field("path", State::path(&settings.member_dir).display().to_string()),
+                log::error_field(&error),
+            ];
+            log::warn(
+                "ignoring an unreadable backup state file: identifying the history by the WAL alone",
+                &fields,
+            );
+            State::default()
+        });
+        let wanted = uploader::Settings {
+            target: handle.target.clone(),
+            meta: Meta {
+                cluster: node.cluster_id().0,
+                recipients: settings.target.recipients().id(),
+            },
+            interval: settings.interval,
+            keep: settings.keep,
+            timing: Timing::default(),
+            seed: RandomState::new().hash_one(()),
+        };
+        let start_lane = |lane: Lane| {
+            let (sender, requests) = channel();
+            let (node, target, handle) = (node.clone(), settings.target.clone(), handle.clone());
+            let name = format!("backup-{}", lane as usize);
+            let serve = move || {
+                for request in requests {
+                    let result = execute(&request, &node, &target, &handle.pinned);
+                    handle.send(Input::Finished(lane, result.map_err(|error| error.to_string())));
+                }
+            };
+            host::threads::spawn(&name, serve).map(|_| sender)
+        };
+        Ok(Driver {
+            node: node.clone(),
+            uploader: Uploader::new(wanted, state),
+            entries: WalEntries::new(settings.disk.clone(), settings.wal_dir.clone(), node.progress().clone()),
+            lanes: Lane::ALL.into_iter().map(start_lane).collect::<io::Result<_>>()?,
+            settings,
+            handle,
+            hold,
+            waiters: Vec::new(),
+        })
+    }
+
+    /// Returns after a stop, when the last entries are uploaded or the target has failed.
+    pub fn run(mut self, inputs: &Receiver<Input>) {
+        let mut is_stopping = false;
+        while !(is_stopping && self.uploader.is_flushed()) {
+            for input in inputs.recv_timeout(STEP_INTERVAL).into_iter().chain(inputs.try_iter()) {
+                is_stopping |= matches!(input, Input::Stop);
+                self.take(input);
+            }
+            for effect in self.uploader.step(self.handle.started.elapsed(), &mut self.entries) {
+                self.carry_out(effect);
+            }
+            let status = self.uploader.status();
+            let (served, error) = status.served.clone();
+            self.hold.set(status.needed_index);
+            *self.handle.status.lock() = status;
+            for (_, waiter) in self
+                .waiters
+                .extract_if(.., |(ticket, waiter)| *ticket <= served || waiter.is_closed())
+            {
+                let _ = waiter.send(error.clone().map_or(Ok(()), Err));
+            }
+        }
+    }
+
+    fn take(&mut self, input: Input) {
+        match input {
+            Input::Observed(observation) => self.uploader.observe(&observation),
+            Input::Finished(lane, result) => self.uploader.finish(self.handle.started.elapsed(), lane, result),
+            Input::Snapshot(waiter) => {
+                self.handle.observe(&self.node, None);
+                self.waiters.push((self.uploader.request_snapshot(), waiter));
+            }
+            Input::Stop => self.uploader.stop(),
+        }
+    }
+
+    fn carry_out(&self, effect: Effect) {
+        match effect {
+            Effect::Start(lane, request) => self.lanes[lane as usize].send(request).expect("lanes outlive the driver"),
+            Effect::Save(state) => {
+                if let Err(error) = state.save(&self.settings.disk, &self.settings.member_dir) {
+                    log::warn("failed to save the backup state file", &[log::error_field(&error)]);
+                }
+            }
+            Effect::Log(Event { severity, message, fields }) => {
+                let own = fields.iter().map(|(name, value)| field(name, value));
+                let fields: Vec<_> = [field("target", &self.handle.target)].into_iter().chain(own).collect();
+                match severity {
+                    Severity::Info => log::info(message, &fields),
+                    Severity::Warning => log::warn(message, &fields),
+                }
+            }
+        }
+    }
+}
+
+fn execute(request: &Request, node: &Node, target: &Target, pinned: &Pinned) -> io::Result<Response> {
+    let done = match request {
+        Request::Target(request) => return request.execute(target),
+        Request::Pin => return pinned.pin(node).map(Response::Pinned),
+        Request::UploadPinned { history, file } => pinned.upload(target, &format!("{history}/{file}")),
+        Request::Release => Ok(()),
+    };
+    pinned.release();
+    done.map(|()| Response::Done)
+}

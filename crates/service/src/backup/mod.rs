@@ -1,0 +1,217 @@
+//! Runs `backup::uploader` for `--backup-to`: one thread steps it, and one thread per lane waits for the target. No
+//! request waits for any of them.
+//!
+//! | module | its job |
+//! | --- | --- |
+//! | `driver` | steps the uploader and carries out its effects |
+//! | `entries` | reads the WAL |
+//! | `snapshots` | pins, streams and spools a view of the database |
+//! | `hold` | keeps the WAL segments that are still needed |
+
+mod driver;
+mod entries;
+mod hold;
+mod snapshots;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use ::backup::Target;
+use ::backup::uploader::{self, Observation, Position, Status};
+use api::pb::quorate::BackupStatusResponse;
+use parking_lot::Mutex;
+use telemetry::log::{self, field};
+use tokio::sync::oneshot;
+use world::DynDisk;
+
+use crate::node::{BackupControl, Node};
+use driver::{Driver, Input};
+pub use hold::WalHold;
+use snapshots::Pinned;
+
+/// Between two observations: the usual precision of `--to-time`.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
+/// How long an observation waits for a quorum.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a clean shutdown waits for the last entries to be uploaded.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+/// A backup that is this many seconds behind is logged.
+const LATE_SECONDS: u64 = 60;
+
+#[derive(Clone)]
+pub struct Settings {
+    pub target: Target,
+    /// Between two snapshots.
+    pub interval: Duration,
+    pub keep: Duration,
+    pub disk: DynDisk,
+    pub member_dir: PathBuf,
+    pub wal_dir: PathBuf,
+}
+
+/// What the handlers and the threads of the backup share.
+#[derive(Clone)]
+pub struct Handle {
+    target: String,
+    started: Instant,
+    inputs: Sender<Input>,
+    status: Arc<Mutex<Status>>,
+    pinned: Arc<Pinned>,
+}
+
+/// The running backup.
+pub struct Backup {
+    node: Arc<Node>,
+    handle: Handle,
+    flushed: Receiver<()>,
+}
+
+/// Starts the backup of a member.
+pub fn start(node: Arc<Node>, settings: Settings, hold: Arc<WalHold>) -> std::io::Result<Backup> {
+    let target = settings.target.to_string();
+    let fields = [
+        field("target", &target),
+        field("snapshot-interval", settings.interval),
+        field("keep", settings.keep),
+    ];
+    log::info("backing up continuously", &fields);
+    let named = settings
+        .target
+        .history()
+        .map(|name| format!("members choose their own history: /{name} is ignored"));
+    for warning in settings.target.warnings().iter().chain(&named) {
+        log::warn("part of --backup-to has no effect", &[field("problem", warning)]);
+    }
+    let ((inputs, received), (done, flushed)) = (channel(), channel());
+    let handle = Handle {
+        target,
+        started: Instant::now(),
+        inputs,
+        status: Arc::default(),
+        pinned: Arc::default(),
+    };
+    node.set_backup(handle.clone());
+    tokio::spawn(sample(node.clone(), handle.clone()));
+    tokio::spawn(monitor(node.clone(), handle.clone(), settings.member_dir.clone()));
+    let driver = Driver::new(&node, settings, handle.clone(), hold)?;
+    host::threads::spawn("backup", move || {
+        driver.run(&received);
+        let _ = done.send(());
+    })?;
+    Ok(Backup { node, handle, flushed })
+}
+
+impl Backup {
+    /// Uploads every applied entry, unless the target fails or takes too long.
+    pub fn stop(self) {
+        let last = self.handle.observe(&self.node, None);
+        self.handle.send(Input::Stop);
+        let _ = self.flushed.recv_timeout(FLUSH_TIMEOUT);
+        let restorable = self.handle.status.lock().restorable.map_or(0, |position| position.index);
+        if restorable < last.index {
+            let fields = [field("applied-index", last.index), field("restorable-index", restorable)];
+            log::warn("shutting down before the backup has this member's last entries", &fields);
+        }
+    }
+}
+
+impl Handle {
+    fn send(&self, input: Input) {
+        // The driver is gone only after a stop.
+        let _ = self.inputs.send(input);
+    }
+
+    fn observe(&self, node: &Node, confirmed: Option<Duration>) -> Position {
+        let (index, _, revision) = node.progress().position();
+        let (index, members) = (index.0, node.cluster().members());
+        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let ids = members.iter().map(|member| member.id);
+        let applied = Position { index, revision };
+        self.send(Input::Observed(Observation {
+            at: self.started.elapsed(),
+            wall: u64::try_from(wall.as_millis()).unwrap_or(u64::MAX),
+            applied,
+            confirmed,
+            rank: uploader::rank(node.member_id().0, node.progress().leader(), ids),
+            is_alone: members.len() == 1,
+        }));
+        applied
+    }
+}
+
+impl BackupControl for Handle {
+    fn report(&self) -> BackupStatusResponse {
+        let status = self.status.lock().clone();
+        let (taken, snapshot_revision) = status.snapshot.unwrap_or_default();
+        BackupStatusResponse {
+            target: self.target.clone(),
+            history: status.history.map(|name| name.to_string()).unwrap_or_default(),
+            is_uploader: status.is_uploader,
+            restorable_revision: status.restorable.map_or(0, |position| position.revision),
+            behind_seconds: status.behind_seconds(self.started.elapsed()),
+            snapshot_time_seconds: taken.seconds,
+            snapshot_revision,
+            error: status.error.unwrap_or_default(),
+        }
+    }
+
+    fn snapshot(&self) -> http2::BoxFuture<Result<(), String>> {
+        let (done, result) = oneshot::channel();
+        self.send(Input::Snapshot(done));
+        Box::pin(async { result.await.unwrap_or_else(|_| Err("the member is stopping".to_owned())) })
+    }
+}
+
+/// Observes the member until it stops.
+async fn sample(node: Arc<Node>, handle: Handle) {
+    loop {
+        let began = handle.started.elapsed();
+        // The read continues after a timeout, so that a slow cluster still confirms.
+        let mut confirmation =
+            std::pin::pin!(async { node.progress().leader() != 0 && node.read_index().await.is_ok() });
+        let is_confirmed = loop {
+            match tokio::time::timeout(CONFIRM_TIMEOUT, &mut confirmation).await {
+                Ok(is_confirmed) => break is_confirmed,
+                Err(_) => drop(handle.observe(&node, None)),
+            }
+        };
+        handle.observe(&node, is_confirmed.then_some(began));
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
+    }
+}
+
+/// Publishes the metrics and guards the pinned view. Separate from the driver, which may be stuck on a disk.
+async fn monitor(node: Arc<Node>, handle: Handle, spool_dir: PathBuf) {
+    let (metrics, labels) = (node.metrics(), [&*handle.target]);
+    let mut previous = Status::default();
+    let mut was_late = false;
+    loop {
+        let (status, now) = (handle.status.lock().clone(), handle.started.elapsed());
+        let behind = status.behind_seconds(now);
+        let overdue = status.snapshot_due_since.map_or(0, |since| now.saturating_sub(since).as_secs());
+        metrics.backup_behind_seconds.with(&labels).set(behind as i64);
+        metrics.backup_snapshot_overdue_seconds.with(&labels).set(overdue as i64);
+        metrics.backup_failures_total.with(&labels).add(status.failures - previous.failures);
+        metrics
+            .backup_written_bytes_total
+            .with(&labels)
+            .add(status.segment_bytes - previous.segment_bytes);
+        if let Some((taken, _)) = status.snapshot {
+            metrics.backup_snapshot_time_seconds.with(&labels).set(taken.seconds);
+        }
+        let fields = [field("target", &handle.target), field("behind", Duration::from_secs(behind))];
+        match (was_late, behind > LATE_SECONDS) {
+            (false, true) => log::warn("the backup is behind: recent writes may not be restorable", &fields),
+            (true, false) => log::info("the backup has caught up", &fields),
+            _ => {}
+        }
+        (previous, was_late) = (status, behind > LATE_SECONDS);
+        if handle.pinned.is_in_the_way(node.backend().size()) {
+            let (pinned, directory) = (handle.pinned.clone(), spool_dir.clone());
+            tokio::task::spawn_blocking(move || pinned.spool(&directory));
+        }
+        tokio::time::sleep(SAMPLE_INTERVAL / 2).await;
+    }
+}

@@ -1,0 +1,149 @@
+//! Streams a snapshot from a pinned view of the database, without letting a slow target fill the database.
+//!
+//! While a view is pinned, the pages that it reaches cannot be reused, so the file grows with every rewrite. When that
+//! growth matters, or the upload stalls, the rest of the image moves to an unlinked file and the view is released.
+
+use std::fs::File;
+use std::io;
+use std::ops::ControlFlow;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use backend::{Bucket, ReadView, RevisionKey, schema};
+use backup::uploader::Position;
+use backup::{Target, snapshot};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::hold::has_room;
+use crate::node::Node;
+use crate::queues::CommitCommand;
+
+/// How much of the database is read at once.
+const CHUNK: usize = 1 << 20;
+/// The database may grow by this fraction of its remaining quota while a view is pinned.
+const HEADROOM_SHARE: u64 = 4;
+/// A stalled upload must not hold up defragmentation for longer.
+const STALL: Duration = Duration::from_secs(5);
+/// The spool file is synced in steps, so that its dirty pages do not delay the WAL's fsync.
+const SYNC_BYTES: u64 = 16 << 20;
+
+enum Source {
+    View(ReadView),
+    Spool(File),
+    Abandoned(String),
+}
+
+struct Image {
+    source: Source,
+    size: u64,
+    uploaded: u64,
+    progressed: Instant,
+    max_database_size: u64,
+}
+
+/// The snapshot in progress.
+#[derive(Default)]
+pub struct Pinned(Mutex<Option<Image>>);
+
+impl Pinned {
+    pub fn pin(&self, node: &Node) -> io::Result<Position> {
+        let (done, committed) = oneshot::channel();
+        let stopped = || io::Error::other("the member is stopping");
+        node.committer().send(CommitCommand::Commit(done)).map_err(|_| stopped())?;
+        committed.blocking_recv().map_err(|_| stopped())?;
+        let view = node.backend().view().committed();
+        let (index, _) = view.applied().ok_or_else(|| io::Error::other("the database is empty"))?;
+        let revision = revision(&view).map_err(io::Error::other)?;
+        let database_size = node.backend().size();
+        *self.0.lock() = Some(Image {
+            size: view.image_size(),
+            source: Source::View(view),
+            uploaded: 0,
+            progressed: Instant::now(),
+            max_database_size: database_size + node.quota().bytes().saturating_sub(database_size) / HEADROOM_SHARE,
+        });
+        let index = index.0;
+        Ok(Position { index, revision })
+    }
+
+    pub fn release(&self) {
+        *self.0.lock() = None;
+    }
+
+    pub fn upload(&self, target: &Target, path: &str) -> io::Result<()> {
+        let size = self.0.lock().as_ref().map_or(0, |image| image.size);
+        let mut writer = snapshot::Writer::new(target.create_object(path, size)?);
+        let mut buffer = vec![0; CHUNK];
+        while let Some(len) = self.read(&mut buffer)? {
+            writer.write(&buffer[..len])?;
+        }
+        self.release();
+        writer.finish()
+    }
+
+    fn read(&self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
+        let mut image = self.0.lock();
+        let image = image.as_mut().ok_or_else(|| io::Error::other("no view is pinned"))?;
+        let chunk = &mut buffer[..(image.size - image.uploaded).min(CHUNK as u64) as usize];
+        match &image.source {
+            _ if chunk.is_empty() => return Ok(None),
+            Source::View(view) => view.read_image(image.uploaded, chunk).map_err(io::Error::other)?,
+            Source::Spool(file) => file.read_exact_at(chunk, image.uploaded)?,
+            Source::Abandoned(reason) => return Err(io::Error::other(reason.clone())),
+        }
+        (image.uploaded, image.progressed) = (image.uploaded + chunk.len() as u64, Instant::now());
+        Ok(Some(chunk.len()))
+    }
+
+    /// Whether the view should be released now. Never blocks.
+    pub fn is_in_the_way(&self, database_size: u64) -> bool {
+        let is_costly = |image: &Image| database_size > image.max_database_size || image.progressed.elapsed() > STALL;
+        let image = self.0.try_lock();
+        let image = image.as_ref().and_then(|image| image.as_ref());
+        image.is_some_and(|image| matches!(image.source, Source::View(_)) && is_costly(image))
+    }
+
+    /// Releases the view. Without room for the rest of the image, the snapshot fails and is retried later.
+    pub fn spool(&self, directory: &Path) {
+        if let Some(image) = self.0.lock().as_mut()
+            && let Source::View(view) = &image.source
+        {
+            let abandon = |error| format!("the target is too slow, and the snapshot cannot be spooled: {error}");
+            let file = spool(view, image.uploaded, image.size, directory).map_err(abandon);
+            image.source = file.map_or_else(Source::Abandoned, Source::Spool);
+        }
+    }
+}
+
+fn spool(view: &ReadView, from: u64, size: u64, directory: &Path) -> io::Result<File> {
+    if !has_room(directory, size - from) {
+        return Err(io::Error::other("it would leave less than a quarter of the data disk free"));
+    }
+    let (file, mut buffer) = (tempfile::tempfile_in(directory)?, vec![0; CHUNK]);
+    for at in (from..size).step_by(CHUNK) {
+        let chunk = &mut buffer[..(size - at).min(CHUNK as u64) as usize];
+        view.read_image(at, chunk).map_err(io::Error::other)?;
+        file.write_all_at(chunk, at)?;
+        if (at - from + CHUNK as u64).is_multiple_of(SYNC_BYTES) {
+            file.sync_data()?;
+        }
+    }
+    Ok(file)
+}
+
+/// The newest revision of a committed state.
+fn revision(view: &ReadView) -> Result<i64, backend::BackendError> {
+    let newest = match view.base().bucket(Bucket::Key.name())? {
+        Some(keys) => keys.cursor().last()?.and_then(|(key, _)| RevisionKey::parse(key)),
+        None => None,
+    };
+    // Of a key that was deleted and compacted away only the compaction knows the revision.
+    let mut compacted = None;
+    view.scan(Bucket::Meta, schema::SCHEDULED_COMPACT, &[], &mut |key, value| {
+        compacted = (key == schema::SCHEDULED_COMPACT).then(|| RevisionKey::parse(value)).flatten();
+        ControlFlow::Break(())
+    })?;
+    Ok(newest.max(compacted).map_or(1, |at| at.revision.main))
+}

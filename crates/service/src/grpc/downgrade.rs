@@ -1,0 +1,65 @@
+//! Downgrade: whether a cluster may go one version down, that it does, and that it does not after all.
+//!
+//! What follows (the cluster's version, the database's, the end) is the members' own business (`versions`).
+
+use std::sync::Arc;
+
+use api::pb::etcdserverpb as pb;
+use api::pb::etcdserverpb::downgrade_request::DowngradeAction;
+use api::{Code, Error, Status};
+use bytes::Bytes;
+use http2::Encoded;
+use member::cluster::Version;
+use member::duties::set_downgrade;
+use member::propose::Body;
+use telemetry::log::{self, error_field};
+
+use super::decode;
+use crate::node::Node;
+
+/// Answers a Downgrade.
+pub async fn downgrade(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
+    let request: pb::DowngradeRequest = decode(message)?;
+    match DowngradeAction::try_from(request.action) {
+        Ok(DowngradeAction::Validate) => drop(validate(&node, &request.version).await?),
+        Ok(DowngradeAction::Enable) => {
+            let target = validate(&node, &request.version).await?;
+            node.propose(Body::DowngradeInfoSet, &set_downgrade(Some(target))).await?;
+        }
+        // As in etcd, nobody is told that there was nothing to cancel.
+        Ok(DowngradeAction::Cancel) => {
+            if let Err(status) = cancel(&node).await {
+                log::error("failed to cancel downgrade", &[error_field(&status.message)]);
+            }
+        }
+        Err(_) => return Err(Status::new(Code::Unknown, "etcdserver: unknown method")),
+    }
+    let version = node.cluster().version().ok_or(Error::ClusterVersionUnavailable)?;
+    Ok(Encoded::message(&pb::DowngradeResponse {
+        header: Some(node.header(0)),
+        version: format!("{}.{}", version.major, version.minor),
+    }))
+}
+
+/// The version that is asked for, if the cluster may go there.
+async fn validate(node: &Node, text: &str) -> Result<Version, Status> {
+    let parsed = text.parse().or_else(|_| format!("{text}.0").parse::<Version>());
+    let target = parsed.map_err(|_| Error::WrongDowngradeVersionFormat)?.whole_minor();
+    node.read_index().await?;
+    let now = node.cluster().version().ok_or(Error::ClusterVersionUnavailable)?;
+    if target.major != now.major || Some(target.minor) != now.minor.checked_sub(1) {
+        return Err(Error::InvalidDowngradeTargetVersion.into());
+    }
+    if node.cluster().downgrade().enabled {
+        return Err(Error::DowngradeInProcess.into());
+    }
+    Ok(target)
+}
+
+async fn cancel(node: &Node) -> Result<(), Status> {
+    node.read_index().await?;
+    if !node.cluster().downgrade().enabled {
+        return Err(Error::NoInflightDowngrade.into());
+    }
+    node.propose(Body::DowngradeInfoSet, &set_downgrade(None)).await.map(drop)
+}

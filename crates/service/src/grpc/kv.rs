@@ -1,0 +1,381 @@
+//! KV: Range, RangeStream, Put, DeleteRange, Txn, Compact.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use api::pb::etcdserverpb as pb;
+use api::{Code, Status};
+use bytes::Bytes;
+use http2::{Again, Encoded, Reply};
+use member::apply::Response;
+use member::auth::{Asker, Auth};
+use member::propose::Body;
+use member::quota;
+use prost::encoding::{WireType, encode_key, encode_varint};
+use telemetry::metrics::RequestType;
+
+use super::slow::Watched;
+use super::streams::{Answers, Requests};
+use super::{Method, decode, later, ready, to_transport};
+use crate::auth::Caller;
+use crate::node::{Node, store_error};
+use crate::queues::{Client, Pool};
+
+/// What is made of a long answer at first where many are not read: as much as a client's first window takes.
+const BEGINNING_BYTES: usize = 64 << 10;
+/// A response up to this size is encoded at once, unless many are unread.
+const WHOLE_BYTES: usize = 8 << 20;
+/// Larger ones are encoded in chunks of this size, as the client reads.
+const CHUNK_BYTES: usize = 1 << 20;
+/// A read that visits more keys runs on the export threads. Kubernetes' largest page has 10,000.
+const EXPORT_KEYS: u64 = 10_001;
+
+/// Answers a Range.
+pub fn range(node: &Arc<Node>, mut watched: Watched, caller: Caller, message: Bytes) -> Reply {
+    let request = match checked_range(message) {
+        Ok(request) => request,
+        Err(status) => return ready(watched, Err(status)),
+    };
+    let now = (request.serializable || node.reads_are_local()) && !node.auth().is_enabled();
+    let begun = watched.reads(RequestType::Range);
+    if now && let Some(result) = range_at_once(node, &request, begun).transpose() {
+        return ready(watched, result);
+    }
+    let node = node.clone();
+    later(watched, async move { range_later(node, &caller, request, now).await })
+}
+
+/// `long`: it is known not to be short.
+async fn range_later(
+    node: Arc<Node>,
+    caller: &Caller,
+    request: pb::RangeRequest,
+    long: bool,
+) -> Result<Encoded, Status> {
+    if !request.serializable {
+        node.read_index().await?;
+    }
+    let check = |auth: &Auth, asker: &Asker| auth.check_read(asker, &request.key, &request.range_end);
+    let read = || range_from_here(node.clone(), caller.client(), request.clone(), long);
+    node.answer_to(caller, check, read).await
+}
+
+/// A short read is done in the connection's own task; any other by a thread that may take its time, so that it does not
+/// hold up the other calls of the connection, nor other connections.
+async fn range_from_here(
+    node: Arc<Node>,
+    client: Client,
+    request: pb::RangeRequest,
+    long: bool,
+) -> Result<Encoded, Status> {
+    if !long && let Some(answer) = range_at_once(&node, &request, Instant::now())? {
+        return Ok(answer);
+    }
+    let (here, pool) = (node.clone(), pool_for(&node, [&request])?);
+    let read = move || {
+        let begun = Instant::now();
+        let first = |len| match len {
+            _ if !client.reads_frames() => len,
+            ..=WHOLE_BYTES if !http2::is_crowded() => len,
+            _ => BEGINNING_BYTES,
+        };
+        let opened = here.store().open_range(request, here.header_without_revision(), first);
+        here.metrics().mvcc_range_total.inc();
+        here.metrics().range_took(opened.is_ok(), begun.elapsed());
+        opened.map_err(store_error)
+    };
+    let mvcc::OpenRange { first, len, cursor } = pool.run(client, read).await??;
+    let (first, cursor) = (Encoded::from_pieces(first), Arc::new(cursor));
+    let (missing, pool) = (len - first.len(), node.pools().reads.clone());
+    let chunks = Again::in_chunks(move |offset| {
+        let (pool, cursor) = (pool.clone(), cursor.clone());
+        Box::pin(async move {
+            let read = move || cursor.read(offset, CHUNK_BYTES).map_err(store_error);
+            pool.run(client, read)
+                .await
+                .flatten()
+                .map(Encoded::from_pieces)
+                .map_err(to_transport)
+        })
+    });
+    Ok(first.begins(missing, len, chunks))
+}
+
+/// Exports have threads of their own, so that pages never wait for them.
+fn pool_for<'n, 'r>(
+    node: &'n Node,
+    ranges: impl IntoIterator<Item = &'r pb::RangeRequest>,
+) -> Result<&'n Pool, Status> {
+    let visits: Result<u64, _> = ranges.into_iter().map(|range| node.store().estimate_visits(range)).sum();
+    Ok(if visits.map_err(store_error)? > EXPORT_KEYS {
+        &node.pools().exports
+    } else {
+        &node.pools().reads
+    })
+}
+
+/// Has a message made anew by a thread that may take its time.
+fn again(
+    node: Arc<Node>,
+    client: Client,
+    make: impl Fn(&Node) -> Result<Encoded, Status> + Send + Sync + 'static,
+) -> Again {
+    let make = Arc::new(make);
+    Again::new(move || {
+        let (node, make) = (node.clone(), make.clone());
+        Box::pin(async move {
+            let here = node.clone();
+            let made = node.pools().reads.run(client, move || make(&here)).await;
+            made.and_then(|made| made).map_err(to_transport)
+        })
+    })
+}
+
+fn checked_range(message: Bytes) -> Result<pb::RangeRequest, Status> {
+    let request: pb::RangeRequest = decode(message)?;
+    mvcc::check::range(&request)?;
+    Ok(request)
+}
+
+/// Reads from what is here if that is over in no time.
+fn range_at_once(node: &Node, request: &pb::RangeRequest, begun: Instant) -> Result<Option<Encoded>, Status> {
+    let Some(found) = node.store().range_at_once(request).transpose() else {
+        return Ok(None);
+    };
+    let header = node.header(found.as_ref().map_or(0, |answer| answer.revision));
+    encode_range(node, found, header, begun).map(Some)
+}
+
+fn encode_answer(answer: &mvcc::RangeAnswer, header: pb::ResponseHeader) -> Encoded {
+    if answer.len_hint() <= mvcc::PIECE_BYTES {
+        return Encoded::from(answer.encode(header));
+    }
+    Encoded::from_pieces(answer.encode_in_pieces(Some(header)))
+}
+
+fn encode_range(
+    node: &Node,
+    found: Result<mvcc::RangeAnswer, mvcc::MvccError>,
+    header: pb::ResponseHeader,
+    begun: Instant,
+) -> Result<Encoded, Status> {
+    let result = found.map(|answer| encode_answer(&answer, header));
+    node.metrics().mvcc_range_total.inc();
+    node.metrics().range_took(result.is_ok(), begun.elapsed());
+    result.map_err(store_error)
+}
+
+/// Answers a RangeStream: the same answer in pieces, all of one revision.
+pub async fn range_stream(
+    node: Arc<Node>,
+    caller: Caller,
+    mut requests: Requests,
+    answers: Answers,
+) -> Result<(), Status> {
+    let message = requests.only().await?;
+    if let Some(tracer) = node.tracer() {
+        tracer.note(&caller, Method::RangeStream, &message);
+    }
+    let request: pb::RangeRequest = decode(message)?;
+    mvcc::check::range(&request)?;
+    mvcc::check::range_stream(&request)?;
+    if !request.serializable {
+        node.read_index().await?;
+    }
+    let check = |auth: &Auth, asker: &Asker| auth.check_read(asker, &request.key, &request.range_end);
+    // All pieces are of the revision at which it begins.
+    let begin = || std::future::ready(Ok(node.store().range_stream(request.clone())));
+    let mut chunks = node.answer_to(&caller, check, begin).await?;
+    let client = caller.client();
+    loop {
+        // Each piece is read when the client has room for it: whoever does not read costs no thread, and no more than
+        // one piece.
+        answers.ready().await?;
+        let here = node.clone();
+        let next = move || {
+            let chunk = chunks.next().map(|chunk| chunk.map(|chunk| stream_answer(&here, client, chunk)));
+            (chunks, chunk)
+        };
+        let chunk;
+        (chunks, chunk) = node.pools().reads.run(client, next).await?;
+        match chunk {
+            Some(chunk) => answers.send(chunk.map_err(store_error)?).await?,
+            None => return Ok(()),
+        }
+    }
+}
+
+/// One message of a range stream, which can be made again if it is long.
+fn stream_answer(node: &Arc<Node>, client: Client, chunk: mvcc::RangeChunk) -> Encoded {
+    let mvcc::RangeChunk { kvs, request, end } = chunk;
+    let header = node.header(end.as_ref().map_or(0, |end| end.revision));
+    let answer = encode_chunk(header, kvs, end.clone());
+    if answer.len() < mvcc::PIECE_BYTES {
+        return answer;
+    }
+    let len = answer.len();
+    let read = move |here: &Node| {
+        let found = here.store().range(&request).map_err(store_error)?;
+        Ok(encode_chunk(header, found.kvs, end.clone()))
+    };
+    answer.renewable(len, again(node.clone(), client, read))
+}
+
+/// One `RangeStreamResponse` around the stored bytes of its keys. Only the last one says more than those.
+fn encode_chunk(header: pb::ResponseHeader, kvs: Vec<Bytes>, end: Option<mvcc::RangeAnswer>) -> Encoded {
+    const RANGE_RESPONSE: u32 = 1;
+    let header = end.is_some().then_some(header);
+    let answer = mvcc::RangeAnswer {
+        kvs,
+        ..end.unwrap_or_default()
+    };
+    let pieces = answer.encode_in_pieces(header);
+    let mut message = Encoded::builder();
+    encode_key(RANGE_RESPONSE, WireType::LengthDelimited, message.buffer());
+    encode_varint(pieces.iter().map(Bytes::len).sum::<usize>() as u64, message.buffer());
+    pieces.iter().for_each(|piece| message.share(piece));
+    message.finish()
+}
+
+/// Answers a Put.
+pub async fn put(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
+    let request: pb::PutRequest = decode(message.clone())?;
+    mvcc::check::put(&request)?;
+    node.check_quota(quota::put_cost(&request)).await?;
+    match node.propose_shared(&caller, Body::Put, message).await? {
+        Response::Put(mut answer) => {
+            node.complete(&mut answer.header);
+            Ok(Encoded::message(&answer))
+        }
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Answers a DeleteRange.
+pub async fn delete_range(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
+    let request: pb::DeleteRangeRequest = decode(message.clone())?;
+    mvcc::check::delete(&request)?;
+    match node.propose_shared(&caller, Body::DeleteRange, message).await? {
+        Response::DeleteRange(mut answer) => {
+            node.complete(&mut answer.header);
+            Ok(Encoded::message(&answer))
+        }
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Answers a Txn: one that only reads is answered from here, like a Range.
+pub fn txn(node: &Arc<Node>, mut watched: Watched, caller: Caller, message: Bytes) -> Reply {
+    let request: pb::TxnRequest = match api::nested::check_depth(&message).and_then(|()| decode(message.clone())) {
+        Ok(request) => request,
+        Err(status) => return ready(watched, Err(status)),
+    };
+    if let Err(error) = mvcc::check::txn(&request, node.limits().max_txn_ops) {
+        return ready(watched, Err(error.into()));
+    }
+    let node = node.clone();
+    if mvcc::Store::is_read_only(&request) {
+        watched.reads(RequestType::ReadonlyTxn);
+        return later(watched, async move { read_txn(node, &caller, request).await });
+    }
+    later(watched, async move {
+        node.check_quota(quota::txn_cost(&request)).await?;
+        match node.propose_shared(&caller, Body::Txn, message).await? {
+            Response::Txn(answer) => Ok(finish_txn(&node, answer)),
+            other => Err(unexpected(&other)),
+        }
+    })
+}
+
+async fn read_txn(node: Arc<Node>, caller: &Caller, request: pb::TxnRequest) -> Result<Encoded, Status> {
+    if !is_serializable(&request) {
+        node.read_index().await?;
+    }
+    let check = |auth: &Auth, asker: &Asker| auth.check_txn(asker, &request, node.lessor());
+    node.answer_to(caller, check, || txn_from_here(node.clone(), caller.client(), request.clone()))
+        .await
+}
+
+async fn txn_from_here(node: Arc<Node>, client: Client, request: pb::TxnRequest) -> Result<Encoded, Status> {
+    if let Some(answer) = node.store().txn_at_once(&request).map_err(store_error)? {
+        count_reads(&node, &request, &answer);
+        return Ok(finish_txn(&node, answer));
+    }
+    let ranges = request.success.iter().chain(&request.failure).filter_map(|op| match &op.request {
+        Some(pb::request_op::Request::RequestRange(range)) => Some(range),
+        _ => None,
+    });
+    let pool = pool_for(&node, ranges)?;
+    let here = node.clone();
+    let read = move || {
+        let answer = here.store().txn(&request).map_err(store_error)?;
+        count_reads(&here, &request, &answer);
+        Ok(finish_txn(&here, answer))
+    };
+    pool.run(client, read).await?
+}
+
+/// What is compared counts as read.
+fn count_reads(node: &Node, request: &pb::TxnRequest, answer: &pb::TxnResponse) {
+    let ranges = request.compare.len() + answer.responses.len();
+    node.metrics().mvcc_range_total.add(ranges as u64);
+    if ranges > 1 {
+        node.metrics().mvcc_txn_total.inc();
+    }
+}
+
+/// Whether every read in it may be from the past. One that only compares has not asked for that.
+fn is_serializable(request: &pb::TxnRequest) -> bool {
+    let mut ops = request.success.iter().chain(&request.failure).peekable();
+    ops.peek().is_some()
+        && ops.all(|op| matches!(&op.request, Some(pb::request_op::Request::RequestRange(range)) if range.serializable))
+}
+
+fn finish_txn(node: &Node, mut answer: pb::TxnResponse) -> Encoded {
+    node.complete(&mut answer.header);
+    Encoded::message(&answer)
+}
+
+/// Answers a Compact. A physical one is answered when the space is free: as in etcd, only the log's part of it has a
+/// time-out.
+pub async fn compact(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
+    // The applier decides about the revision; here only what is no compaction request is refused.
+    let request: pb::CompactionRequest = decode(message.clone())?;
+    match node.propose(Body::Compaction, &message).await? {
+        Response::Compaction(mut answer) => {
+            if request.physical {
+                node.compacted(request.revision).await?;
+            }
+            node.complete(&mut answer.header);
+            Ok(Encoded::message(&answer))
+        }
+        other => Err(unexpected(&other)),
+    }
+}
+
+pub(super) fn unexpected(response: &Response) -> Status {
+    Status::new(Code::Internal, format!("the applier gave an answer of another kind: {response:?}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_who_asks_for_it_may_see_the_past() {
+        let read = |serializable| pb::RequestOp {
+            request: Some(pb::request_op::Request::RequestRange(pb::RangeRequest {
+                serializable,
+                ..pb::RangeRequest::default()
+            })),
+        };
+        let txn = |success: &[pb::RequestOp]| pb::TxnRequest {
+            compare: vec![pb::Compare::default()],
+            success: success.to_vec(),
+            ..pb::TxnRequest::default()
+        };
+        assert!(is_serializable(&txn(&[read(true), read(true)])));
+        assert!(!is_serializable(&txn(&[read(true), read(false)])));
+        assert!(!is_serializable(&txn(&[])));
+    }
+}

@@ -1,0 +1,144 @@
+//! Lease: grant, revoke, keep-alive, time-to-live, list.
+
+use std::sync::Arc;
+
+use api::pb::etcdserverpb as pb;
+use api::{Code, LeaseId, Status};
+use bytes::Bytes;
+use futures_util::stream::{FuturesOrdered, StreamExt};
+use http2::Encoded;
+use member::apply::Response;
+use member::auth::{Asker, Auth};
+use member::propose::Body;
+use member::quota;
+
+use super::kv::unexpected;
+use super::streams::{Answers, Requests};
+use super::{Method, decode};
+use crate::auth::Caller;
+use crate::node::{Node, encode};
+
+/// Renewals of one stream that are in flight together.
+const MAX_RENEWALS: usize = 4096;
+
+/// Answers a LeaseGrant; id 0 leaves the choice to the server.
+pub async fn grant(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
+    let mut request: pb::LeaseGrantRequest = decode(message.clone())?;
+    node.require_user(&caller).await?;
+    node.check_quota(quota::lease_cost(&request)).await?;
+    let raw = if request.id == 0 {
+        request.id = node.ids().next_lease().0;
+        encode(&request)
+    } else {
+        message
+    };
+    match node.propose_for(&caller, Body::LeaseGrant, &raw).await? {
+        Response::LeaseGrant(mut answer) => {
+            node.complete(&mut answer.header);
+            Ok(Encoded::message(&answer))
+        }
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Answers a LeaseRevoke.
+pub async fn revoke(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
+    let _: pb::LeaseRevokeRequest = decode(message.clone())?;
+    node.require_user(&caller).await?;
+    match node.propose_for(&caller, Body::LeaseRevoke, &message).await? {
+        Response::LeaseRevoke(mut answer) => {
+            node.complete(&mut answer.header);
+            Ok(Encoded::message(&answer))
+        }
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Runs a LeaseKeepAlive stream: one answer a request, in order. A lease that is not there is answered with a time to
+/// live of 0. Renewals run concurrently, so that they share a leadership confirmation or a call to the leader.
+pub async fn keep_alive(
+    node: Arc<Node>,
+    caller: Caller,
+    mut requests: Requests,
+    answers: Answers,
+) -> Result<(), Status> {
+    let mut renewals = FuturesOrdered::new();
+    let mut end = None;
+    loop {
+        tokio::select! {
+            biased;
+            request = requests.next(), if end.is_none() && renewals.len() < MAX_RENEWALS => match request {
+                Ok(Some(message)) => renewals.push_back(renew(&node, &caller, message)),
+                Ok(None) => end = Some(Ok(())),
+                Err(status) => {
+                    if status.code != Code::Canceled {
+                        let failures = &node.metrics().network_server_stream_failures_total;
+                        failures.with(&["receive", "lease-keepalive"]).inc();
+                    }
+                    end = Some(Err(status));
+                }
+            },
+            Some(answer) = renewals.next() => {
+                // Renewals hold connection slots that other streams need, so they go on while this client is slow.
+                let mut done = vec![answer];
+                while !answers.is_ready() && let Some(answer) = renewals.next().await {
+                    done.push(answer);
+                }
+                for answer in done {
+                    answers.send(answer?).await?;
+                }
+            }
+            else => return end.unwrap_or(Ok(())),
+        }
+    }
+}
+
+async fn renew(node: &Node, caller: &Caller, message: Bytes) -> Result<Encoded, Status> {
+    if let Some(tracer) = node.tracer() {
+        tracer.note(caller, Method::LeaseKeepAlive, &message);
+    }
+    let pb::LeaseKeepAliveRequest { id } = decode(message)?;
+    let asker = node.require_user(caller).await?;
+    node.auth().check_lease_write(&asker, node.lessor(), LeaseId(id))?;
+    // The header is as of before the renewal: what is told of the lease is true at that revision.
+    let header = Some(node.header(0));
+    let ttl = node.renew(LeaseId(id)).await?;
+    Ok(Encoded::message(&pb::LeaseKeepAliveResponse { header, id, ttl }))
+}
+
+/// Answers a LeaseTimeToLive; a lease that is not there has a time to live of -1.
+pub async fn time_to_live(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
+    let request: pb::LeaseTimeToLiveRequest = decode(message)?;
+    let id = LeaseId(request.id);
+    let check = |auth: &Auth, asker: &Asker| match request.keys {
+        true => auth.check_lease_read(asker, node.lessor(), id),
+        false => Ok(()),
+    };
+    node.require_user(&caller).await?;
+    let found = node.answer_to(&caller, check, || node.time_to_live(id, request.keys)).await?;
+    let mut answer = found.unwrap_or(pb::LeaseTimeToLiveResponse {
+        id: request.id,
+        ttl: -1,
+        ..Default::default()
+    });
+    answer.header = Some(node.header(0));
+    Ok(Encoded::message(&answer))
+}
+
+/// Answers a LeaseLeases.
+pub async fn leases(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
+    let _: pb::LeaseLeasesRequest = decode(message)?;
+    node.read_index().await?;
+    let asker = node.require_user(&caller).await?;
+    let leases = node.lessor().leases();
+    if node.auth().is_enabled() {
+        // Who may not read all that hangs on a lease is not told of any.
+        let mut ids = leases.iter();
+        ids.try_for_each(|id| node.auth().check_lease_read(&asker, node.lessor(), *id))?;
+    }
+    let leases = leases.into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect();
+    Ok(Encoded::message(&pb::LeaseLeasesResponse {
+        header: Some(node.header(0)),
+        leases,
+    }))
+}

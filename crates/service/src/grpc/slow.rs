@@ -1,0 +1,357 @@
+//! What is told of a unary request when it has ended, be it answered or given up by its client: its trace; `request
+//! stats`, the line about one that took long (`--warning-unary-request-duration`), or about every one at level `debug`;
+//! and, of reads, what etcd tells of requests that are applied. Looks into messages only when it writes.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use api::pb::etcdserverpb as pb;
+use api::pb::etcdserverpb::response_op::Response;
+use api::{Code, Status};
+use bytes::{Buf, Bytes};
+use compat::requests;
+use http2::Encoded;
+use member::methods::{Entry, Method};
+use prost::Message;
+use prost::encoding::{WireType, decode_key, decode_varint};
+use telemetry::log::{self, Level, field};
+use telemetry::metrics::RequestType;
+
+use crate::auth::Caller;
+use crate::node::Node;
+use crate::report::applied::{self, TooLong};
+use crate::tracing::Traced;
+
+/// A unary request under way.
+pub(super) struct Watched {
+    node: Arc<Node>,
+    entry: &'static Entry,
+    begun: Instant,
+    /// When its client gives up.
+    deadline: Option<Instant>,
+    message: Bytes,
+    remote: Option<SocketAddr>,
+    traced: Option<Traced>,
+    /// Of a read that is answered from here: etcd counts it as applied.
+    read: Option<RequestType>,
+    ended: bool,
+}
+
+impl Drop for Watched {
+    fn drop(&mut self) {
+        if !self.ended {
+            self.tell(&Err(given_up(self.deadline)));
+        }
+    }
+}
+
+/// How a call ends that nobody waits for any more.
+fn given_up(deadline: Option<Instant>) -> Status {
+    if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+        Status::new(Code::DeadlineExceeded, "context deadline exceeded")
+    } else {
+        Status::new(Code::Canceled, "context canceled")
+    }
+}
+
+impl Watched {
+    pub(super) fn new(node: Arc<Node>, entry: &'static Entry, message: Bytes, caller: &Caller) -> Watched {
+        Watched {
+            remote: caller.remote(),
+            deadline: caller.deadline(),
+            traced: node.tracer().and_then(|tracer| tracer.begin(caller)),
+            node,
+            entry,
+            begun: Instant::now(),
+            message,
+            read: None,
+            ended: false,
+        }
+    }
+
+    /// It is a read, to be answered from here. Since when it is under way.
+    pub(super) fn reads(&mut self, kind: RequestType) -> Instant {
+        self.read = Some(kind);
+        self.begun
+    }
+
+    pub(super) fn node(&self) -> &Node {
+        &self.node
+    }
+
+    /// The request is answered.
+    pub(super) fn done(mut self, answer: &Result<Encoded, Status>) {
+        self.ended = true;
+        self.tell(answer);
+    }
+
+    fn tell(&self, answer: &Result<Encoded, Status>) {
+        if let (Some(tracer), Some(traced)) = (self.node.tracer(), &self.traced) {
+            tracer.end(traced, self.entry, Some(&self.message), answer.as_ref().err());
+        }
+        let took = self.begun.elapsed();
+        if let Some(kind) = self.read {
+            self.node.metrics().request_took(kind, answer.is_ok(), took);
+            if took > self.node.limits().warning_apply {
+                self.tell_slow_read(took, answer);
+            }
+        }
+        let slow = took > self.node.limits().warning_unary;
+        let debug = log::is_on(Level::Debug);
+        if slow || debug {
+            self.tell_stats(took, answer, if debug { Level::Debug } else { Level::Warn });
+        }
+    }
+
+    #[cold]
+    fn tell_slow_read(&self, took: Duration, answer: &Result<Encoded, Status>) {
+        let answered = answer.as_ref().ok();
+        let (prefix, request, response) = match self.entry.method {
+            Method::Range => (
+                "read-only range ",
+                text(&self.message, requests::plain::<pb::RangeRequest>),
+                answered
+                    .map(|answer| format!("range_response_count:{} size:{}", count(answer.clone(), KVS), size(answer))),
+            ),
+            _ => (
+                "read-only txn ",
+                text(&self.message, requests::txn),
+                answered.map(|answer| format!("responses:<{}> size:{}", ranges(answer), size(answer))),
+            ),
+        };
+        applied::took_too_long(
+            self.node.metrics(),
+            &TooLong {
+                took,
+                expected: self.node.limits().warning_apply,
+                prefix,
+                request,
+                response: response.unwrap_or_default(),
+                error: answer.as_ref().err(),
+            },
+        );
+    }
+
+    #[cold]
+    fn tell_stats(&self, took: Duration, answer: &Result<Encoded, Status>, level: Level) {
+        let stats = stats(self.entry.method, &self.message, answer.as_ref().ok());
+        let remote = self
+            .remote
+            .map_or_else(|| "No remote client info.".to_owned(), |remote| remote.to_string());
+        let fields = [
+            field("start time", SystemTime::now() - took),
+            field("time spent", took),
+            field("remote", remote),
+            field("response type", format!("/{}/{}", self.entry.service, self.entry.name)),
+            field("request count", stats.request_count),
+            field("request size", stats.request_size),
+            field("response count", stats.response_count),
+            field("response size", stats.response_size),
+            field("request content", stats.content),
+        ];
+        log::current().log(level, "request stats", &fields);
+    }
+}
+
+/// The trace of a streaming call, which ends with it, be it by its client's word.
+pub(super) struct TracedStream {
+    node: Arc<Node>,
+    entry: &'static Entry,
+    deadline: Option<Instant>,
+    /// Until it has ended.
+    traced: Option<Traced>,
+}
+
+impl TracedStream {
+    pub(super) fn begin(node: &Arc<Node>, entry: &'static Entry, caller: &Caller) -> TracedStream {
+        TracedStream {
+            traced: node.tracer().and_then(|tracer| tracer.begin(caller)),
+            node: node.clone(),
+            entry,
+            deadline: caller.deadline(),
+        }
+    }
+
+    pub(super) fn end(&mut self, error: Option<&Status>) {
+        if let (Some(tracer), Some(traced)) = (self.node.tracer(), self.traced.take()) {
+            tracer.end(&traced, self.entry, None, error);
+        }
+    }
+}
+
+impl Drop for TracedStream {
+    fn drop(&mut self) {
+        if self.traced.is_some() {
+            self.end(Some(&given_up(self.deadline)));
+        }
+    }
+}
+
+/// -1 where etcd does not look.
+#[derive(Debug, PartialEq)]
+struct Stats {
+    request_count: i64,
+    request_size: i64,
+    response_count: i64,
+    response_size: i64,
+    content: String,
+}
+
+/// Numbers of the fields that are looked at, in the answers to a Range, a DeleteRange and a Txn.
+const HEADER: u32 = 1;
+const KVS: u32 = 2;
+const RANGE_COUNT: u32 = 4;
+const DELETED: u32 = 2;
+const SUCCEEDED: u32 = 2;
+
+/// The next field of an answer: its number, and its value if that is one, else its length. What is long is passed over,
+/// not read.
+fn next_field(answer: &mut Encoded) -> Option<(u32, WireType, u64)> {
+    let (tag, kind) = answer.has_remaining().then(|| decode_key(answer).ok())??;
+    let value = decode_varint(answer).ok()?;
+    let known = kind == WireType::Varint || kind == WireType::LengthDelimited && value <= answer.remaining() as u64;
+    known.then_some((tag, kind, value))
+}
+
+/// A number in an answer.
+fn number(mut answer: Encoded, field: u32) -> i64 {
+    while let Some((tag, kind, value)) = next_field(&mut answer) {
+        match kind {
+            WireType::Varint if tag == field => return value as i64,
+            WireType::Varint => {}
+            _ => answer.advance(value as usize),
+        }
+    }
+    0
+}
+
+/// How often a message stands in an answer.
+fn count(mut answer: Encoded, field: u32) -> usize {
+    let mut count = 0;
+    while let Some((tag, kind, value)) = next_field(&mut answer) {
+        count += usize::from(tag == field);
+        if kind == WireType::LengthDelimited {
+            answer.advance(value as usize);
+        }
+    }
+    count
+}
+
+/// How large an answer was when it was found: whose it is was not in its header yet.
+fn size(answer: &Encoded) -> usize {
+    let mut rest = answer.clone();
+    let Some((HEADER, WireType::LengthDelimited, len)) = next_field(&mut rest) else {
+        return answer.len();
+    };
+    let header = pb::ResponseHeader::decode(rest.take(len as usize)).unwrap_or_default();
+    let found = pb::ResponseHeader {
+        revision: header.revision,
+        ..Default::default()
+    };
+    answer.len() + found.encoded_len() - header.encoded_len()
+}
+
+/// What each range of a transaction has found.
+fn ranges(answer: &Encoded) -> String {
+    let answer = pb::TxnResponse::decode(answer.clone().into_bytes()).unwrap_or_default();
+    let found = answer.responses.iter().filter_map(|op| match &op.response {
+        Some(Response::ResponseRange(range)) => Some(format!("range_response_count:{}", range.kvs.len())),
+        _ => None,
+    });
+    found.collect::<Vec<_>>().join(" ")
+}
+
+fn text<M: Message + Default>(message: &Bytes, text: impl FnOnce(&M) -> String) -> String {
+    M::decode(message.clone()).map_or_else(|_| String::new(), |message| text(&message))
+}
+
+fn stats(method: Method, message: &Bytes, answer: Option<&Encoded>) -> Stats {
+    // The end of an answer that is still to be made can't be looked into.
+    let answered = |field| answer.map_or(0, |answer| if answer.is_made() { number(answer.clone(), field) } else { -1 });
+    let mut stats = Stats {
+        request_count: 0,
+        request_size: message.len() as i64,
+        response_count: 0,
+        response_size: answer.map_or(0, |answer| answer.len() as i64),
+        content: String::new(),
+    };
+    match method {
+        Method::Range => {
+            stats.content = text(message, requests::plain::<pb::RangeRequest>);
+            stats.response_count = answered(RANGE_COUNT);
+        }
+        Method::Put => {
+            stats.request_count = 1;
+            stats.content = text(message, requests::put);
+        }
+        Method::DeleteRange => {
+            stats.content = text(message, requests::plain::<pb::DeleteRangeRequest>);
+            stats.response_count = answered(DELETED);
+        }
+        Method::Txn => {
+            let txn = pb::TxnRequest::decode(message.clone()).unwrap_or_default();
+            // What was really executed counts.
+            let ops = match answer {
+                Some(_) if answered(SUCCEEDED) == 1 => &txn.success[..],
+                Some(_) => &txn.failure,
+                None => &[],
+            };
+            stats.request_count = ops.len() as i64;
+            stats.request_size = ops.iter().map(|op| op.encoded_len() as i64).sum();
+            stats.content = requests::txn(&txn);
+        }
+        _ => {
+            return Stats {
+                request_count: -1,
+                request_size: -1,
+                response_count: -1,
+                response_size: -1,
+                content: String::new(),
+            };
+        }
+    }
+    stats
+}
+
+#[cfg(test)]
+mod tests {
+    use api::pb::etcdserverpb::request_op::Request as Op;
+
+    use super::*;
+
+    #[test]
+    fn values_are_told_by_size() {
+        let put = pb::PutRequest {
+            key: Bytes::from_static(b"a\"b"),
+            value: Bytes::from_static(b"secret"),
+            lease: 7,
+            ..Default::default()
+        };
+        let answer = Encoded::message(&pb::PutResponse::default());
+        let message = Bytes::from(put.encode_to_vec());
+        let found = stats(Method::Put, &message, Some(&answer));
+        assert_eq!(found.content, r#"key:"a\"b" value_size:6 lease:7 "#);
+        assert_eq!(
+            (found.request_count, found.request_size, found.response_size),
+            (1, message.len() as i64, 0)
+        );
+        let txn = pb::TxnRequest {
+            success: vec![
+                pb::RequestOp {
+                    request: Some(Op::RequestPut(put)),
+                };
+                2
+            ],
+            ..Default::default()
+        };
+        let answer = Encoded::message(&pb::TxnResponse {
+            succeeded: true,
+            ..Default::default()
+        });
+        let found = stats(Method::Txn, &Bytes::from(txn.encode_to_vec()), Some(&answer));
+        assert_eq!(found.request_count, 2);
+        assert!(!found.content.contains("secret"), "{}", found.content);
+        assert_eq!(stats(Method::Status, &message, None).request_count, -1);
+    }
+}

@@ -1,0 +1,203 @@
+//! Watch: a client's stream on one side, the hub's stream on the other.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use api::pb::etcdserverpb::{ResponseHeader, WatchRequest};
+use api::{Code, Error, Status};
+use host::failpoint;
+use http2::Encoded;
+use mvcc::watch::{HistoryError, Polled, WatchAnswer, WatchStream, progress_interval};
+use telemetry::metrics::Metrics;
+use tokio::sync::Notify;
+use tokio::time::MissedTickBehavior;
+use world::Rng;
+
+use super::rights::Rights;
+use super::streams::{Answers, Requests};
+use super::{Method, decode};
+use crate::auth::Caller;
+use crate::node::Node;
+
+/// While so many answers wait, no further request of the stream is read.
+const MOST_WAITING: usize = 1024;
+
+/// A client that takes nothing for so long reads what it has missed once it goes on: until then its events are not kept
+/// for it.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Runs a watch stream until the client is gone.
+pub async fn serve(node: Arc<Node>, caller: Caller, mut requests: Requests, answers: Answers) -> Result<(), Status> {
+    let wake = Arc::new(Notify::new());
+    let waker = wake.clone();
+    let stream = Arc::new(node.store().watch_hub().open_stream(Arc::new(move || waker.notify_one())));
+    let interval = progress_interval(node.limits().watch_progress_interval, world::os::SplitMix::from_os().next_u64());
+    let mut progress = tokio::time::interval_at(tokio::time::Instant::now() + interval, interval);
+    progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut outlet = Outlet::new(&node, &caller, &stream, &answers);
+    let (mut half_closed, mut asked) = (false, false);
+    loop {
+        // Who asks for the past may have more to ask for: it is read once for all.
+        if !(std::mem::take(&mut asked) && stream.is_behind()) {
+            outlet.send().await?;
+        }
+        let stuck = outlet.has_more() && !answers.is_ready();
+        let kept_until =
+            stuck.then(|| *outlet.kept_until.get_or_insert_with(|| tokio::time::Instant::now() + PATIENCE));
+        tokio::select! {
+            biased;
+            request = requests.next(), if !half_closed && stream.backlog() < MOST_WAITING => match request {
+                Ok(Some(message)) => {
+                    if let Some(tracer) = node.tracer() {
+                        tracer.note(&caller, Method::Watch, &message);
+                    }
+                    let request = decode::<WatchRequest>(message)?;
+                    match outlet.rights.check(&node, &request).await {
+                        Ok(()) => stream.handle(request),
+                        Err(status) => stream.refuse(&status.to_string()),
+                    }
+                    (outlet.more, asked) = (true, true);
+                }
+                // The client has said all it wants to say and goes on listening.
+                Ok(None) => half_closed = true,
+                Err(status) if status.code == Code::Canceled => return Err(Error::WatchCanceled.into()),
+                Err(status) => {
+                    node.metrics().network_server_stream_failures_total.with(&["receive", "watch"]).inc();
+                    return Err(status);
+                }
+            },
+            () = wake.notified() => outlet.more = true,
+            _ = progress.tick(), if !stuck => {
+                stream.notify_progress();
+                outlet.more = true;
+            }
+            ready = answers.ready(), if stuck => ready.map_err(|_| Error::WatchCanceled)?,
+            () = until(kept_until), if stuck => {
+                outlet.kept_until = None;
+                stream.give_back();
+            }
+            () = answers.closed() => return Err(Error::WatchCanceled.into()),
+            () = std::future::ready(()), if outlet.has_more() && !stuck => {}
+        }
+    }
+}
+
+async fn until(moment: Option<tokio::time::Instant>) {
+    match moment {
+        Some(moment) => tokio::time::sleep_until(moment).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// The way of answers from the hub to the client: they are taken only when the client has room for them.
+struct Outlet<'s> {
+    node: &'s Arc<Node>,
+    caller: &'s Caller,
+    stream: &'s Arc<WatchStream>,
+    answers: &'s Answers,
+    rights: Rights<'s>,
+    /// The hub may have some.
+    more: bool,
+    /// Taken from it, the next one last, and the header for them.
+    taken: Vec<WatchAnswer>,
+    header: ResponseHeader,
+    /// Until when events are kept for a client that takes none.
+    kept_until: Option<tokio::time::Instant>,
+}
+
+impl<'s> Outlet<'s> {
+    fn new(node: &'s Arc<Node>, caller: &'s Caller, stream: &'s Arc<WatchStream>, answers: &'s Answers) -> Outlet<'s> {
+        Outlet {
+            node,
+            caller,
+            stream,
+            answers,
+            rights: Rights::new(node, caller),
+            more: false,
+            taken: Vec::new(),
+            header: ResponseHeader::default(),
+            kept_until: None,
+        }
+    }
+
+    /// Sends what there is, as far as the client takes it; of the past one piece.
+    async fn send(&mut self) -> Result<(), Status> {
+        let mut polled = false;
+        while (self.more || !self.taken.is_empty()) && self.answers.is_ready() {
+            self.kept_until = None;
+            let Some(answer) = self.taken.pop() else {
+                if std::mem::replace(&mut polled, true) && self.stream.is_behind() {
+                    break;
+                }
+                self.header = self.node.header(0);
+                self.more =
+                    poll(self.node, self.caller, self.stream, &self.header, &mut self.taken).await? == Polled::More;
+                self.rights.review(self.node, self.stream, &mut self.taken).await;
+                self.taken.reverse();
+                continue;
+            };
+            let begun = Instant::now();
+            failpoint("beforeSendWatchResponse").await;
+            self.answers.send(encode(&answer, &self.header)).await?;
+            sent(self.node.metrics(), &answer, begun);
+        }
+        Ok(())
+    }
+
+    /// Whether there is something to send.
+    fn has_more(&self) -> bool {
+        self.more || !self.taken.is_empty()
+    }
+}
+
+/// Takes what is ready. What a stream that lags behind has missed is read on a thread that may take its time: the other
+/// calls of the connection, and the other connections of this thread, do not wait for it.
+async fn poll(
+    node: &Arc<Node>,
+    caller: &Caller,
+    stream: &Arc<WatchStream>,
+    header: &ResponseHeader,
+    ready: &mut Vec<WatchAnswer>,
+) -> Result<Polled, Status> {
+    let failed = |error: HistoryError| Status::new(Code::Unknown, error.to_string());
+    if !stream.is_behind() {
+        return stream.poll(node.store(), header, ready).map_err(failed);
+    }
+    let (here, stream, header) = (node.clone(), stream.clone(), *header);
+    let catch_up = move || {
+        let mut ready = Vec::new();
+        let polled = stream.poll(here.store(), &header, &mut ready)?;
+        Ok((polled, ready))
+    };
+    let (polled, more) = node.pools().reads.run(caller.client(), catch_up).await?.map_err(failed)?;
+    ready.extend(more);
+    Ok(polled)
+}
+
+/// Counts an answer that was sent since `begun`.
+fn sent(metrics: &Metrics, answer: &WatchAnswer, begun: Instant) {
+    let took = begun.elapsed();
+    let events = answer.events.len();
+    if events > 0 {
+        metrics
+            .debugging_server_watch_send_loop_watch_stream_duration_seconds
+            .observe_duration(took);
+        metrics
+            .debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds
+            .observe(took.as_secs_f64() / events as f64);
+    } else if answer.created || answer.canceled {
+        metrics
+            .debugging_server_watch_send_loop_control_stream_duration_seconds
+            .observe_duration(took);
+    } else {
+        metrics
+            .debugging_server_watch_send_loop_progress_duration_seconds
+            .observe_duration(took);
+    }
+}
+
+fn encode(answer: &WatchAnswer, header: &ResponseHeader) -> Encoded {
+    let mut out = Vec::with_capacity(answer.encoded_len(header));
+    answer.encode(header, &mut out);
+    Encoded::from(out)
+}

@@ -1,0 +1,19 @@
+//! A running member: wires the state machines of `member` to threads, listeners and gRPC handlers.
+//!
+//! Modules depend only on those listed after them: `run`; `peers`, `grpc`, `upkeep`; `threads`; `report`, `backup`;
+//! `node`; `tracing`, `peer_client`; `auth`; `queues`.
+
+pub mod auth;
+mod backup;
+pub mod grpc;
+pub mod node;
+mod peer_client;
+pub mod peers;
+mod queues;
+mod report;
+pub mod run;
+pub mod threads;
+mod tracing;
+mod upkeep;
+
+pub use upkeep::files::warn_of_open_files;

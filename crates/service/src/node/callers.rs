@@ -1,0 +1,160 @@
+//! Authenticates callers, and issues their tokens.
+
+use std::time::{Duration, Instant};
+
+use api::pb::etcdserverpb::InternalAuthenticateRequest;
+use api::{Error, Status};
+use member::apply::Response;
+use member::auth::{Asker, Auth, AuthAnswer, ROOT, password};
+use member::propose::Body;
+use telemetry::log;
+
+use super::{Node, encode};
+use crate::auth::{Caller, Tokens, fill, letters, unix_seconds};
+
+/// Between two looks at whether the entry that made a token is applied here, too.
+const LOOK_INTERVAL: Duration = Duration::from_millis(2);
+
+/// How often an answer is prepared while users or permissions change beside it.
+const ANSWER_TRIES: usize = 3;
+
+impl Node {
+    /// Whose call it is, by its token, else by its certificate, as of now. Nobody's while authentication is off: then
+    /// this is one relaxed load.
+    ///
+    /// # Errors
+    /// `InvalidAuthToken`.
+    pub async fn identify(&self, caller: &Caller) -> Result<Asker, Status> {
+        if !self.auth().is_enabled() {
+            return Ok(Asker::default());
+        }
+        let Some(token) = caller.token() else {
+            let name = caller.common_name().filter(|_| self.proofs.certificates);
+            return Ok(name.map_or_else(Asker::default, |name| self.auth().asker(name.to_owned())));
+        };
+        let asker = match (&*self.proofs.tokens, std::str::from_utf8(token)) {
+            (Tokens::Simple, Ok(token)) => self.simple_token(token).await,
+            (Tokens::Jwt(jwt), Ok(token)) => jwt.verify(token, unix_seconds()),
+            _ => None,
+        };
+        asker.ok_or_else(|| {
+            // Not the token itself: the log is read by more people than it was given to.
+            log::warn("invalid auth token", &[]);
+            Error::InvalidAuthToken.into()
+        })
+    }
+
+    /// A token names the entry behind which it is known. This member may not have come to it yet.
+    async fn simple_token(&self, token: &str) -> Option<Asker> {
+        let (letters, index) = token.split_once('.')?;
+        let index: u64 = index.parse().ok().filter(|_| !letters.is_empty())?;
+        let deadline = Instant::now() + self.limits.request_timeout;
+        while self.progress().applied().0 <= index {
+            if Instant::now() >= deadline {
+                return None;
+            }
+            tokio::time::sleep(LOOK_INTERVAL).await;
+        }
+        self.auth().user_of_token(token, self.now()).map(|user| self.auth().asker(user))
+    }
+
+    /// Only for those whose call names somebody, whoever it is.
+    ///
+    /// # Errors
+    /// `UserEmpty`, `InvalidAuthToken`.
+    pub async fn require_user(&self, caller: &Caller) -> Result<Asker, Status> {
+        let asker = self.identify(caller).await?;
+        if asker.revision == 0 && self.auth().is_enabled() {
+            return Err(Error::UserEmpty.into());
+        }
+        Ok(asker)
+    }
+
+    /// Only for root.
+    ///
+    /// # Errors
+    /// As `require_user`, `PermissionDenied`, `UserNotFound`.
+    pub async fn require_root(&self, caller: &Caller) -> Result<(), Status> {
+        let asker = self.identify(caller).await?;
+        Ok(self.auth().check_root(&asker)?)
+    }
+
+    /// What proves to another member that this one asks for root: the token of a caller who was found to be root. A
+    /// certificate can't be passed on; then it is a token for the user root, unless that has no password: nobody gets
+    /// one for such a user.
+    pub async fn token_to_pass_on(&self, caller: &Caller) -> Option<Vec<u8>> {
+        if let Some(token) = caller.token() {
+            return Some(token.to_vec());
+        }
+        caller.common_name().filter(|_| self.auth().is_enabled())?;
+        let entry = InternalAuthenticateRequest {
+            name: ROOT.to_owned(),
+            password: String::new(),
+            simple_token: self.token_letters(),
+        };
+        match self.propose(Body::Authenticate, &encode(&entry)).await {
+            Ok(Response::Auth(_, AuthAnswer::Authenticated { asker, simple_token })) => {
+                self.token_for(&asker, simple_token).ok().map(String::into_bytes)
+            }
+            _ => None,
+        }
+    }
+
+    /// Gives an answer from what is here to those who may have it: `check` before, `answer` behind, both under the same
+    /// users and permissions. Else a key written after its reader lost the right to it would get out.
+    ///
+    /// # Errors
+    /// Those of the check, of the answer, and `AuthOldRevision` for a token from the future of this member, or while
+    /// users change again and again.
+    pub async fn answer_to<A, F: Future<Output = Result<A, Status>>>(
+        &self,
+        caller: &Caller,
+        check: impl Fn(&Auth, &Asker) -> Result<(), Error>,
+        answer: impl Fn() -> F,
+    ) -> Result<A, Status> {
+        for _ in 0..ANSWER_TRIES {
+            // Not the token's own revision: an old token stays old, however often it is looked at.
+            let before = self.auth().revision();
+            let asker = self.identify(caller).await?;
+            check(self.auth(), &asker)?;
+            let given = answer().await?;
+            if asker.revision == 0 || (asker.revision <= before && self.auth().revision() == before) {
+                return Ok(given);
+            }
+        }
+        Err(Error::AuthOldRevision.into())
+    }
+
+    /// A password as it is proposed and kept. Hashing takes long: not on a network thread.
+    ///
+    /// # Errors
+    /// For passwords that are too long.
+    pub async fn hash_password(&self, caller: &Caller, given: String) -> Result<String, Status> {
+        let cost = self.proofs.cost;
+        let mut salt = [0; 16];
+        fill(&mut salt);
+        let hash = move || password::hash(&given, cost, salt);
+        let kept = self.pools.passwords.run(caller.client(), hash).await??;
+        Ok(password::to_request(&kept))
+    }
+
+    /// Letters for the token of an `Authenticate`; none where tokens are of another kind.
+    pub fn token_letters(&self) -> String {
+        match &*self.proofs.tokens {
+            Tokens::Simple => letters(),
+            Tokens::Jwt(_) | Tokens::None => String::new(),
+        }
+    }
+
+    /// The token for one who is authenticated.
+    ///
+    /// # Errors
+    /// When this member gives none out.
+    pub fn token_for(&self, asker: &Asker, simple_token: String) -> Result<String, Status> {
+        match &*self.proofs.tokens {
+            Tokens::Simple => Ok(simple_token),
+            Tokens::Jwt(jwt) => jwt.sign(asker, unix_seconds()),
+            Tokens::None => Err(Error::AuthFailed.into()),
+        }
+    }
+}

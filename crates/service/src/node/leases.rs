@@ -1,0 +1,183 @@
+//! Drives `member::lessor::call`: keep-alives and time-to-live requests.
+
+use std::time::Duration;
+
+use api::pb::etcdserverpb as pb;
+use api::{Error, LeaseId, Status};
+use host::failpoint;
+use member::cluster::Member;
+use member::lessor::call::{self, Event, LeaseCall, Outcome, Query, Step};
+use member::lessor::{LeaseError, LeaseInfo};
+use member::propose::Body;
+use prost::Message;
+
+use super::Node;
+use crate::peer_client::Forwarded;
+
+/// How long another member's request waits for committed entries to be applied here.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Node {
+    /// Waits up to a second for a read index, which a deposed leader does not get.
+    pub async fn catch_up(&self) -> bool {
+        let applied = tokio::time::timeout(APPLY_TIMEOUT, self.read_index()).await;
+        matches!(applied, Ok(Ok(())))
+    }
+
+    /// As [`Node::catch_up`], for a request that depends only on these leases.
+    pub(crate) async fn catch_up_on(&self, leases: Vec<LeaseId>) -> bool {
+        let timeout = APPLY_TIMEOUT.max(self.limits.election);
+        matches!(tokio::time::timeout(timeout, self.confirm_leases(leases)).await, Ok(Ok(())))
+    }
+
+    /// Renews a lease for another member, once this one's leadership is confirmed.
+    ///
+    /// # Errors
+    /// `NotFound` or `NotPrimary`.
+    pub async fn renew_here(&self, id: LeaseId) -> Result<i64, LeaseError> {
+        let deadline = self.now() + self.limits.request_timeout;
+        let call = LeaseCall::forwarded(id, Query::Renew, deadline, self.member_id());
+        failpoint("beforeCheckpointInLeaseRenew").await;
+        match self.drive(call).await {
+            Ok(Outcome::Renewed(ttl)) => Ok(ttl),
+            Ok(_) => Err(LeaseError::NotFound),
+            Err(_) => Err(LeaseError::NotPrimary),
+        }
+    }
+
+    /// Renews a lease of a forwarded batch. Returns its TTL, 0 if it does not exist, and `None` if that takes waiting.
+    pub fn renew_at_once(&self, id: LeaseId) -> Option<i64> {
+        let outcome = call::renew_in_batch(&self.state, id, self.now())?;
+        self.count_renewal(&outcome);
+        Some(renewed_ttl(&outcome))
+    }
+
+    /// Renews a lease. Returns its TTL in seconds, 0 if it does not exist.
+    ///
+    /// # Errors
+    /// `Unavailable`, which clients retry, when no leader responds in time.
+    pub async fn renew(&self, id: LeaseId) -> Result<i64, Status> {
+        let call = LeaseCall::new(id, Query::Renew, self.now() + self.limits.request_timeout);
+        Ok(renewed_ttl(&self.drive(call).await?))
+    }
+
+    /// Looks a lease up for another member, once this one's leadership is confirmed.
+    ///
+    /// # Errors
+    /// `NotFound` or `NotPrimary`.
+    pub fn time_to_live_here(&self, id: LeaseId, keys: bool) -> Result<pb::LeaseTimeToLiveResponse, LeaseError> {
+        call::time_to_live(&self.state, id, keys, self.now()).map(to_response)
+    }
+
+    /// How long a lease has to live; `None` if it does not exist.
+    ///
+    /// # Errors
+    /// As [`Node::renew`].
+    pub async fn time_to_live(&self, id: LeaseId, keys: bool) -> Result<Option<pb::LeaseTimeToLiveResponse>, Status> {
+        let call = LeaseCall::new(id, Query::TimeToLive { keys }, self.now() + self.limits.request_timeout);
+        match self.drive(call).await? {
+            Outcome::Alive(lease) => Ok(Some(to_response(lease))),
+            _ => Ok(None),
+        }
+    }
+
+    async fn drive(&self, mut call: LeaseCall) -> Result<Outcome, Error> {
+        let mut event = Event::Continue;
+        loop {
+            let is_local = !matches!(event, Event::Answered(_));
+            let step = call.step(self.now(), &self.state, event);
+            if let Step::Done(result) = step {
+                result.iter().filter(|_| is_local).for_each(|outcome| self.count_renewal(outcome));
+                return result;
+            }
+            let running = Box::pin(self.run_step(&call, step));
+            event = match call.leader() {
+                Some(leader) => self.while_led_by(leader, running).await.unwrap_or(Event::Failed),
+                None => running.await,
+            };
+        }
+    }
+
+    async fn run_step(&self, call: &LeaseCall, step: Step) -> Event {
+        let succeeded = match step {
+            Step::Confirm => {
+                let confirmed = self.confirm_leases(vec![call.id()]).await;
+                failpoint("beforeCheckpointInLeaseRenew").await;
+                confirmed.is_ok()
+            }
+            Step::ReadIndex => {
+                let confirmed = self.read_index().await;
+                failpoint("beforeLookupWhenLeaseTimeToLive").await;
+                confirmed.is_ok()
+            }
+            Step::ResetCheckpoint(checkpoint) => {
+                let request = pb::LeaseCheckpointRequest {
+                    checkpoints: vec![checkpoint],
+                };
+                Box::pin(self.propose(Body::LeaseCheckpoint, &request.encode_to_vec()))
+                    .await
+                    .is_ok()
+            }
+            Step::Forward(leader) => return self.forward(call, &leader).await,
+            Step::Sleep(time) => {
+                tokio::time::sleep(time).await;
+                true
+            }
+            Step::Done(_) => true,
+        };
+        if succeeded { Event::Continue } else { Event::Failed }
+    }
+
+    async fn forward(&self, call: &LeaseCall, leader: &Member) -> Event {
+        fn settled<T>(response: Forwarded<T>, outcome: fn(T) -> Outcome) -> Option<Outcome> {
+            match response {
+                Forwarded::Done(done) => Some(outcome(done)),
+                Forwarded::NotFound => Some(Outcome::NotFound),
+                Forwarded::Failed(_) => None,
+            }
+        }
+        let (id, left) = (call.id(), call.deadline().saturating_sub(self.now()));
+        for url in &leader.peer_urls {
+            let outcome = match call.query() {
+                Query::Renew => settled(self.peers.renew(url, id, left).await, Outcome::Renewed),
+                Query::TimeToLive { keys } => settled(self.peers.time_to_live(url, id, keys, left).await, to_outcome),
+            };
+            if let Some(outcome) = outcome {
+                return Event::Answered(outcome);
+            }
+        }
+        Event::Failed
+    }
+
+    fn count_renewal(&self, outcome: &Outcome) {
+        if matches!(outcome, Outcome::Renewed(_)) {
+            self.metrics.debugging_lease_renewed_total.inc();
+        }
+    }
+}
+
+fn renewed_ttl(outcome: &Outcome) -> i64 {
+    match outcome {
+        Outcome::Renewed(ttl) => *ttl,
+        Outcome::Alive(_) | Outcome::NotFound => 0,
+    }
+}
+
+fn to_response(lease: LeaseInfo) -> pb::LeaseTimeToLiveResponse {
+    pb::LeaseTimeToLiveResponse {
+        header: Some(pb::ResponseHeader::default()),
+        id: lease.id.0,
+        ttl: lease.remaining,
+        granted_ttl: lease.granted_ttl,
+        keys: lease.keys,
+    }
+}
+
+fn to_outcome(response: pb::LeaseTimeToLiveResponse) -> Outcome {
+    Outcome::Alive(LeaseInfo {
+        id: LeaseId(response.id),
+        granted_ttl: response.granted_ttl,
+        remaining: response.ttl,
+        keys: response.keys,
+    })
+}

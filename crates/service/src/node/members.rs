@@ -1,0 +1,298 @@
+//! Membership changes that a client requests: `member::cluster::guards` checks them, then they are proposed.
+
+use std::time::{Duration, Instant};
+
+use api::{Code, Error, MemberId, Status};
+use member::apply::Response;
+use member::cluster::guards::{Guards, Rejection, STABLE_AFTER};
+use member::cluster::{Member, MemberChange};
+use member::lessor::call::RETRY_INTERVAL;
+use member::replicate::{EntryKind, ReplicationStatus};
+use telemetry::log::{self, error_field, field};
+use tokio::sync::oneshot;
+
+use super::Node;
+use super::leadership::time_left;
+use crate::auth::Caller;
+use crate::peer_client::{Own, Promotion, Who};
+use crate::queues::RaftCommand;
+
+/// How long whoever is at the address of a new member may take to answer.
+const ADDRESS_LIMIT: Duration = Duration::from_secs(1);
+
+/// Between two looks at a learner that is catching up.
+const PROMOTION_PAUSE: Duration = Duration::from_millis(200);
+
+/// How long a learner that is to be promoted may take to get in touch: it may just be starting.
+const START_LIMIT: Duration = Duration::from_secs(2);
+
+impl Node {
+    /// Whether this member has been in touch since then at the latest. With oneself one always is.
+    pub fn is_connected_since(&self, id: MemberId, since: Instant) -> bool {
+        id == self.member_id() || self.active_since(id).is_some_and(|active| active < since)
+    }
+
+    pub(super) fn with_guards<T>(&self, check: impl FnOnce(&Guards<'_>) -> T) -> T {
+        check(&Guards {
+            local: self.member_id(),
+            members: self.cluster().members(),
+            uptime: &|id| self.uptime(id),
+            strict: self.limits.strict_reconfig,
+            stable_after: STABLE_AFTER,
+        })
+    }
+
+    /// Logs a guard's rejection in etcd's words.
+    fn reject(&self, verb: &str, member: &Member, rejection: Rejection) -> Status {
+        let reason = match (rejection, verb) {
+            (Rejection::NotEnoughStarted, _) => "not enough healthy members",
+            (Rejection::NotEnoughConnected, "add") => {
+                "local member has not been connected to majority peers, reconfigure breaks active quorum"
+            }
+            (Rejection::NotEnoughConnected, _) => {
+                "local member has not been connected to all peers, reconfigure breaks active quorum"
+            }
+            _ => return Error::from(rejection).into(),
+        };
+        self.refuse_change(
+            &format!("rejecting member {verb} request; {reason}"),
+            member,
+            Error::from(rejection),
+        )
+    }
+
+    /// Adds a member, as voter or learner.
+    ///
+    /// # Errors
+    /// A guard's refusal, the membership's, or a time-out.
+    pub async fn add_member(&self, member: Member) -> Result<Vec<Member>, Status> {
+        self.check_free(&member).await?;
+        let checked = self.with_guards(|guards| guards.check_add(member.is_learner));
+        checked.map_err(|rejection| self.reject("add", &member, rejection))?;
+        if !member.is_learner {
+            self.warn_of_lost_quorum(&member);
+            return self.change_members(MemberChange::Add(member)).await;
+        }
+        let _adding = self.learner_limit.adding.lock().await;
+        let add = MemberChange::Add(member.clone());
+        match self.check_learner_limits(&add).await {
+            Ok(limit) => self.propose_change(add, limit).await,
+            Err(status) => Err(self.refuse_change("rejecting learner add request", &member, status)),
+        }
+    }
+
+    /// Refuses an address at which another member answers, of this cluster or another, under whatever name: whoever is
+    /// added there never comes, and counts.
+    async fn check_free(&self, wanted: &Member) -> Result<(), Status> {
+        let Some(transport) = self.transport() else {
+            return Ok(());
+        };
+        let own = Own {
+            cluster: self.cluster_id(),
+            id: self.member_id(),
+            life: transport.life(),
+        };
+        let members = self.cluster().members();
+        // Those that members have under the same text are refused by the membership itself.
+        let is_new = |url: &&String| members.iter().all(|member| !member.peer_urls.contains(url));
+        for url in wanted.peer_urls.iter().filter(is_new) {
+            let who = match self.peers.who(url, own, ADDRESS_LIMIT).await {
+                Ok(Who::Itself) => self.cluster().member(self.member_id()).map_or(Who::Itself, Who::Member),
+                Ok(who) => who,
+                // As a rule, who is added has not started yet.
+                Err(_) => continue,
+            };
+            let is_taken = match &who {
+                Who::Member(there) => {
+                    there.id() != wanted.id() && members.iter().any(|member| member.id() == there.id())
+                }
+                Who::Foreign(_) | Who::ClientPort => true,
+                // Members that were removed end soon, and others may take their places.
+                Who::Itself | Who::Twin | Who::Unlisted => false,
+            };
+            if is_taken {
+                let error = Error::PeerURLExist;
+                let text = format!("{}: at {url} answers {who}", error.message());
+                return Err(self.refuse_change(
+                    "rejecting an address for a member; somebody else answers there",
+                    wanted,
+                    Status::new(error.code(), text),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// A new voter counts at once, but votes only when it has started: says so where that leaves no quorum, or just
+    /// one.
+    fn warn_of_lost_quorum(&self, member: &Member) {
+        let text = match self.with_guards(|guards| guards.spare_voters_after_add()) {
+            Some(0) => "adding a voting member: until it has started, the loss of any other member stops all writes",
+            None => "adding a voting member: all writes stop until it has started",
+            Some(_) => return,
+        };
+        log::warn(
+            text,
+            &[
+                field("added-member-id", member.id().to_string()),
+                field("added-member-peer-urls", member.peer_urls.clone()),
+                field(
+                    "advice",
+                    "add members with `etcdctl member add --learner` and promote them once they have caught up",
+                ),
+            ],
+        );
+    }
+
+    /// Removes a member.
+    ///
+    /// # Errors
+    /// As for `add_member`.
+    pub async fn remove_member(&self, id: MemberId) -> Result<Vec<Member>, Status> {
+        let checked = self.with_guards(|guards| guards.check_remove(id));
+        checked
+            .map_err(|rejection| self.reject("remove", &self.cluster().member(id).unwrap_or_default(), rejection))?;
+        self.take_leadership_from(id).await;
+        self.change_members(MemberChange::Remove(id.0)).await
+    }
+
+    /// Gives a member other peer URLs.
+    ///
+    /// # Errors
+    /// The membership's refusal, or a time-out.
+    pub async fn update_member(&self, member: Member) -> Result<Vec<Member>, Status> {
+        self.check_free(&member).await?;
+        self.change_members(MemberChange::Update(member)).await
+    }
+
+    fn refuse_change(&self, text: &str, member: &Member, error: impl Into<Status>) -> Status {
+        let status = error.into();
+        log::warn(
+            text,
+            &[
+                field("local-member-id", self.member_id().to_string()),
+                field("requested-member-id", member.id().to_string()),
+                error_field(&status.message),
+            ],
+        );
+        status
+    }
+
+    /// Has the change put in order and applied; the members after it. Raft has taken note of it by then, so that the
+    /// next change may follow.
+    async fn change_members(&self, change: MemberChange) -> Result<Vec<Member>, Status> {
+        self.propose_change(change, None).await
+    }
+
+    async fn propose_change(&self, change: MemberChange, max_learners: Option<usize>) -> Result<Vec<Member>, Status> {
+        let id = self.ids().next();
+        let data = change.to_entry_with_limit(id, max_learners);
+        match self.submit(id, EntryKind::ConfChange, data).await? {
+            Response::Members(members) => {
+                log::info(
+                    "applied a configuration change through raft",
+                    &[
+                        field("local-member-id", self.member_id().to_string()),
+                        field("raft-conf-change", change.kind().as_str_name()),
+                        field("raft-conf-change-node-id", MemberId(change.member_id()).to_string()),
+                    ],
+                );
+                Ok(members)
+            }
+            other => Err(Status::new(
+                Code::Internal,
+                format!("a change of members was answered with {other:?}"),
+            )),
+        }
+    }
+
+    /// Makes a voter of a learner, for a caller who may do so. One that is still catching up is waited for until then:
+    /// whoever wants a voter would only ask again.
+    ///
+    /// # Errors
+    /// As for `add_member`, and when the learner is not ready in time.
+    pub async fn promote_member(&self, id: MemberId, caller: &Caller, until: Instant) -> Result<Vec<Member>, Status> {
+        let begun = Instant::now();
+        loop {
+            let mut result = self.promote_here(id).await;
+            let leads = result != Err(Error::NotLeader.into());
+            if !leads {
+                result = self.promote_at_leader(id, caller).await;
+            }
+            let next = Instant::now() + PROMOTION_PAUSE;
+            let is_coming = self.active_since(id).is_some() || next < begun + START_LIMIT;
+            if result == Err(Error::LearnerNotReady.into()) && is_coming && next < until {
+                tokio::time::sleep(PROMOTION_PAUSE).await;
+                continue;
+            }
+            match &result {
+                _ if !leads => {}
+                Ok(_) => self.metrics.server_learner_promote_successes.inc(),
+                Err(status) => self.metrics.server_learner_promote_failures.with(&[&status.message]).inc(),
+            }
+            return result;
+        }
+    }
+
+    /// Only the leader knows whether a learner is ready. It is asked with a token, since it lets nobody but root.
+    async fn promote_at_leader(&self, id: MemberId, caller: &Caller) -> Result<Vec<Member>, Status> {
+        let token = self.token_to_pass_on(caller).await;
+        let deadline = Instant::now() + self.limits.request_timeout;
+        while let Some(left) = time_left(deadline) {
+            let leader = self.wait_leader(deadline).await?;
+            for url in &leader.peer_urls {
+                match self.peers.promote(url, id, token.as_deref(), left).await {
+                    Promotion::Done(members) => return Ok(members),
+                    Promotion::NotFound => return Err(Error::MemberNotFound.into()),
+                    Promotion::NotReady => return Err(Error::LearnerNotReady.into()),
+                    Promotion::NotLearner => return Err(Error::MemberNotLearner.into()),
+                    Promotion::TimedOut => return Err(Error::Timeout.into()),
+                    Promotion::Failed(_) if token.is_none() && self.auth().is_enabled() => {
+                        return Err(unproven(&leader));
+                    }
+                    Promotion::Failed(error) => log::warn(
+                        "failed to forward a promotion to the leader",
+                        &[field("address", url), error_field(&error)],
+                    ),
+                }
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+        Err(Error::Timeout.into())
+    }
+
+    async fn promote_here(&self, id: MemberId) -> Result<Vec<Member>, Status> {
+        let status = self.replication_status().await?;
+        match self.with_guards(|guards| guards.check_promote(id, &status)) {
+            Ok(()) => self.change_members(MemberChange::Promote(id.0)).await,
+            Err(Rejection::UnknownLearner) => {
+                self.read_index().await?;
+                let is_member = self.cluster().member(id).is_some();
+                Err(if is_member { Error::LearnerNotReady } else { Error::MemberNotFound }.into())
+            }
+            Err(rejection) => Err(self.reject("promote", &self.cluster().member(id).unwrap_or_default(), rejection)),
+        }
+    }
+
+    /// What consensus knows of all members at this moment.
+    ///
+    /// # Errors
+    /// When the member stops.
+    pub async fn replication_status(&self) -> Result<ReplicationStatus, Status> {
+        let (sender, receiver) = oneshot::channel();
+        self.raft.execute(RaftCommand::Status(sender));
+        receiver.await.map_err(|_| Error::Stopped.into())
+    }
+}
+
+/// The leader saw no proof that a client is root, and never will.
+fn unproven(leader: &Member) -> Status {
+    let urls = leader.client_urls.join(",");
+    let text = format!("etcdserver: a certificate can't be passed on to the leader: ask it yourself ({urls})");
+    Status::new(Code::PermissionDenied, text)
+}
+
+/// What clients are told of a member.
+pub fn to_pb(members: Vec<Member>) -> Vec<api::pb::etcdserverpb::Member> {
+    members.iter().map(Member::to_pb).collect()
+}

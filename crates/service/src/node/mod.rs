@@ -1,0 +1,343 @@
+//! The member as the handlers see it: its state to read, and the queues to its threads.
+//!
+//! Shared by all connection threads. It drives the state machines of single requests, and never applies an entry or
+//! writes a file.
+
+mod callers;
+mod committer;
+mod leadership;
+mod learners;
+mod leases;
+mod members;
+mod propose;
+mod read;
+
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use api::pb::etcdserverpb::ResponseHeader;
+use api::pb::quorate::BackupStatusResponse;
+use api::{ClusterId, MemberId, Status};
+use backend::{Bucket, schema};
+use bytes::Bytes;
+use config::Config;
+use member::admission::gate::WriteGate;
+use member::driver::ApplyCommand;
+use member::handles::Handles;
+use member::limits::{MAX_UNAPPLIED, MAX_UNAPPLIED_URGENT};
+use member::propose::{RequestIds, Waiters};
+use parking_lot::RwLock;
+use prost::Message;
+use telemetry::metrics::{Counter, Metrics};
+use tokio::sync::{Notify, watch};
+use world::Clock;
+use world::os::OsClock;
+
+use crate::auth::Proofs;
+use crate::peer_client::Peers;
+use crate::queues::{Combiner, LogCommand, Pools, Queues, RaftCommand};
+use crate::tracing::Tracer;
+
+use committer::Committer;
+use leadership::Leadership;
+pub(crate) use leadership::watch_for_loss;
+use learners::LearnerLimit;
+pub(crate) use members::to_pb;
+use propose::Proposals;
+use read::Reads;
+
+/// What the flags say about requests.
+#[derive(Clone, Debug)]
+pub struct Limits {
+    /// Largest proposal after encoding, in bytes.
+    pub max_request_bytes: usize,
+    pub max_txn_ops: usize,
+    /// How long a proposal or a read index may take.
+    pub request_timeout: Duration,
+    pub watch_progress_interval: Duration,
+    /// Without a leader for so long, a member stands for election.
+    pub election: Duration,
+    /// `--strict-reconfig-check`.
+    pub strict_reconfig: bool,
+    /// The gate `PriorityRequest`: an overloaded member still takes the end of leases.
+    pub lease_revokes_first: bool,
+    /// From when on a unary request is slow.
+    pub warning_unary: Duration,
+    /// From when on the application of a request is slow; reads that are answered from here count as applied.
+    pub warning_apply: Duration,
+}
+
+impl Limits {
+    fn of(config: &Config) -> Limits {
+        Limits {
+            max_request_bytes: config.max_request_bytes as usize,
+            max_txn_ops: config.max_txn_ops as usize,
+            request_timeout: config.request_timeout(),
+            watch_progress_interval: config.watch_progress_interval(),
+            election: config.election(),
+            strict_reconfig: config.strict_reconfig_check,
+            lease_revokes_first: config.feature_gates.is_on("PriorityRequest"),
+            warning_unary: config.warning_unary_request_duration.to_std(),
+            warning_apply: config.warning_apply_duration.to_std(),
+        }
+    }
+
+    fn write_gate(&self) -> WriteGate {
+        WriteGate {
+            max_request_bytes: self.max_request_bytes,
+            request_timeout: self.request_timeout,
+            election_timeout: self.election,
+            max_unapplied: MAX_UNAPPLIED,
+            max_unapplied_revocations: self.lease_revokes_first.then_some(MAX_UNAPPLIED_URGENT),
+        }
+    }
+}
+
+/// What the handlers ask of the continuous backup.
+pub(crate) trait BackupControl: Send + Sync {
+    fn report(&self) -> BackupStatusResponse;
+
+    /// Completes when the target has a snapshot taken after this call.
+    fn snapshot(&self) -> http2::BoxFuture<Result<(), String>>;
+}
+
+/// The running member.
+pub struct Node {
+    state: Handles,
+    limits: Limits,
+    clock: OsClock,
+    metrics: Arc<Metrics>,
+    proofs: Proofs,
+    peers: Peers,
+    /// It refers back to this node, so it is detached at shutdown.
+    transport: RwLock<Option<peer::Transport>>,
+    tracer: OnceLock<Tracer>,
+    backup: OnceLock<Box<dyn BackupControl>>,
+
+    leadership: Leadership,
+    learner_limit: LearnerLimit,
+    proposals: Proposals,
+    reads: Reads,
+    /// Compactions that are scheduled and not finished.
+    compactions: watch::Sender<usize>,
+    removed: Notify,
+    leaving: watch::Sender<bool>,
+
+    raft: Arc<Combiner<RaftCommand>>,
+    log: Arc<Combiner<LogCommand>>,
+    apply: Arc<Combiner<ApplyCommand>>,
+    committer: Committer,
+    /// Dropped last: when their threads have exited, all else is released.
+    pools: Pools,
+}
+
+macro_rules! getters {
+    ($($visibility:vis $name:ident: $type:ty = $($field:ident).+;)*) => {
+        impl Node {
+            $($visibility fn $name(&self) -> &$type {
+                &self.$($field).+
+            })*
+        }
+    };
+}
+
+getters! {
+    pub store: mvcc::Store = state.store;
+    pub backend: backend::Backend = state.backend;
+    pub lessor: member::lessor::Lessor = state.lessor;
+    pub cluster: member::cluster::Cluster = state.cluster;
+    pub alarms: member::alarms::Alarms = state.alarms;
+    pub auth: member::auth::Auth = state.auth;
+    pub quota: member::quota::Quota = state.quota;
+    pub ids: RequestIds = state.ids;
+    pub progress: Arc<member::stats::Progress> = state.progress;
+    pub limits: Limits = limits;
+    pub metrics: Arc<Metrics> = metrics;
+    pub peers: Peers = peers;
+    pub(crate) state: Handles = state;
+    pub(crate) pools: Pools = pools;
+    pub(crate) leadership: Leadership = leadership;
+    pub(crate) committer: Committer = committer;
+    pub(crate) raft: Combiner<RaftCommand> = raft;
+    pub(crate) log: Combiner<LogCommand> = log;
+    pub(crate) apply: Combiner<ApplyCommand> = apply;
+}
+
+impl Node {
+    pub(crate) fn new(
+        state: Handles,
+        config: &Config,
+        proofs: Proofs,
+        clock: OsClock,
+        peers: Peers,
+        queues: &Queues,
+    ) -> Node {
+        Node {
+            state,
+            limits: Limits::of(config),
+            clock,
+            metrics: Metrics::new(config.metrics == "extensive"),
+            proofs,
+            peers,
+            transport: RwLock::default(),
+            tracer: OnceLock::new(),
+            backup: OnceLock::new(),
+            leadership: Leadership::default(),
+            learner_limit: LearnerLimit {
+                own: config.max_learners as usize,
+                assume_equal: config.assume_equal_max_learners,
+                adding: tokio::sync::Mutex::default(),
+            },
+            proposals: Proposals::default(),
+            reads: Reads::default(),
+            compactions: watch::Sender::default(),
+            removed: Notify::new(),
+            leaving: watch::Sender::default(),
+            raft: queues.raft.clone(),
+            log: queues.log.clone(),
+            apply: queues.apply.clone(),
+            committer: Committer::new(queues.commit.0.clone()),
+            pools: Pools::start(),
+        }
+    }
+
+    pub fn member_id(&self) -> MemberId {
+        self.state.member_id
+    }
+
+    pub fn cluster_id(&self) -> ClusterId {
+        self.state.cluster_id
+    }
+
+    /// `None` before the member runs, and after it has stopped.
+    pub(crate) fn transport(&self) -> Option<peer::Transport> {
+        self.transport.read().clone()
+    }
+
+    pub(crate) fn set_transport(&self, transport: Option<peer::Transport>) {
+        *self.transport.write() = transport;
+    }
+
+    /// Only with `--enable-distributed-tracing`.
+    pub(crate) fn tracer(&self) -> Option<&Tracer> {
+        self.tracer.get()
+    }
+
+    pub(crate) fn set_tracer(&self, tracer: Tracer) {
+        self.tracer.get_or_init(|| tracer);
+    }
+
+    /// Only with `--backup-to`.
+    pub(crate) fn backup(&self) -> Option<&dyn BackupControl> {
+        self.backup.get().map(Box::as_ref)
+    }
+
+    pub(crate) fn set_backup(&self, backup: impl BackupControl + 'static) {
+        self.backup.get_or_init(|| Box::new(backup));
+    }
+
+    pub(crate) fn mark_removed(&self) {
+        self.removed.notify_one();
+    }
+
+    /// Completes when this member was removed from the cluster. For one waiter.
+    pub(crate) async fn removed(&self) {
+        self.removed.notified().await;
+    }
+
+    /// Sends clients to other members from now on.
+    pub(crate) fn begin_leaving(&self) {
+        self.leaving.send_replace(true);
+    }
+
+    /// Turns true with [`Node::begin_leaving`].
+    pub(crate) fn leaving(&self) -> watch::Receiver<bool> {
+        self.leaving.subscribe()
+    }
+
+    /// The header of an answer. Revision 0 stands for the store's current one.
+    pub fn header(&self, revision: i64) -> ResponseHeader {
+        let revision = if revision == 0 { self.store().revision() } else { revision };
+        ResponseHeader {
+            revision,
+            ..self.header_without_revision()
+        }
+    }
+
+    /// The header of answers that tell no revision (membership).
+    pub fn header_without_revision(&self) -> ResponseHeader {
+        ResponseHeader {
+            cluster_id: self.cluster_id().0,
+            member_id: self.member_id().0,
+            revision: 0,
+            raft_term: self.progress().term().0,
+        }
+    }
+
+    /// Completes the header that the applier made.
+    pub fn complete(&self, header: &mut Option<ResponseHeader>) {
+        let revision = header.as_ref().map_or(0, |header| header.revision);
+        *header = Some(self.header(revision));
+    }
+
+    /// Ends when this member leaves.
+    pub async fn leaves(&self) {
+        // The sender lives in this very structure.
+        let _ = self.leaving.subscribe().wait_for(|leaving| *leaving).await;
+    }
+
+    pub fn now(&self) -> Duration {
+        self.clock.now()
+    }
+
+    /// Whether this member leads, as far as it knows.
+    pub fn leads(&self) -> bool {
+        self.state.leads()
+    }
+
+    /// Since when that member is in touch; `None` when it is not.
+    pub fn active_since(&self, id: MemberId) -> Option<Instant> {
+        self.transport()?.active_since(id)
+    }
+
+    /// As [`member::handles::Uptime`].
+    fn uptime(&self, id: MemberId) -> Option<Duration> {
+        Some(self.active_since(id)?.elapsed())
+    }
+}
+
+/// Takes a waiter out of the table when its request is given up, be it that its time is over or that its client has
+/// gone.
+struct Registered<'a, W> {
+    waiters: &'a Waiters<W>,
+    id: u64,
+    /// Count those.
+    given_up: &'a [&'a Counter],
+}
+
+impl<W> Drop for Registered<'_, W> {
+    fn drop(&mut self) {
+        if self.waiters.take(self.id).is_some() {
+            self.given_up.iter().for_each(|counter| counter.inc());
+        }
+    }
+}
+
+/// What a store cannot answer is the client's fault, or the end of the database.
+pub fn store_error(error: mvcc::MvccError) -> Status {
+    match error.api() {
+        Some(error) => error.into(),
+        None => Status::new(api::Code::Unknown, error.to_string()),
+    }
+}
+
+/// Encodes a message for the transport.
+pub fn encode(message: &impl Message) -> Bytes {
+    Bytes::from(message.encode_to_vec())
+}
+
+/// The database's schema version; empty if it records none.
+pub fn storage_version(node: &Node) -> String {
+    let value = node.backend().view().get(Bucket::Meta, schema::STORAGE_VERSION).ok().flatten();
+    value.map(|text| String::from_utf8_lossy(&text).into_owned()).unwrap_or_default()
+}

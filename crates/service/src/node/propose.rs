@@ -1,0 +1,170 @@
+//! A request on its way through the log, seen by whoever waits for its answer: it is wrapped, proposed, and answered
+//! once it is applied.
+
+use std::time::Instant;
+
+use api::pb::etcdserverpb::RequestHeader;
+use api::{Error, Status};
+use bytes::Bytes;
+use member::admission::gate::{Space, check_space};
+use member::apply::Response;
+use member::driver::ApplyCommand;
+use member::propose::{Body, Waiters};
+use member::replicate::{EntryKind, Input, Proposal, ProposalId};
+use telemetry::metrics::Metrics;
+
+use super::{Node, Registered};
+use crate::auth::Caller;
+use crate::queues::{RaftCommand, Waiter};
+
+/// The proposals that wait for their answers.
+#[derive(Default)]
+pub(crate) struct Proposals {
+    waiters: Waiters<Waiter<Result<Response, Status>>>,
+}
+
+/// Notes how long a request took, also one that was given up.
+struct Timed<'a> {
+    metrics: &'a Metrics,
+    body: Body,
+    begun: Instant,
+    succeeded: bool,
+}
+
+impl Drop for Timed<'_> {
+    fn drop(&mut self) {
+        self.metrics.request_took(self.body.into(), self.succeeded, self.begun.elapsed());
+    }
+}
+
+/// Takes a write out of the admission queue when its caller gives up.
+struct Pending<'a> {
+    node: &'a Node,
+    id: u64,
+}
+
+impl Drop for Pending<'_> {
+    fn drop(&mut self) {
+        if self.node.proposals.waiters.take(self.id).is_some() {
+            self.node.metrics.server_proposals_failed_total.inc();
+            self.node.raft.send(RaftCommand::Input(Input::Cancel(ProposalId(self.id))));
+        }
+    }
+}
+
+impl Node {
+    /// Has a request of this member itself put in order and applied on every member.
+    pub async fn propose(&self, body: Body, raw: &[u8]) -> Result<Response, Status> {
+        self.propose_for(&Caller::Itself, body, raw).await
+    }
+
+    /// Has a client's request put in order and applied on every member. `raw` is the request as the client encoded it.
+    pub async fn propose_for(&self, caller: &Caller, body: Body, raw: &[u8]) -> Result<Response, Status> {
+        self.propose_shared(caller, body, Bytes::copy_from_slice(raw)).await
+    }
+
+    /// As [`Node::propose_for`], without a copy of the request while it is queued.
+    pub(crate) async fn propose_shared(&self, caller: &Caller, body: Body, raw: Bytes) -> Result<Response, Status> {
+        let mut timed = Timed {
+            metrics: &self.metrics,
+            body,
+            begun: Instant::now(),
+            succeeded: false,
+        };
+        let result = self.put_in_order(caller, body, raw).await;
+        timed.succeeded = result.is_ok();
+        result
+    }
+
+    async fn put_in_order(&self, caller: &Caller, body: Body, raw: Bytes) -> Result<Response, Status> {
+        let gate = self.limits.write_gate();
+        gate.check_backlog(body, &self.state, || self.is_database_behind())
+            .inspect_err(|_| self.metrics.server_proposals_failed_total.inc())?;
+        let asker = self.identify(caller).await?;
+        let id = self.ids().next();
+        let origin = caller.origin(&asker.username);
+        let header = RequestHeader {
+            id,
+            username: asker.username,
+            auth_revision: asker.revision,
+        };
+        let timeout = caller.deadline().map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        let write = gate.submission(self.now(), origin, timeout, (header, body, raw))?;
+        self.await_applied(id, RaftCommand::Submit(write)).await
+    }
+
+    /// Proposes an entry that skips admission, and waits for its result.
+    pub(crate) async fn submit(&self, id: u64, kind: EntryKind, data: Bytes) -> Result<Response, Status> {
+        let proposal = Proposal {
+            id: ProposalId(id),
+            kind,
+            data,
+            of_leader: false,
+        };
+        self.await_applied(id, RaftCommand::Propose(proposal)).await
+    }
+
+    async fn await_applied(&self, id: u64, command: RaftCommand) -> Result<Response, Status> {
+        let mut now = self.now();
+        let write = self.limits.write_gate().wait(now, &self.state);
+        let (waiter, mut receiver) = Waiter::new();
+        self.proposals.waiters.register(id, waiter);
+        let _pending = Pending { node: self, id };
+        self.raft.execute_batched(command);
+        loop {
+            if let Ok(answer) = tokio::time::timeout(write.next_check(now), &mut receiver).await {
+                return answer.unwrap_or_else(|_| Err(Error::Stopped.into()));
+            }
+            now = self.now();
+            write.check(now, &self.state, &|id| self.uptime(id))?;
+        }
+    }
+
+    /// The caller that waits for this proposal, if it still does.
+    pub(crate) fn take_proposer(&self, id: u64) -> Option<Waiter<Result<Response, Status>>> {
+        self.proposals.waiters.take(id)
+    }
+
+    pub(crate) fn pending_proposals(&self) -> usize {
+        self.proposals.waiters.len()
+    }
+
+    /// Refuses a request that does not fit the quota, once the alarm is raised: whoever is refused finds it.
+    ///
+    /// # Errors
+    /// `etcdserver: mvcc: database space exceeded`.
+    pub async fn check_quota(&self, cost: u64) -> Result<(), Status> {
+        let space = check_space(&self.state, cost);
+        if space == Space::Fits {
+            return Ok(());
+        }
+        if space == Space::RaiseAlarm {
+            let id = self.ids().next();
+            let (waiter, receiver) = Waiter::new();
+            self.proposals.waiters.register(id, waiter);
+            let _registered = Registered {
+                waiters: &self.proposals.waiters,
+                id,
+                given_up: &[],
+            };
+            self.apply.send(ApplyCommand::Full(id));
+            // There is no space either way.
+            let _ = tokio::time::timeout(self.limits.request_timeout, receiver).await;
+        }
+        Err(Error::NoSpace.into())
+    }
+
+    /// Nothing more will be applied here: what became of all that still waits, nobody can tell.
+    pub(crate) fn give_up_proposals(&self) {
+        for (_, waiter) in self.proposals.waiters.take_all() {
+            waiter.wake(Err(Error::Stopped.into()));
+        }
+    }
+
+    /// Refuses a request whose waiter still waits.
+    pub(crate) fn refuse(&self, id: u64, status: Status) {
+        if let Some(waiter) = self.proposals.waiters.take(id) {
+            waiter.wake(Err(status));
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! When a read may be answered: once all that was acknowledged before it is applied here.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use api::{Error, LeaseId, Status};
+use member::propose::Waiters;
+use member::replicate::{Input, ReadContext};
+use telemetry::log::{self, field};
+use tokio::sync::oneshot;
+
+use super::{Node, Registered};
+use crate::queues::{LogCommand, RaftCommand, Waiter, Wakeups};
+
+/// The reads that wait for their read index.
+#[derive(Default)]
+pub(crate) struct Reads {
+    waiters: Waiters<Waiter<()>>,
+    next: AtomicU64,
+}
+
+impl Node {
+    /// These reads may be answered.
+    pub(crate) fn release_reads(&self, reads: Vec<ReadContext>, wakeups: &mut Wakeups) {
+        let waiters = reads.into_iter().filter_map(|ReadContext(id)| self.reads.waiters.take(id));
+        waiters.for_each(|waiter| wakeups.read(waiter));
+        wakeups.flush();
+    }
+
+    /// These reads fail as the member stops, and their clients retry on another one.
+    pub(crate) fn refuse_reads(&self, reads: Vec<ReadContext>) {
+        reads.into_iter().for_each(|ReadContext(id)| drop(self.reads.waiters.take(id)));
+    }
+
+    /// Whether a linearizable read may be answered at once from what is here.
+    pub fn reads_are_local(&self) -> bool {
+        self.progress().reads_are_local()
+    }
+
+    /// Waits until everything that was acknowledged anywhere before this call is applied here.
+    pub async fn read_index(&self) -> Result<(), Status> {
+        self.await_read(RaftCommand::Read).await
+    }
+
+    /// As [`Node::read_index`], but the leader waits only for entries that grant or revoke these leases.
+    pub(crate) async fn confirm_leases(&self, leases: Vec<LeaseId>) -> Result<(), Status> {
+        self.await_read(|context| RaftCommand::Input(Input::Confirm(context, leases))).await
+    }
+
+    async fn await_read(&self, command: impl FnOnce(ReadContext) -> RaftCommand) -> Result<(), Status> {
+        if self.reads_are_local() {
+            return Ok(());
+        }
+        let id = self.reads.next.fetch_add(1, Ordering::Relaxed);
+        let (waiter, receiver) = Waiter::new();
+        self.reads.waiters.register(id, waiter);
+        let _registered = Registered {
+            waiters: &self.reads.waiters,
+            id,
+            given_up: &[
+                &self.metrics.server_read_indexes_failed_total,
+                &self.metrics.server_slow_read_indexes_total,
+            ],
+        };
+        self.raft.execute_batched(command(ReadContext(id)));
+        let answer = self.in_time(receiver).await;
+        if answer.as_ref().is_err_and(|status| status.is(Error::Timeout)) {
+            log::warn(
+                "timed out waiting for read index response (local node might have slow network)",
+                &[field("timeout", self.limits.request_timeout)],
+            );
+        }
+        answer
+    }
+
+    /// Waits for a word from one of the threads, as long as a request may take.
+    async fn in_time(&self, word: oneshot::Receiver<()>) -> Result<(), Status> {
+        match tokio::time::timeout(self.limits.request_timeout, word).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(_)) => Err(Status::from(Error::Stopped).unprocessed()),
+            Err(_) => Err(Error::Timeout.into()),
+        }
+    }
+
+    /// Waits until the log's thread is through with what it has in hand. Reads need no log; a member whose disk hangs
+    /// is unfit nevertheless.
+    ///
+    /// # Errors
+    /// `etcdserver: request timed out`
+    pub async fn log_moves(&self) -> Result<(), Status> {
+        let (sender, passed) = oneshot::channel();
+        self.log.send(LogCommand::Pass(sender));
+        self.in_time(passed).await
+    }
+}

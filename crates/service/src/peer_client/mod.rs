@@ -1,0 +1,11 @@
+//! Requests to other members outside Raft: versions, membership, leases, promotions and hashes.
+
+pub(crate) mod calls;
+pub(crate) mod renewals;
+pub(crate) mod who;
+
+pub use calls::{Forwarded, Peers, Promotion, RemoteCluster, RemoteHash, RemoteHeader, RemoteVersions};
+pub use who::{Own, Who};
+
+/// The header that names the cluster.
+pub const CLUSTER_ID: http::HeaderName = http::HeaderName::from_static("x-etcd-cluster-id");

@@ -1,0 +1,135 @@
+//! The running member behind the peer port's pages.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use api::pb::etcdserverpb as pb;
+use api::{ClusterId, Error, LeaseId, MemberId, Status};
+use bytes::Bytes;
+use gateway::{BoxFuture, Metadata, Pages, Versions};
+use member::cluster::Member;
+use member::lessor::LeaseError;
+use telemetry::log::{self, error_field, field};
+
+use super::pages::PeerMember;
+use crate::auth::Caller;
+use crate::node::Node;
+use crate::peer_client::{Promotion, RemoteHash, RemoteHeader};
+use crate::queues::Client;
+use crate::report::MemberPages;
+
+/// The peer port's view of a node.
+pub struct NodeMember {
+    node: Arc<Node>,
+    pages: MemberPages,
+}
+
+impl NodeMember {
+    pub fn new(node: Arc<Node>) -> NodeMember {
+        NodeMember {
+            pages: MemberPages::new(node.clone()),
+            node,
+        }
+    }
+}
+
+impl PeerMember for NodeMember {
+    fn cluster_id(&self) -> ClusterId {
+        self.node.cluster_id()
+    }
+
+    fn members(&self) -> Vec<Member> {
+        self.node.cluster().members()
+    }
+
+    fn versions(&self) -> Versions {
+        self.pages.versions()
+    }
+
+    fn promote(&self, id: MemberId, token: Option<Bytes>) -> BoxFuture<Promotion> {
+        let node = self.node.clone();
+        let mut metadata = Metadata::default();
+        if let Some(token) = token {
+            metadata.push("token", token);
+        }
+        let caller = Caller::Gateway(metadata);
+        Box::pin(async move {
+            // The member that sends this has asked the same; but anybody may have sent it.
+            let promoted = match node.require_root(&caller).await {
+                Ok(()) => node.promote_member(id, &caller, Instant::now()).await,
+                Err(refused) => Err(refused),
+            };
+            match promoted {
+                Ok(members) => Promotion::Done(members),
+                Err(status) if is(&status, Error::MemberNotFound) => Promotion::NotFound,
+                Err(status) if is(&status, Error::LearnerNotReady) => Promotion::NotReady,
+                Err(status) if is(&status, Error::MemberNotLearner) => Promotion::NotLearner,
+                Err(status) => {
+                    let fields = [field("member-id", id.to_string()), error_field(&status.message)];
+                    log::warn("failed to promote a member", &fields);
+                    Promotion::Failed(status.message.into_owned())
+                }
+            }
+        })
+    }
+
+    fn downgrade_enabled(&self) -> BoxFuture<Result<bool, String>> {
+        let node = self.node.clone();
+        Box::pin(async move {
+            node.read_index().await.map_err(|status| status.message.into_owned())?;
+            Ok(node.cluster().downgrade().enabled)
+        })
+    }
+
+    fn catch_up(&self) -> BoxFuture<bool> {
+        let node = self.node.clone();
+        Box::pin(async move { node.catch_up().await })
+    }
+
+    fn catch_up_on(&self, leases: Vec<LeaseId>) -> BoxFuture<bool> {
+        let node = self.node.clone();
+        Box::pin(async move { node.catch_up_on(leases).await })
+    }
+
+    fn max_learners(&self) -> usize {
+        self.node.max_learners()
+    }
+
+    fn renew(&self, id: LeaseId) -> BoxFuture<Result<i64, LeaseError>> {
+        let node = self.node.clone();
+        Box::pin(async move { node.renew_here(id).await })
+    }
+
+    fn renew_at_once(&self, id: LeaseId) -> Option<i64> {
+        self.node.renew_at_once(id)
+    }
+
+    fn time_to_live(&self, id: LeaseId, keys: bool) -> Result<pb::LeaseTimeToLiveResponse, LeaseError> {
+        self.node.time_to_live_here(id, keys)
+    }
+
+    fn hash_kv(&self, revision: i64) -> BoxFuture<Result<RemoteHash, String>> {
+        let node = self.node.clone();
+        Box::pin(async move {
+            let here = node.clone();
+            let scan = move || {
+                let node = here;
+                let hash = node.store().hash_kv(revision).map_err(|error| error.to_string())?;
+                Ok(RemoteHash {
+                    header: RemoteHeader {
+                        revision: node.store().revision(),
+                    },
+                    hash: hash.hash,
+                    compact_revision: hash.compact_revision,
+                    hash_revision: hash.revision,
+                })
+            };
+            let scanned = node.pools().scans.run(Client::Itself, scan).await;
+            scanned.map_err(|status| status.message.into_owned())?
+        })
+    }
+}
+
+fn is(status: &Status, error: Error) -> bool {
+    *status == Status::from(error)
+}

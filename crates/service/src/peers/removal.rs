@@ -1,0 +1,146 @@
+//! Drives `member::removal`: probes the addresses at which this member is rejected, and logs what answers there.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::MemberId;
+use member::cluster::Member;
+use member::removal::{Address, Probe, ProbeResult, Question, Reception, RemovalDetector, Step};
+use net::fetch::CallError;
+use parking_lot::Mutex;
+use peer::PeerUrl;
+use telemetry::log::{self, field};
+use tokio::sync::Notify;
+
+use crate::node::Node;
+use crate::peer_client::{Own, Who};
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How this member was received at an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Noted {
+    pub reception: peer::Reception,
+    /// It had had a leader by then.
+    pub led: bool,
+}
+
+/// The detector, shared by the transport and [`watch`].
+#[derive(Default)]
+pub struct RemovalMonitor {
+    detector: Mutex<RemovalDetector>,
+    changed: Notify,
+}
+
+#[deprecated(note = "renamed to `RemovalMonitor`")]
+pub type Lookout = RemovalMonitor;
+
+impl RemovalMonitor {
+    /// Records how this member was received.
+    pub fn note(&self, peer: MemberId, at: &PeerUrl, noted: Noted) {
+        let reception = match noted.reception {
+            peer::Reception::Welcome => Reception::Accepted,
+            peer::Reception::Stranger => Reception::Unknown,
+            peer::Reception::Removed => Reception::Removed,
+        };
+        if self.detector.lock().observe((peer, at.to_string()), reception, noted.led) {
+            self.changed.notify_one();
+        }
+    }
+}
+
+/// Completes when this member was removed.
+pub async fn watch(monitor: Arc<RemovalMonitor>, node: Arc<Node>, life: u64) {
+    let own = Own {
+        cluster: node.cluster_id(),
+        id: node.member_id(),
+        life,
+    };
+    let claimants = loop {
+        let members = node.cluster().members();
+        let step = monitor.detector.lock().step(node.now(), &members, node.progress().leader() != 0);
+        match step {
+            Step::Probe(probe) => {
+                let result = run_probe(&node, own, &probe).await.unwrap_or(ProbeResult::Inconclusive);
+                monitor.detector.lock().probed(node.now(), &probe, result);
+            }
+            Step::Wait(Some(time)) => tokio::time::sleep(time).await,
+            Step::Wait(None) => monitor.changed.notified().await,
+            Step::Stop(claimants) => break claimants,
+        }
+    };
+    let by: Vec<String> = claimants.iter().map(|(id, url)| format!("{id} at {url}")).collect();
+    let advice = "its data is unchanged: keep it until you are sure that the other members have all of it. To continue \
+                  with this data instead, stop the members that removed this one, then restart it";
+    log::error(
+        "the member has been permanently removed from the cluster",
+        &[
+            field("local-member-id", own.id.to_string()),
+            field("removed-by", by.join(", ")),
+            field("advice", advice),
+        ],
+    );
+    node.mark_removed();
+}
+
+async fn run_probe(node: &Arc<Node>, own: Own, probe: &Probe) -> Option<ProbeResult> {
+    let url = &probe.address.1;
+    let holds = match probe.question {
+        Question::Identity => {
+            let who = node.peers().who(url, own, PROBE_TIMEOUT).await.ok()?;
+            if probe.reception != Reception::Removed && who.is_nameless() {
+                return None;
+            }
+            report(&node.cluster().members(), &probe.address, probe.reception, &who);
+            return Some(ProbeResult::Identity(if let Who::Member(member) = who {
+                Some(member.id())
+            } else {
+                None
+            }));
+        }
+        // This endpoint does a linearizable read.
+        Question::Serves => node.peers().downgrade_enabled(url, PROBE_TIMEOUT).await.is_ok(),
+        Question::HasAllData => has_all(node, url).await?,
+    };
+    Some(if holds { ProbeResult::Yes } else { ProbeResult::No })
+}
+
+/// Logs what answers at an address, unless that is as expected.
+fn report(members: &[Member], (id, url): &Address, reception: Reception, who: &Who) {
+    let name = members.iter().find(|member| member.id() == *id).map_or("", |member| &member.name);
+    let fields = [
+        field("remote-peer-id", id.to_string()),
+        field("remote-peer-name", name),
+        field("address", url),
+        field("answered-by", who.to_string()),
+    ];
+    let is_meant = matches!(who, Who::Member(member) if member.id() == *id);
+    let (text, advice) = match (reception, is_meant) {
+        (Reception::Removed, _) => (
+            "somebody says that this member was removed from the cluster",
+            "unless others say the same, this member goes on: whoever was made a cluster of its own \
+             (--force-new-cluster) says so, too",
+        ),
+        // It will know this member as soon as it has caught up.
+        (_, true) => return,
+        (_, false) => (
+            "somebody else answers at the address of a member",
+            "compare the addresses in `etcdctl member list` with where each member listens, and which data directory \
+             it has; correct an address with `etcdctl member update`, and take a member back that never started with \
+             `etcdctl member remove`",
+        ),
+    };
+    log::warn(text, &[&fields[..], &[field("advice", advice)]].concat());
+}
+
+/// Whether the member there has the same data, up to this member's newest revision; `None` when it can't be asked now.
+async fn has_all(node: &Arc<Node>, url: &str) -> Option<bool> {
+    let hashing = node.clone();
+    let own = tokio::task::spawn_blocking(move || hashing.store().hash_kv(0)).await.ok()?.ok()?;
+    match node.peers().hash_kv(url, node.cluster_id(), own.revision, PROBE_TIMEOUT).await {
+        Ok(theirs) => Some((theirs.hash, theirs.compact_revision) == (own.hash, own.compact_revision)),
+        // It does not know this revision yet, or no more.
+        Err(CallError::Answer(_)) => Some(false),
+        Err(_) => None,
+    }
+}

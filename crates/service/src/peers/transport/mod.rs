@@ -1,0 +1,98 @@
+//! Consensus' traffic with the other members: what `peer` asks of the member around it, and the peer port's listeners.
+//!
+//! Messages out are an effect of the replicator, messages in are its inputs. Never looks
+//! into a message.
+
+mod host;
+mod lines;
+mod listen;
+mod numbers;
+
+use std::io;
+use std::sync::Arc;
+
+use compat::url;
+use config::Config;
+use peer::{BoxFuture, Connect, Io, PeerUrl, Timing, Transport};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use crate::node::Node;
+use crate::peers::Dialler;
+
+pub use host::MemberHost;
+pub use listen::{PeerDoor, listen};
+
+/// Dials peers with this member's certificates.
+struct Connector(Arc<Dialler>);
+
+impl Connect for Connector {
+    fn connect<'a>(&'a self, to: &'a PeerUrl) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
+        Box::pin(async move {
+            let url = url::parse(&to.to_string()).map_err(io::Error::other)?;
+            // The transport tells the reason in its lines: it should be the one that people know.
+            let stream = self.0.dial(&url).await;
+            let stream = stream.map_err(|error| io::Error::new(error.kind(), net::tls::reason(&error)))?;
+            Ok(Box::new(stream) as Box<dyn Io>)
+        })
+    }
+}
+
+/// A member's Raft transport, with the thread that runs all its connections. Dropping it stops both.
+pub struct PeerTransport {
+    node: Arc<Node>,
+    raft: Transport,
+    runtime: Handle,
+    _stop: oneshot::Sender<()>,
+}
+
+impl PeerTransport {
+    /// Starts the transport without peers, and attaches it to the host's node.
+    ///
+    /// # Errors
+    /// The thread cannot start, or the member's URLs cannot be sent to peers.
+    pub fn start(host: MemberHost, config: &Config, life: u64) -> io::Result<PeerTransport> {
+        let thread_runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = thread_runtime.handle().clone();
+        let (_stop, stopped) = oneshot::channel::<()>();
+        ::host::threads::spawn("peers", move || drop(thread_runtime.block_on(stopped)))?;
+        let node = host.node.clone();
+        let stated = peer::Config {
+            id: node.member_id(),
+            cluster: node.cluster_id(),
+            life,
+            urls: config.initial_advertise_peer_urls.iter().map(url::Url::to_string).collect(),
+            version: api::SERVER_VERSION.to_owned(),
+            min_cluster_version: api::MIN_CLUSTER_VERSION.to_owned(),
+            timing: Timing::for_election(config.election()),
+        };
+        let numbers = Arc::new(numbers::Numbers::new(node.clone(), config.initial_election_tick_advance));
+        let host = Arc::new(host);
+        runtime.spawn(host.clone().attend());
+        let connector = Arc::new(Connector(node.peers().dialler().clone()));
+        let raft = Transport::new(stated, host, connector, numbers, Arc::new(lines::Lines), runtime.clone());
+        let raft = raft.map_err(io::Error::other)?;
+        node.set_transport(Some(raft.clone()));
+        Ok(PeerTransport {
+            node,
+            raft,
+            runtime,
+            _stop,
+        })
+    }
+
+    pub fn raft(&self) -> &Transport {
+        &self.raft
+    }
+
+    pub fn runtime(&self) -> &Handle {
+        &self.runtime
+    }
+}
+
+impl Drop for PeerTransport {
+    fn drop(&mut self) {
+        self.raft.stop();
+        self.node.set_transport(None);
+    }
+}

@@ -1,0 +1,55 @@
+//! The queues between the handlers and the member's threads. They know neither.
+
+mod combiner;
+#[cfg(test)]
+mod combiner_tests;
+mod commands;
+#[cfg(test)]
+mod loom_model;
+pub mod pool;
+mod wakeups;
+
+use std::sync::Arc;
+
+use crossbeam_channel::{Receiver, Sender, unbounded};
+use member::driver::ApplyCommand;
+use parking_lot as sync;
+
+pub(crate) use combiner::{Combiner, Machine, Tick};
+pub(crate) use commands::LogCommand;
+pub use commands::{CommitCommand, RaftCommand};
+pub use pool::{Client, Pool, Pools};
+pub use wakeups::deliver_wakeups;
+pub(crate) use wakeups::{Waiter, Wakeups};
+
+/// One queue for each of the member's threads. They exist before the threads, whose handles the node holds.
+pub struct Queues {
+    pub(crate) raft: Arc<Combiner<RaftCommand>>,
+    pub(crate) log: Arc<Combiner<LogCommand>>,
+    pub(crate) apply: Arc<Combiner<ApplyCommand>>,
+    pub(crate) commit: (Sender<CommitCommand>, Receiver<CommitCommand>),
+}
+
+impl Queues {
+    pub fn new() -> Queues {
+        Queues {
+            raft: Arc::new(Combiner::new()),
+            log: Arc::new(Combiner::new()),
+            apply: Arc::new(Combiner::new()),
+            commit: unbounded(),
+        }
+    }
+}
+
+impl Default for Queues {
+    fn default() -> Queues {
+        Queues::new()
+    }
+}
+
+/// Starts a thread, or exits the process.
+pub(crate) fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> std::thread::Thread {
+    host::threads::spawn(name, run).unwrap_or_else(|error| {
+        telemetry::log::fatal("failed to start a thread", &[telemetry::log::error_field(&error)])
+    })
+}

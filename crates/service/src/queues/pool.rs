@@ -1,0 +1,260 @@
+//! Threads for work that takes its time, so that no thread that serves connections does it: a fixed number, and a turn
+//! for every client.
+//!
+//! Whoever asks for much waits for itself: clients with work here take turns, however much each has brought. Work whose
+//! client has gone is not begun.
+
+use std::collections::{HashMap, VecDeque};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use api::{Error, Status};
+use parking_lot::{Condvar, Mutex};
+use tokio::sync::oneshot;
+
+use super::spawn;
+
+/// Pieces of work that one client may have waiting in a pool; more are refused.
+pub const MOST_WAITING: usize = 4096;
+
+/// How nice (0 to 19) these threads are to those that serve connections and write: a burst of long reads must not be
+/// felt in every put. Not more: on a busy machine those who wait for them would wait for everybody.
+const GIVES_WAY: i32 = 5;
+
+/// Who takes turns with whom.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Client {
+    /// An HTTP/2 connection, by its place in memory.
+    Connection(usize),
+    /// A connection of the gateway, by its other end; `None` where that has no address.
+    Gateway(Option<SocketAddr>),
+    Itself,
+}
+
+impl Client {
+    /// Whether answers go out as their client takes them, and not in another form made of the whole.
+    pub fn reads_frames(self) -> bool {
+        matches!(self, Client::Connection(_))
+    }
+}
+
+type Work = Box<dyn FnOnce() + Send>;
+
+#[derive(Default)]
+struct Queue {
+    waiting: HashMap<Client, VecDeque<Work>>,
+    /// Each client of `waiting` once; the first is next.
+    turns: VecDeque<Client>,
+    /// The second halves of work whose first is done: what lies between them should not pile up.
+    halves: VecDeque<Work>,
+    closed: bool,
+}
+
+impl Queue {
+    /// Whether there was room.
+    fn push(&mut self, client: Client, work: Work) -> bool {
+        let own = self.waiting.entry(client).or_default();
+        if own.len() >= MOST_WAITING {
+            return false;
+        }
+        if own.is_empty() {
+            self.turns.push_back(client);
+        }
+        own.push_back(work);
+        true
+    }
+
+    fn pop(&mut self) -> Option<Work> {
+        if let Some(half) = self.halves.pop_front() {
+            return Some(half);
+        }
+        let client = self.turns.pop_front()?;
+        let own = self.waiting.get_mut(&client)?;
+        let work = own.pop_front();
+        if own.is_empty() {
+            self.waiting.remove(&client);
+        } else {
+            self.turns.push_back(client);
+        }
+        work
+    }
+}
+
+#[derive(Default)]
+struct Shared {
+    queue: Mutex<Queue>,
+    wake: Condvar,
+}
+
+/// The threads exit when the last clone is dropped.
+#[derive(Clone)]
+pub struct Pool {
+    shared: Arc<Shared>,
+    _open: Arc<CloseOnDrop>,
+}
+
+struct CloseOnDrop(Arc<Shared>);
+
+impl Drop for CloseOnDrop {
+    fn drop(&mut self) {
+        self.0.queue.lock().closed = true;
+        self.0.wake.notify_all();
+    }
+}
+
+impl Pool {
+    /// Starts `threads` threads, called `name-N`. If they give way, then to all that a busy machine runs: not where
+    /// somebody waits for a moment's work.
+    pub fn start(name: &str, threads: usize, gives_way: bool) -> Pool {
+        let shared = Arc::new(Shared::default());
+        for number in 0..threads {
+            let shared = shared.clone();
+            spawn(&format!("{name}-{number}"), move || {
+                if gives_way {
+                    // Refused by no system that we know of; and if it is, the work is done all the same.
+                    let _ = rustix::process::setpriority_process(None, GIVES_WAY);
+                }
+                loop {
+                    let mut queue = shared.queue.lock();
+                    let Some(work) = queue.pop() else {
+                        if queue.closed {
+                            return;
+                        }
+                        shared.wake.wait(&mut queue);
+                        continue;
+                    };
+                    drop(queue);
+                    work();
+                }
+            });
+        }
+        let _open = Arc::new(CloseOnDrop(shared.clone()));
+        Pool { shared, _open }
+    }
+
+    /// Does the rest of something that [`Pool::run`] has begun, as soon as a thread is free.
+    pub async fn finish(&self, work: impl FnOnce() + Send + 'static) -> Result<(), Status> {
+        let (sender, done) = oneshot::channel();
+        let work = move || {
+            work();
+            let _ = sender.send(());
+        };
+        self.shared.queue.lock().halves.push_back(Box::new(work));
+        self.shared.wake.notify_one();
+        done.await.map_err(|_| Error::Stopped.into())
+    }
+
+    /// Has the work done when the client's turn comes.
+    ///
+    /// # Errors
+    /// `etcdserver: too many requests` when too much of this client's waits already.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        client: Client,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let (sender, done) = oneshot::channel();
+        let work = move || {
+            if !sender.is_closed() {
+                let _ = sender.send(work());
+            }
+        };
+        if !self.shared.queue.lock().push(client, Box::new(work)) {
+            return Err(Error::RequestTooManyRequests.into());
+        }
+        self.shared.wake.notify_one();
+        done.await.map_err(|_| Error::Stopped.into())
+    }
+}
+
+/// Threads for what the handlers must not do themselves: the connections of a network thread would wait for it.
+#[derive(Clone)]
+pub struct Pools {
+    /// Reads that visit or bring much, piece by piece.
+    pub reads: Pool,
+    /// Reads that visit more keys than a page has.
+    pub exports: Pool,
+    /// What goes through all data at once.
+    pub scans: Pool,
+    /// Passwords, which take long to hash on purpose.
+    pub passwords: Pool,
+}
+
+impl Pools {
+    pub fn start() -> Pools {
+        let cores = host::workers();
+        Pools {
+            reads: Pool::start("read", cores.max(2), true),
+            exports: Pool::start("export", cores.div_ceil(2).max(2), true),
+            scans: Pool::start("scan", 1, true),
+            // Half of the cores at most is all the care that others need.
+            passwords: Pool::start("password", cores.div_ceil(2), false),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::task::{Context, Poll, Waker};
+
+    use super::*;
+
+    const LIMIT: std::time::Duration = std::time::Duration::from_secs(60);
+
+    fn poll<T>(future: &mut std::pin::Pin<Box<impl Future<Output = T>>>) -> Poll<T> {
+        future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+    }
+
+    /// One client brings much, another a little later: they take turns. What nobody waits for any more is left out.
+    #[test]
+    fn clients_take_turns() {
+        let pool = Pool::start("test", 1, false);
+        let (open, gate) = mpsc::channel::<()>();
+        let (note, notes) = mpsc::channel();
+        let mut first = Box::pin(pool.run(Client::Itself, move || gate.recv()));
+        assert!(poll(&mut first).is_pending());
+        let ask = |client: usize, number: usize| {
+            let note = note.clone();
+            let mut asked = Box::pin(pool.run(Client::Connection(client), move || note.send((client, number))));
+            assert!(poll(&mut asked).is_pending());
+            asked
+        };
+        let mut greedy: Vec<_> = (0..5).map(|number| ask(1, number)).collect();
+        let modest: Vec<_> = (0..2).map(|number| ask(2, number)).collect();
+        drop(greedy.remove(1));
+        open.send(()).unwrap();
+        let order: Vec<_> = (0..6).map(|_| notes.recv_timeout(LIMIT).unwrap()).collect();
+        assert_eq!(order, [(1, 0), (2, 0), (2, 1), (1, 2), (1, 3), (1, 4)]);
+        drop((greedy, modest));
+    }
+
+    #[test]
+    fn what_is_begun_is_finished_first() {
+        let pool = Pool::start("test", 1, false);
+        let (open, gate) = mpsc::channel::<()>();
+        let (note, notes) = mpsc::channel();
+        let told = |what| {
+            let note = note.clone();
+            move || note.send(what).expect("the test ended")
+        };
+        let mut first = Box::pin(pool.run(Client::Itself, move || gate.recv()));
+        let mut next = Box::pin(pool.run(Client::Itself, told("next")));
+        let mut rest = Box::pin(pool.finish(told("rest")));
+        assert!(poll(&mut first).is_pending() && poll(&mut next).is_pending() && poll(&mut rest).is_pending());
+        open.send(()).unwrap();
+        assert_eq!([(); 2].map(|()| notes.recv_timeout(LIMIT).unwrap()), ["rest", "next"]);
+    }
+
+    #[test]
+    fn too_much_of_one_client_is_refused() {
+        let pool = Pool::start("test", 0, false);
+        let mut waiting: Vec<_> = (0..MOST_WAITING)
+            .map(|_| Box::pin(pool.run(Client::Connection(1), || ())))
+            .collect();
+        assert!(waiting.iter_mut().all(|work| poll(work).is_pending()));
+        let refused = Poll::Ready(Err(Status::from(Error::RequestTooManyRequests)));
+        assert_eq!(poll(&mut Box::pin(pool.run(Client::Connection(1), || ()))), refused);
+        assert!(poll(&mut Box::pin(pool.run(Client::Connection(2), || ()))).is_pending());
+    }
+}

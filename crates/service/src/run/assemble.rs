@@ -1,0 +1,154 @@
+//! The second chapter: the member's parts are put together. Nothing moves yet.
+
+use std::sync::Arc;
+
+use api::MemberId;
+use config::Config;
+use config::startup::Prepared;
+use member::bootstrap::{self, Note, OpenError};
+use member::cluster::Cluster;
+use member::handles::Handles;
+use member::replicate::Replicator;
+use telemetry::log::{self, field};
+use tokio::sync::Notify;
+use world::DynDisk;
+use world::os::OsClock;
+
+use super::RunError;
+use super::open::Opened;
+use crate::auth::Proofs;
+use crate::node::Node;
+use crate::peers::Peers;
+use crate::peers::removal::RemovalMonitor;
+use crate::peers::transport::{MemberHost, PeerTransport};
+use crate::report::{self, facts};
+use crate::threads::{Machines, Queues, Settings};
+
+/// A member that is ready to work.
+pub struct Assembled {
+    pub prepared: Prepared,
+    pub node: Arc<Node>,
+    pub transport: PeerTransport,
+    pub removal: Arc<RemovalMonitor>,
+    /// Tells this process from others that have the same data.
+    pub life: u64,
+    pub machines: Machines,
+    pub queues: Queues,
+    pub settings: Settings,
+}
+
+/// Makes the node and all that its threads need. The transport talks with all members that are known before the log is
+/// gone through.
+pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
+    let Opened {
+        prepared,
+        disk,
+        clock,
+        peers,
+        member: mut opened,
+    } = opened;
+    let config = &prepared.config;
+    let initial_peers = std::mem::take(&mut opened.initial_peers);
+    let queues = Queues::new();
+    let (node, machines) = take_apart(opened, config, clock, peers, &queues)?;
+    report::register(node.metrics(), &node, &config.feature_gates);
+    facts::tell_known(&node, &node.cluster().members());
+    let settings = settings(config, disk);
+    let removal = Arc::new(RemovalMonitor::default());
+    let host = MemberHost {
+        node: node.clone(),
+        disk: settings.disk.clone(),
+        snap_dir: settings.snap_dir.clone(),
+        removal: removal.clone(),
+        arrived: Notify::new(),
+    };
+    let life = node.ids().next();
+    let transport = PeerTransport::start(host, config, life);
+    let transport = transport.map_err(|error| RunError::Peers(error.to_string()))?;
+    let known = initial_peers.into_iter().chain(node.cluster().members());
+    for member in known.filter(|member| member.id() != node.member_id()) {
+        let added = transport.raft().add_peer(member.id(), &member.peer_urls);
+        added.map_err(|error| RunError::Peers(error.to_string()))?;
+    }
+    Ok(Assembled {
+        prepared,
+        node,
+        transport,
+        removal,
+        life,
+        machines,
+        queues,
+        settings,
+    })
+}
+
+/// What was opened, as the node that all share and the machines that have a thread each.
+fn take_apart(
+    opened: bootstrap::Opened,
+    config: &Config,
+    clock: OsClock,
+    peers: Peers,
+    queues: &Queues,
+) -> Result<(Arc<Node>, Machines), RunError> {
+    let proofs = Proofs::new(config)?;
+    let state = Handles::of(&opened);
+    let mut replicator = Replicator::new(opened.start, opened.progress.clone()).map_err(OpenError::from)?;
+    replicator.set_write_budget(host::memory_budget(member::limits::WRITE_BUDGET_BYTES));
+    http2::set_response_budget(host::memory_budget(http2::SHELF_BYTES as u64) as usize);
+    tell(&opened.notes);
+    tell_start(opened.member_id, &opened.cluster);
+    let machines = Machines {
+        replicator,
+        applier: opened.applier,
+        duties: opened.duties,
+        wal: opened.wal,
+        committer: opened.committer,
+        unfinished_compaction: opened.unfinished_compaction,
+    };
+    let node = Node::new(state, config, proofs, clock, peers, queues);
+    Ok((Arc::new(node), machines))
+}
+
+fn tell_start(id: MemberId, cluster: &Cluster) {
+    let version = cluster.version().map_or("to_be_decided".to_owned(), facts::minor);
+    log::info(
+        "starting etcd server",
+        &[
+            field("local-member-id", id.to_string()),
+            field("cluster-id", cluster.cluster_id().to_string()),
+            field("local-server-version", api::SERVER_VERSION),
+            field("cluster-version", version),
+        ],
+    );
+}
+
+/// What was found in the data directory, and done about it.
+fn tell(notes: &[Note]) {
+    for note in notes {
+        log::info(&note.to_string(), &[]);
+        if let Note::ForcedNewCluster { .. } = note {
+            log::warn(
+                "this member is now a cluster of its own: restart it without --force-new-cluster from now on. Never \
+                 start the other members with their old data directories; move those aside. Then, one member at a \
+                 time, add it again (etcdctl member add) and start it with an empty data directory and \
+                 --initial-cluster-state=existing",
+                &[],
+            );
+        }
+    }
+}
+
+fn settings(config: &Config, disk: DynDisk) -> Settings {
+    Settings {
+        disk,
+        wal_dir: config.wal_dir_path(),
+        snap_dir: config.snap_dir(),
+        max_wals: config.max_wals as usize,
+        max_snapshots: config.max_snapshots as usize,
+        backup: (!config.backup_to.is_empty()).then(Arc::default),
+        tick: config.heartbeat(),
+        batch_interval: config.batch_interval(),
+        compaction_pause: config.compaction_sleep(),
+        auto_defrag: config.auto_defrag,
+    }
+}

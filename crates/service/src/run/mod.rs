@@ -1,0 +1,113 @@
+//! A member from start to stop, told by [`live`]: its data directory is opened, its parts are put together, the others
+//! hear of it, it serves once it knows all that is committed, and it leaves in order.
+
+mod assemble;
+mod doors;
+mod open;
+mod work;
+
+use std::io;
+use std::pin::pin;
+
+use config::discovery::DiscoveryError;
+use config::startup::{Prepared, Refusal};
+use member::bootstrap::OpenError;
+use telemetry::log;
+
+use crate::peers::join;
+use doors::Doors;
+use open::Sockets;
+use work::Working;
+
+/// Why a member did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum RunError {
+    #[error("{0}")]
+    Open(#[from] OpenError),
+    #[error("{0}")]
+    Listen(String),
+    #[error("{0}")]
+    Refused(#[from] Refusal),
+    #[error("{0}")]
+    Discovery(#[from] DiscoveryError),
+    #[error("{0}")]
+    Join(#[from] join::JoinError),
+    #[error("{0}")]
+    Peers(String),
+    /// This member's data is not that of the others.
+    #[error("{0}")]
+    Corrupt(String),
+    #[error("--memory-mlock: cannot lock memory: {0}; raise the limit (ulimit -l) or grant CAP_IPC_LOCK")]
+    Memory(io::Error),
+    #[error("{0}")]
+    Backup(String),
+    #[error("the file descriptor limit ({0}) is too low; raise it above {min} (ulimit -n)", min = host::RESERVED_FILES)]
+    FileLimit(u64),
+    #[error("{0}")]
+    System(#[from] io::Error),
+}
+
+/// How far a member has come.
+#[derive(Debug)]
+pub enum Stage {
+    /// All its addresses are bound.
+    Listening,
+    /// It serves clients.
+    Ready,
+    /// It has failed to start, was told to stop, or was removed from the cluster. Its data is on disk.
+    Stopped(Result<(), RunError>),
+}
+
+/// Runs a member on this thread until `stop` completes. Its other threads may still be exiting when this returns.
+pub fn run_until(prepared: &Prepared, stop: impl Future<Output = ()>, mut report: impl FnMut(Stage)) {
+    match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => {
+            let result = runtime.block_on(live(prepared, stop, &mut report));
+            // Before the runtime is dropped, which waits for its blocking tasks.
+            report(Stage::Stopped(result));
+        }
+        Err(error) => report(Stage::Stopped(Err(error.into()))),
+    }
+}
+
+async fn live(
+    prepared: &Prepared,
+    stop: impl Future<Output = ()>,
+    report: &mut impl FnMut(Stage),
+) -> Result<(), RunError> {
+    let mut stop = pin!(stop);
+    // Sockets first: a second member on the same addresses must not touch a data directory.
+    let sockets = Sockets::open(&prepared.config)?;
+    report(Stage::Listening);
+    if prepared.config.memory_mlock {
+        host::lock_memory().map_err(RunError::Memory)?;
+    }
+    log::info("starting an etcd server", &config::describe(prepared));
+    let opened = tokio::select! {
+        opened = open::open(prepared) => opened?,
+        // The other members may never come, and another process may hold the database for ever.
+        () = &mut stop => return Ok(()),
+    };
+    let places = open::places_for_connections()?;
+    let assembled = assemble::assemble(opened)?;
+    let member = Working::begin(assembled, sockets.peers, &places).await?;
+    let doors = Doors::new(&member, places)?;
+    // Monitoring has to see a member that waits for a quorum, too.
+    doors.serve_metrics(sockets.metrics);
+    tokio::select! {
+        () = member.is_ready() => {}
+        () = &mut stop => return Ok(()),
+        () = member.removed() => return Ok(()),
+    }
+    member.defragment_first().await;
+    log::info("ready to serve client requests", &[]);
+    doors.serve_clients(sockets.clients, sockets.http_clients);
+    report(Stage::Ready);
+    tokio::select! {
+        // Clients are still served meanwhile, so they hardly notice.
+        () = stop => member.node.hand_leadership_over().await,
+        () = member.removed() => member.drain_after_removal().await,
+    }
+    member.leave(doors).await;
+    Ok(())
+}

@@ -1,0 +1,194 @@
+//! The first chapter of a member's life: its sockets, the others, its data directory.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use compat::url::Url;
+use config::Config;
+use config::discovery;
+use config::startup::Prepared;
+use member::bootstrap::{self, ExistingCluster, OpenError};
+use net::accept::{Listener, Places};
+use telemetry::log::{self, field};
+use world::os::{OsClock, OsDisk};
+use world::{Clock, DynDisk};
+
+use super::RunError;
+use crate::peers::{Dialler, Peers, beside, join};
+use crate::upkeep::corruption;
+
+/// Listeners, each with the URL that it is for.
+pub type Listeners = Vec<(Url, Listener)>;
+
+/// All that a member listens on. Who connects waits until somebody accepts.
+pub struct Sockets {
+    pub peers: Listeners,
+    pub clients: Listeners,
+    /// Clients that speak no gRPC.
+    pub http_clients: Listeners,
+    pub metrics: Listeners,
+}
+
+impl Sockets {
+    pub fn open(config: &Config) -> Result<Sockets, RunError> {
+        Ok(Sockets {
+            peers: listeners(&config.listen_peer_urls, config)?,
+            clients: listeners(&config.listen_client_urls, config)?,
+            http_clients: listeners(&config.listen_client_http_urls, config)?,
+            metrics: listeners(&config.listen_metrics_urls, config)?,
+        })
+    }
+}
+
+/// One for each address, however many URLs name it.
+fn listeners(urls: &[Url], config: &Config) -> Result<Listeners, RunError> {
+    let all = || {
+        let clients = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
+        clients.chain(&config.listen_peer_urls).chain(&config.listen_metrics_urls)
+    };
+    let is_first = |(at, url): &(usize, &Url)| urls[..*at].iter().all(|earlier| earlier.address() != url.address());
+    urls.iter()
+        .enumerate()
+        .filter(is_first)
+        .map(|(_, url)| {
+            let listener = Listener::open(url, config.socket_reuse_port, all());
+            Ok((url.clone(), listener.map_err(RunError::Listen)?))
+        })
+        .collect()
+}
+
+/// How many connections there may be.
+pub fn places_for_connections() -> Result<Places, RunError> {
+    log::info(
+        "sized for this host",
+        &[
+            field("workers", host::workers()),
+            field("reserved-file-descriptors", host::reserved_files()),
+            field("cgroup-memory-limit-bytes", host::memory_limit().unwrap_or(0)),
+            field("write-queue-bytes", host::memory_budget(member::limits::WRITE_BUDGET_BYTES)),
+        ],
+    );
+    host::connection_limit().map(Places::new).map_err(RunError::FileLimit)
+}
+
+/// What a member knows once its data directory is open.
+pub struct Opened {
+    /// With the cluster that was discovered, if it was to be.
+    pub prepared: Prepared,
+    pub disk: DynDisk,
+    pub clock: OsClock,
+    pub peers: Peers,
+    pub member: bootstrap::Opened,
+}
+
+/// Finds the others, if they are to be found, and opens the data directory.
+pub async fn open(prepared: &Prepared) -> Result<Opened, RunError> {
+    let prepared = discovery::join(prepared).await?.unwrap_or_else(|| prepared.clone());
+    let config = &prepared.config;
+    let clock = OsClock::default();
+    let disk: DynDisk = if config.unsafe_no_fsync {
+        Arc::new(OsDisk::without_sync())
+    } else {
+        Arc::new(OsDisk::default())
+    };
+    let (tls_of_peers, trust) = prepared.tls.dialling.clone();
+    let peers = Peers::new(Dialler::new(tls_of_peers, trust).from_address(config.member_local_address()));
+    let existing = if prepared.member_initialized {
+        None
+    } else {
+        join::ask(config, &prepared.initial_cluster, &peers).await?
+    };
+    let member = open_directory(&disk, &prepared, existing, &clock, &peers).await?;
+    if prepared.member_initialized && config.feature_gates.is_on("InitialCorruptCheck") {
+        let checked = corruption::check_before_start(&peers, &member.cluster, &member.store, config.request_timeout());
+        checked.await.map_err(RunError::Corrupt)?;
+    }
+    Ok(Opened {
+        prepared,
+        disk,
+        clock,
+        peers,
+        member,
+    })
+}
+
+/// Waits, as etcd does, while another process holds the database.
+async fn open_directory(
+    disk: &DynDisk,
+    prepared: &Prepared,
+    existing: Option<ExistingCluster>,
+    clock: &OsClock,
+    peers: &Peers,
+) -> Result<bootstrap::Opened, RunError> {
+    const POLL: Duration = Duration::from_millis(50);
+    /// A member that is started again may have to wait for itself to end.
+    const NOTICE: Duration = Duration::from_secs(1);
+    let unix_ms = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |since| since.as_millis() as u64);
+    let mut noticed = false;
+    let mut config = member_config(prepared, existing);
+    loop {
+        match bootstrap::open(disk, &config, clock.now(), unix_ms) {
+            Err(OpenError::DatabaseLocked(path)) => {
+                if !noticed && clock.now() > NOTICE {
+                    noticed = true;
+                    let holder = world::os::holder(&path).unwrap_or_default();
+                    log::warn(
+                        "db file is flocked by another process, or taking too long",
+                        &[field("path", path.display().to_string()), field("holder", holder)],
+                    );
+                }
+                tokio::time::sleep(POLL).await;
+            }
+            Err(OpenError::Others(cluster, others)) => {
+                // Long enough for those that have just lost this member to elect another leader.
+                let limit = Duration::from_secs(1) + 3 * prepared.config.election();
+                let given_up = beside::check_given_up(peers, cluster, &others, limit).await;
+                given_up.map_err(RunError::Peers)?;
+                config.others_given_up = true;
+            }
+            other => return Ok(other?),
+        }
+    }
+}
+
+fn member_config(prepared: &Prepared, existing: Option<ExistingCluster>) -> bootstrap::Config {
+    let config = &prepared.config;
+    let members = prepared.initial_cluster.members().iter();
+    let initial_cluster = members
+        .flat_map(|(name, urls)| urls.iter().map(|url| (name.clone(), url.to_string())))
+        .collect();
+    let texts = |urls: &[Url]| urls.iter().map(Url::to_string).collect();
+    bootstrap::Config {
+        name: config.name.clone(),
+        data_dir: config.data_dir_path(),
+        wal_dir: (!config.wal_dir.is_empty()).then(|| config.wal_dir_path()),
+        peer_urls: texts(&config.initial_advertise_peer_urls),
+        client_urls: texts(&config.advertise_client_urls),
+        initial_cluster,
+        initial_cluster_token: config.initial_cluster_token.clone(),
+        join_existing: config.initial_cluster_state == "existing",
+        existing,
+        force_new_cluster: config.force_new_cluster,
+        others_given_up: config.is_repeated("force-new-cluster"),
+        tick: config.heartbeat(),
+        election_ticks: config.election_ticks() as u32,
+        pre_vote: config.pre_vote,
+        catch_up_entries: config.catchup_entries(),
+        raft_log: bootstrap::RaftLog(Arc::new(log::RaftLines)),
+        snapshot_count: config.entries_per_snapshot(),
+        snapshot_bytes: host::memory_budget(member::limits::SNAPSHOT_BYTES),
+        max_snapshots: config.max_snapshots as usize,
+        max_wals: config.max_wals as usize,
+        quota_backend_bytes: config.quota_backend_bytes,
+        backend_batch_limit: config.batch_limit(),
+        compaction_batch_limit: config.compaction_batch(),
+        max_learners: config.max_learners as usize,
+        max_request_bytes: config.max_request_bytes as usize,
+        wal_options: wal::Options::default(),
+        lease_checkpoint: config.feature_gates.is_on("LeaseCheckpoint"),
+        lease_checkpoint_persist: config.feature_gates.is_on("LeaseCheckpointPersist"),
+        auth_token_ttl: config.token_ttl(),
+    }
+}

@@ -1,0 +1,208 @@
+//! The apply thread: runs `member::driver::ApplyStage`, and carries out its effects.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use api::MemberId;
+use api::pb::raftpb::Snapshot;
+use crossbeam_channel::Sender;
+use member::apply::{Applier, ApplyError, ApplyOutcome, is_short};
+use member::driver::{ApplyCommand, ApplyEffect, ApplyStage};
+use member::duties::Duties;
+use member::replicate::Input;
+use member::snapshot::Incoming;
+use telemetry::log::{self, field};
+use tokio::sync::{oneshot, watch};
+
+use super::compact::Upcoming;
+use super::fatal;
+use crate::node::Node;
+use crate::queues::{CommitCommand, Machine, RaftCommand, Wakeups};
+use crate::report::facts;
+
+/// Entries that are applied in place; more of them are a load, and loads have a thread of their own.
+const SHORT_ENTRIES: usize = 4;
+
+/// Whether these commands are over in no time.
+fn all_short(commands: &[ApplyCommand]) -> bool {
+    let mut count = 0;
+    commands.iter().all(|command| match command {
+        ApplyCommand::Entries(entries) => {
+            count += entries.len();
+            count <= SHORT_ENTRIES && entries.iter().all(is_short)
+        }
+        ApplyCommand::Reads(..) => true,
+        ApplyCommand::Install(_) | ApplyCommand::Full(_) | ApplyCommand::Duty => false,
+    })
+}
+
+/// Takes a `step` of the replicator, and applies what it has committed right here if that is short: this thread is awake,
+/// and to wake another would cost more.
+pub(crate) fn apply_at_once(node: &Node, step: impl FnOnce()) {
+    // The applier may have to wait for the committer then: not here.
+    let applier = if node.is_database_behind() { None } else { node.apply().claim() };
+    step();
+    if let Some(applier) = applier {
+        applier.drive_if(all_short);
+    }
+}
+
+pub(super) struct ApplyMachine {
+    pub applier: Applier,
+    pub duties: Duties,
+    pub outcome: ApplyOutcome,
+    pub outputs: Outputs,
+}
+
+/// Where the effects go.
+pub(super) struct Outputs {
+    pub node: Arc<Node>,
+    pub commit: Sender<CommitCommand>,
+    pub compact: Arc<Upcoming>,
+    /// Wakes the thread that sends events to many watchers.
+    pub watch: Sender<()>,
+    pub ready: watch::Sender<bool>,
+    pub wakeups: Wakeups,
+    /// Disconnects when the applier has stopped.
+    pub _running: Sender<()>,
+}
+
+impl Machine for ApplyMachine {
+    type Command = ApplyCommand;
+
+    fn take(&mut self, commands: &mut Vec<ApplyCommand>) {
+        for command in commands.drain(..) {
+            if matches!(command, ApplyCommand::Entries(_)) {
+                self.outputs.wait_for_committer();
+            }
+            match command {
+                ApplyCommand::Install(snapshot) => self.install(snapshot),
+                command => self.run(command).unwrap_or_else(|error| fatal("failed to apply", &error)),
+            }
+        }
+    }
+}
+
+impl ApplyMachine {
+    fn run(&mut self, command: ApplyCommand) -> Result<(), ApplyError> {
+        let node = self.outputs.node.clone();
+        let mut stage = ApplyStage {
+            applier: &mut self.applier,
+            duties: &mut self.duties,
+            progress: node.progress(),
+            outcome: &mut self.outcome,
+        };
+        stage.run(command, &|| node.now(), &mut |effect| self.outputs.carry_out(effect))?;
+        // Any command that waits there commits, too.
+        if node.backend().should_commit() && self.outputs.commit.is_empty() {
+            let _ = self.outputs.commit.send(CommitCommand::Full);
+        }
+        Ok(())
+    }
+
+    fn install(&mut self, snapshot: Snapshot) {
+        let (node, incoming, begun) = (self.outputs.node.clone(), Incoming::new(snapshot.clone()), Instant::now());
+        let fields = [
+            field("current-snapshot-index", node.progress().snapshot_index()),
+            field("current-applied-index", node.progress().applied().0),
+            field("incoming-leader-snapshot-index", incoming.index().0),
+            field("incoming-leader-snapshot-term", incoming.term().0),
+        ];
+        log::info("applying snapshot", &fields);
+        node.metrics().server_snapshot_apply_in_progress_total.set(1);
+        world::fail::point("applyBeforeOpenSnapshot");
+        if let Err(error) = self.run(ApplyCommand::Install(snapshot)) {
+            fatal("failed to apply a received snapshot", &error);
+        }
+        node.metrics().server_snapshot_apply_in_progress_total.set(0);
+        log::info("applied snapshot", &[&fields[..], &[field("took", begun.elapsed())]].concat());
+    }
+}
+
+impl Outputs {
+    /// Waits while more is on its way to the file than memory should hold. Committed entries then queue up before the
+    /// applier, and writes are shed.
+    fn wait_for_committer(&self) {
+        while self.node.is_database_behind() {
+            let (done, committed) = oneshot::channel();
+            if self.commit.send(CommitCommand::Commit(done)).is_err() || committed.blocking_recv().is_err() {
+                return;
+            }
+        }
+    }
+
+    fn carry_out(&mut self, effect: ApplyEffect) {
+        let node = &self.node;
+        match effect {
+            ApplyEffect::Report(fact) => facts::tell(node, &fact),
+            ApplyEffect::SnapshotOpened => log::info("applySnapshot: opened snapshot backend", &[]),
+            ApplyEffect::Restored => self.update_all_peers(),
+            ApplyEffect::MemberChanged(id) => self.update_peer(id),
+            // `Notify` follows, and steps the replicator after the callers are woken.
+            ApplyEffect::Replicate(input @ Input::Applied(..)) => node.raft().enqueue(RaftCommand::Input(input)),
+            ApplyEffect::Replicate(input) => node.raft().execute(RaftCommand::Input(input)),
+            ApplyEffect::Answer(answer) => {
+                if let Some(waiter) = node.take_proposer(answer.id) {
+                    self.wakeups.answer(waiter, answer.result);
+                }
+            }
+            ApplyEffect::Notify => {
+                self.wakeups.flush();
+                let hub = node.store().watch_hub();
+                if hub.is_wide() {
+                    // If it is full, a wakeup is pending.
+                    let _ = self.watch.try_send(());
+                } else {
+                    hub.pump();
+                }
+                node.raft().flush();
+            }
+            ApplyEffect::ReleaseReads(_, reads) => node.release_reads(reads, &mut self.wakeups),
+            ApplyEffect::Compact(job) => {
+                node.begin_compaction();
+                self.compact.add(job);
+            }
+            ApplyEffect::SaveSnapshot(snapshot) => drop(self.commit.send(CommitCommand::Snapshot(snapshot))),
+            ApplyEffect::Removed => {
+                log::warn("this member was removed from the cluster: stopping", &[]);
+                node.mark_removed();
+            }
+            ApplyEffect::Ready if *self.ready.borrow() => {}
+            ApplyEffect::Ready => {
+                facts::tell_published(node);
+                self.ready.send_replace(true);
+            }
+        }
+    }
+
+    fn update_all_peers(&self) {
+        let Some(transport) = self.node.transport() else { return };
+        let members = self.node.cluster().members();
+        let ids = transport.peers().into_iter().chain(members.iter().map(|member| member.id()));
+        ids.for_each(|id| self.update_peer(id));
+        facts::tell_known(&self.node, &members);
+    }
+
+    /// Connects to a member from now on, at its new URLs, or no longer.
+    fn update_peer(&self, id: MemberId) {
+        let Some(transport) = self.node.transport().filter(|_| id != self.node.member_id()) else {
+            return;
+        };
+        let followed = match self.node.cluster().member(id) {
+            Some(member) => transport
+                .add_peer(id, &member.peer_urls)
+                .and_then(|()| transport.update_peer(id, &member.peer_urls)),
+            None => {
+                transport.remove_peer(id);
+                Ok(())
+            }
+        };
+        if let Err(error) = followed {
+            // As every member has it: whoever proposed it must have checked it.
+            log::error(
+                "a member's peer URLs can't be used",
+                &[field("member-id", id.to_string()), field("error", error.to_string())],
+            );
+        }
+    }
+}

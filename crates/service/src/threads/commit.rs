@@ -1,0 +1,207 @@
+//! The thread that owns the database file: commits batches behind the apply, gives space back, saves disk snapshots.
+//!
+//! A failed write or sync ends the process: nothing is retried.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use api::MemberId;
+use api::pb::raftpb::Message;
+use bytes::Bytes;
+use compat::sizes;
+use crossbeam_channel::{Receiver, RecvTimeoutError};
+use member::maintenance::defrag::AutoDefrag;
+use member::replicate::Input;
+use member::snapshot::{DiskSnapshot, Outgoing};
+use telemetry::log::{self, Field, display, field};
+
+use super::times::{CommitTimes, SnapshotTimes};
+use super::{Settings, fatal};
+use crate::node::Node;
+use crate::queues::{CommitCommand, RaftCommand, spawn};
+
+pub(super) struct CommitThread {
+    pub(super) node: Arc<Node>,
+    pub(super) committer: backend::Committer,
+    pub(super) settings: Settings,
+    /// Where the database is.
+    pub(super) database: PathBuf,
+    /// `None` with `--auto-defrag=false`.
+    pub(super) auto_defrag: Option<AutoDefrag>,
+}
+
+/// Pages that one step of giving space back moves: some milliseconds of work between two commits.
+const RECLAIM_PAGES: usize = 512;
+
+/// How long giving space back waits for readers that hold on to pages.
+const READERS_PATIENCE: Duration = Duration::from_millis(500);
+
+/// Pieces in which an image is handed to the transport, which holds a few of them.
+const IMAGE_CHUNK: usize = 128 << 10;
+
+/// How large the database file is, and how much of it is in use.
+pub(super) fn db_sizes(node: &Node) -> [Field<'static>; 4] {
+    let (size, used) = (node.backend().size(), node.backend().size_in_use());
+    [
+        field("current-db-size-bytes", size),
+        field("current-db-size", sizes::text(size)),
+        field("current-db-size-in-use-bytes", used),
+        field("current-db-size-in-use", sizes::text(used)),
+    ]
+}
+
+impl CommitThread {
+    pub(super) fn run(mut self, commands: &Receiver<CommitCommand>) {
+        let mut next = Instant::now() + self.settings.batch_interval;
+        loop {
+            let until_defrag = self
+                .auto_defrag
+                .as_ref()
+                .map(|defrag| defrag.due_at().saturating_sub(self.node.now()));
+            let timeout = next.saturating_duration_since(Instant::now());
+            match commands.recv_timeout(timeout.min(until_defrag.unwrap_or(timeout))) {
+                Ok(CommitCommand::Commit(done)) => {
+                    self.commit();
+                    let _ = done.send(());
+                }
+                Ok(CommitCommand::Full) => {
+                    // Several such calls may have queued up for the same operations.
+                    if self.node.backend().should_commit() {
+                        self.commit();
+                    }
+                }
+                Ok(CommitCommand::Defragment(done)) => {
+                    self.defragment();
+                    let _ = done.send(());
+                }
+                Ok(CommitCommand::Snapshot(snapshot)) => self.snapshot(&snapshot),
+                Ok(CommitCommand::SendSnapshot(message)) => self.send_snapshot(*message),
+                Ok(CommitCommand::Close(done)) => {
+                    self.commit();
+                    let _ = done.send(());
+                    return;
+                }
+                Err(RecvTimeoutError::Timeout) if Instant::now() >= next => self.commit(),
+                // Woken for what follows.
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+            if Instant::now() >= next {
+                next = Instant::now() + self.settings.batch_interval;
+            }
+            self.defragment_if_due();
+        }
+    }
+
+    /// Takes the snapshot of a commit made for it, and has it sent; this thread goes on at once.
+    fn send_snapshot(&mut self, mut message: Message) {
+        self.commit();
+        let to = MemberId(message.to.unwrap_or(0));
+        let failed = |reason: &dyn std::fmt::Display| {
+            let fields = [field("remote-peer-id", to.to_string()), field("error", reason.to_string())];
+            log::warn("failed to send database snapshot", &fields);
+            self.node.raft().send(RaftCommand::Input(Input::SnapshotSent(to, false)));
+        };
+        let outgoing = match Outgoing::take(self.node.backend()) {
+            Ok(outgoing) if outgoing.is_for(to) => outgoing,
+            // Raft drops a snapshot that does not know its receiver: it was removed, or is not added here yet.
+            Ok(_) => return failed(&"the receiver is not in the membership of the snapshot"),
+            Err(error) => return failed(&error),
+        };
+        let Some(transport) = self.node.transport() else {
+            return failed(&"the transport is not there yet");
+        };
+        message.snapshot = Some(outgoing.snapshot().clone());
+        let (writer, image) = peer::image(outgoing.image_size());
+        transport.send_snapshot(message, image);
+        spawn("send-snapshot", move || {
+            let written = outgoing.write_image(&mut |bytes| {
+                let mut chunks = bytes.chunks(IMAGE_CHUNK);
+                chunks.try_for_each(|chunk| writer.blocking_write(Bytes::copy_from_slice(chunk)))
+            });
+            // Cut short, it is not taken for whole; the transport says so to raft.
+            if let Err(error) = written {
+                log::warn("a database snapshot was not sent to its end", &[field("error", error.to_string())]);
+            }
+        });
+    }
+
+    pub(super) fn commit(&mut self) {
+        if self.node.backend().pending_ops() == 0
+            && self.node.backend().committed_index() == self.node.backend().consistent_index()
+        {
+            return;
+        }
+        let mut times = CommitTimes::begin();
+        let commit = || self.committer.commit_telling(&mut |stage| times.at(Some(stage)));
+        if let Err(error) = self.node.committer().monitor(self.node.backend().pending_bytes(), commit) {
+            fatal("failed to commit the database", &error);
+        }
+        times.end(self.node.metrics(), &self.database);
+    }
+
+    fn defragment(&mut self) {
+        let begun = Instant::now();
+        let backend = self.node.backend();
+        let (before, used_before) = (backend.size(), backend.size_in_use());
+        log::info(
+            "defragmenting",
+            &[&[display("path", &self.database.display())], &db_sizes(&self.node)[..]].concat(),
+        );
+        self.node.metrics().disk_defrag_inflight.set(1);
+        world::fail::point("defragBeforeCopy");
+        // What was deleted a moment ago is free only in the file.
+        self.commit();
+        let mut pause = Duration::from_millis(5);
+        loop {
+            match self.node.committer().monitor(0, || self.committer.reclaim(RECLAIM_PAGES)) {
+                // Most readers are gone in a moment, and whoever defragments wants the space now.
+                Ok(step) if step.held && begun.elapsed() < READERS_PATIENCE => {
+                    std::thread::sleep(pause);
+                    pause *= 2;
+                }
+                Ok(step) if step.done => break,
+                Ok(_) => {}
+                Err(error) => fatal("failed to defragment the database", &error),
+            }
+            // Writers go on meanwhile: what they hand over must not pile up.
+            if self.node.backend().pending_ops() > 0 {
+                self.commit();
+            }
+        }
+        self.node.metrics().disk_defrag_inflight.set(0);
+        self.node
+            .metrics()
+            .disk_backend_defrag_duration_seconds
+            .observe_duration(begun.elapsed());
+        let backend = self.node.backend();
+        let (after, used) = (backend.size(), backend.size_in_use());
+        log::info(
+            "finished defragmenting directory",
+            &[
+                display("path", &self.database.display()),
+                field("current-db-size-bytes-diff", after as i64 - before as i64),
+                field("current-db-size-bytes", after),
+                field("current-db-size", sizes::text(after)),
+                field("current-db-size-in-use-bytes-diff", used as i64 - used_before as i64),
+                field("current-db-size-in-use-bytes", used),
+                field("current-db-size-in-use", sizes::text(used)),
+                field("took", begun.elapsed()),
+            ],
+        );
+    }
+
+    fn snapshot(&mut self, snapshot: &DiskSnapshot) {
+        self.commit();
+        let mut times = SnapshotTimes::begin(self.node.metrics(), &self.settings.snap_dir);
+        let write = || snapshot.write_file(&self.settings.disk, &self.settings.snap_dir, &mut |done| times.done(done));
+        if let Err(error) = self.node.committer().monitor(0, write) {
+            fatal("failed to save a snapshot", &error);
+        }
+        log::info("saved snapshot to disk", &[field("snapshot-index", snapshot.index().0)]);
+        self.node
+            .raft()
+            .execute(RaftCommand::Input(Input::SnapshotSaved(snapshot.record())));
+    }
+}

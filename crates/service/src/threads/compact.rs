@@ -1,0 +1,127 @@
+//! The thread that compacts: slice by slice, one compaction after another, in nobody's way.
+//!
+//! Never deletes by itself: each slice's deletes go into the batches that the commit thread writes.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use mvcc::CompactJob;
+use parking_lot::{Condvar, Mutex};
+use telemetry::log::{self, field};
+use tokio::sync::oneshot;
+
+use super::commit::db_sizes;
+use super::fatal;
+use crate::node::Node;
+use crate::queues::CommitCommand;
+
+/// The compaction that is next. A newer one deletes what those before it would have, so only the newest waits.
+#[derive(Default)]
+pub(crate) struct Upcoming {
+    next: Mutex<Option<Next>>,
+    wake: Condvar,
+    closed: AtomicBool,
+}
+
+struct Next {
+    job: CompactJob,
+    /// Compactions that this one stands for.
+    count: usize,
+}
+
+impl Upcoming {
+    /// Compactions come in the order of the log: each is to a newer revision than the one before.
+    pub(super) fn add(&self, job: CompactJob) {
+        let mut place = self.next.lock();
+        let count = place.take().map_or(0, |before| before.count) + 1;
+        *place = Some(Next { job, count });
+        drop(place);
+        self.wake.notify_one();
+    }
+
+    /// Stops the thread after its current slice. The next start finishes the compaction.
+    pub(super) fn close(&self) {
+        let _next = self.next.lock();
+        self.closed.store(true, Ordering::Relaxed);
+        self.wake.notify_one();
+    }
+
+    fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Relaxed)
+    }
+
+    fn wait(&self) -> Option<Next> {
+        let mut next = self.next.lock();
+        self.wake.wait_while(&mut next, |next| next.is_none() && !self.is_closed());
+        next.take()
+    }
+}
+
+/// How much a member was asked to do so far, by clients and by its leader: while it grows, somebody waits.
+fn asked(node: &Node) -> (u64, u64) {
+    (
+        node.metrics().network_client_grpc_received_bytes_total.get(),
+        node.progress().committed().0,
+    )
+}
+
+/// Carries out compactions slice by slice, one after another: at rest without a stop, else with a pause behind each
+/// slice, for those who ask for something.
+pub(super) fn compact(node: &Node, upcoming: &Upcoming, pause: Duration) {
+    let mut asked_before = asked(node);
+    while let Some(mut compaction) = upcoming.wait() {
+        let begun = Instant::now();
+        let revision = compaction.job.revision();
+        let metrics = node.metrics();
+        let hash = loop {
+            if upcoming.is_closed() {
+                return;
+            }
+            let in_index = compaction.job.is_in_index();
+            let slice = Instant::now();
+            let step = compaction.job.step();
+            let pauses = if in_index {
+                &metrics.debugging_mvcc_index_compaction_pause_duration_milliseconds
+            } else {
+                &metrics.debugging_mvcc_db_compaction_pause_duration_milliseconds
+            };
+            pauses.observe(slice.elapsed().as_secs_f64() * 1e3);
+            match step {
+                Ok(mvcc::Step::More) => {
+                    keep_pace(node);
+                    let asked_now = asked(node);
+                    if asked_now != asked_before {
+                        asked_before = asked_now;
+                        std::thread::sleep(pause);
+                    }
+                }
+                Ok(mvcc::Step::Done(hash)) => break hash,
+                Err(error) => fatal("failed to compact", &error),
+            }
+        };
+        metrics
+            .debugging_mvcc_db_compaction_total_duration_milliseconds
+            .observe(begun.elapsed().as_secs_f64() * 1e3);
+        metrics.debugging_mvcc_db_compaction_keys_total.add(compaction.job.deleted());
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        metrics.debugging_mvcc_db_compaction_last.set(since_epoch.as_secs() as i64);
+        let done = [
+            field("compact-revision", revision),
+            field("took", begun.elapsed()),
+            field("number-of-keys-compacted", compaction.job.deleted()),
+            field("hash", hash.hash),
+        ];
+        log::info("finished scheduled compaction", &[&done[..], &db_sizes(node)[..]].concat());
+        // Last: whoever waited for it finds all this.
+        node.end_compactions(compaction.count);
+    }
+}
+
+/// Waits for the file once a commit's worth of deletes is on its way there: more would make commits long that others
+/// wait for.
+fn keep_pace(node: &Node) {
+    let (done, committed) = oneshot::channel();
+    if node.backend().should_commit() && node.committer().send(CommitCommand::Commit(done)).is_ok() {
+        let _ = committed.blocking_recv();
+    }
+}

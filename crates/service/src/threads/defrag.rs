@@ -1,0 +1,37 @@
+//! Drives `member::maintenance::defrag` between two commits.
+
+use member::maintenance::defrag::{STEP_PAGES, Step, Trigger};
+use telemetry::log::{self, field};
+
+use super::commit::{CommitThread, db_sizes};
+use super::fatal;
+
+impl CommitThread {
+    pub(super) fn defragment_if_due(&mut self) {
+        let now = self.node.now();
+        let Some(mut defrag) = self.auto_defrag.take_if(|defrag| defrag.due_at() <= now) else {
+            return;
+        };
+        let mut step = defrag.poll(now, Trigger::of(self.node.state()), self.node.is_compacting());
+        loop {
+            step = match step {
+                Step::Measure => {
+                    // Pages are free only once their deletion is committed.
+                    self.commit();
+                    defrag.measured(self.node.backend().size(), self.committer.free_bytes())
+                }
+                Step::Reclaim => match self.node.committer().monitor(0, || self.committer.reclaim(STEP_PAGES)) {
+                    Ok(result) => defrag.reclaimed(self.node.now(), &result),
+                    Err(error) => fatal("failed to give space of the database back", &error),
+                },
+                Step::Finished { freed_bytes, took } if freed_bytes > 0 => {
+                    let about = [field("freed-bytes", freed_bytes), field("took", took)];
+                    let fields = [&about[..], &db_sizes(&self.node)[..]].concat();
+                    break log::info("gave free space of the database back to the file system", &fields);
+                }
+                Step::Finished { .. } | Step::Idle => break,
+            };
+        }
+        self.auto_defrag = Some(defrag);
+    }
+}

@@ -1,0 +1,209 @@
+//! The threads of a member, and the state machine that each drives.
+//!
+//! `raft` drives the replicator, `log` the WAL, `apply` the applier, `commit` the database file and `compact` the
+//! slices of compactions; `chores` prepares and purges files. A failed write or sync of the WAL or the database exits
+//! the process here. Nothing is retried.
+
+mod apply;
+mod chores;
+mod commit;
+mod compact;
+mod defrag;
+mod heartbeats;
+mod log;
+mod raft;
+mod times;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::MemberId;
+use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
+use member::apply::{Applier, ApplyOutcome};
+use member::driver::{ApplyCommand, DUTY_INTERVAL};
+use member::duties::Duties;
+use member::maintenance::defrag::{AutoDefrag, MIN_FREE_BYTES};
+use member::replicate::{Effects, Input, Replicator};
+use telemetry::log::field;
+use world::DynDisk;
+
+use self::apply::{ApplyMachine, Outputs};
+use self::chores::chores;
+use self::commit::CommitThread;
+use self::compact::{Upcoming, compact};
+use self::heartbeats::Heartbeats;
+use self::log::{Gathered, LogMachine};
+use self::raft::RaftMachine;
+use crate::backup::WalHold;
+use crate::node::Node;
+use crate::queues::{Combiner, LogCommand, Machine, Tick, Wakeups, spawn};
+use crate::report::applied::Told;
+
+pub(crate) use self::apply::apply_at_once;
+pub use crate::queues::{Client, CommitCommand, Pool, Pools, Queues, RaftCommand, deliver_wakeups, pool};
+
+/// How long a shutdown waits for each of the WAL, the applier and the database.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[deprecated(note = "renamed to `deliver_wakeups`")]
+pub async fn hand_out() {
+    deliver_wakeups().await;
+}
+
+/// The machines, as bootstrap made them.
+pub struct Machines {
+    pub replicator: Replicator,
+    pub applier: Applier,
+    pub duties: Duties,
+    pub wal: wal::Wal,
+    pub committer: backend::Committer,
+    pub unfinished_compaction: Option<mvcc::CompactJob>,
+}
+
+/// What the threads are told.
+#[derive(Clone)]
+pub struct Settings {
+    pub disk: DynDisk,
+    pub wal_dir: std::path::PathBuf,
+    pub snap_dir: std::path::PathBuf,
+    pub max_wals: usize,
+    pub max_snapshots: usize,
+    /// What a backup still needs of the log.
+    pub backup: Option<Arc<WalHold>>,
+    pub tick: Duration,
+    pub batch_interval: Duration,
+    pub compaction_pause: Duration,
+    /// Give free space of the database back without being asked.
+    pub auto_defrag: bool,
+}
+
+/// The running threads.
+pub struct Threads {
+    node: Arc<Node>,
+    compactions: Arc<Upcoming>,
+    applier_running: Receiver<()>,
+    ready: tokio::sync::watch::Receiver<bool>,
+}
+
+/// Ends the process: what was to be made durable may not be.
+fn fatal(message: &str, error: &dyn std::fmt::Display) -> ! {
+    telemetry::log::fatal(message, &[field("error", error.to_string())]);
+}
+
+fn spawn_driver<M: Machine>(name: &str, queue: Arc<Combiner<M::Command>>, machine: M, tick: Option<Tick<M::Command>>) {
+    spawn(name, move || queue.run(machine, tick));
+}
+
+/// Starts the thread that sends events to many watchers, so that the applier does not wait for them.
+fn spawn_watch(hub: Arc<mvcc::watch::WatchHub>) -> Sender<()> {
+    let (wake, woken) = bounded(1);
+    spawn("watch", move || woken.iter().for_each(|()| hub.pump()));
+    wake
+}
+
+/// Starts all threads.
+pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: Settings) -> Threads {
+    let compactions = Arc::new(Upcoming::default());
+    let (chore_sender, chore_receiver) = unbounded();
+    let (ready_sender, ready) = tokio::sync::watch::channel(false);
+    let (_running, applier_running) = bounded(0);
+    let (commit, commit_receiver) = queues.commit;
+    if let Some(unfinished) = machines.unfinished_compaction {
+        node.begin_compaction();
+        compactions.add(unfinished);
+    }
+    let observer = Told::new(node.metrics().clone(), node.limits().warning_apply);
+    machines.applier.observe(Box::new(observer));
+
+    let raft_machine = RaftMachine {
+        node: node.clone(),
+        replicator: machines.replicator,
+        transport: node.transport(),
+        chores: chore_sender.clone(),
+        commit: commit.clone(),
+        effects: Effects::new(),
+        wakeups: Wakeups::default(),
+        heartbeats: Heartbeats::new(settings.tick),
+        leader: MemberId(0),
+    };
+    let ticks = Tick {
+        interval: settings.tick,
+        command: || RaftCommand::Input(Input::Tick),
+    };
+    spawn_driver("raft", queues.raft, raft_machine, Some(ticks));
+
+    let log_machine = LogMachine {
+        node: node.clone(),
+        wal: Some(machines.wal),
+        chores: chore_sender,
+        disk: settings.disk.clone(),
+        snap_dir: settings.snap_dir.clone(),
+        gathered: Gathered::default(),
+        writing: Duration::ZERO,
+    };
+    spawn_driver("log", queues.log.clone(), log_machine, None);
+
+    let apply_machine = ApplyMachine {
+        applier: machines.applier,
+        duties: machines.duties,
+        outcome: ApplyOutcome::default(),
+        outputs: Outputs {
+            node: node.clone(),
+            commit,
+            compact: compactions.clone(),
+            watch: spawn_watch(node.store().watch_hub().clone()),
+            ready: ready_sender,
+            wakeups: Wakeups::default(),
+            _running,
+        },
+    };
+    let duties = Tick {
+        interval: DUTY_INTERVAL,
+        command: || ApplyCommand::Duty,
+    };
+    spawn_driver("apply", queues.apply, apply_machine, Some(duties));
+
+    let commit_thread = CommitThread {
+        node: node.clone(),
+        committer: machines.committer,
+        database: settings.snap_dir.join("db"),
+        auto_defrag: settings.auto_defrag.then(|| AutoDefrag::new(MIN_FREE_BYTES)),
+        settings: settings.clone(),
+    };
+    spawn("commit", move || commit_thread.run(&commit_receiver));
+    let (compacting, upcoming, pause) = (node.clone(), compactions.clone(), settings.compaction_pause);
+    spawn("compact", move || compact(&compacting, &upcoming, pause));
+    spawn("chores", move || chores(&chore_receiver, &queues.log, &settings));
+    Threads {
+        node,
+        compactions,
+        applier_running,
+        ready,
+    }
+}
+
+impl Threads {
+    /// Completes when the member's attributes are applied: it is ready to serve.
+    pub async fn ready(&self) {
+        // The sender lives until `stop`.
+        let _ = self.ready.clone().wait_for(|ready| *ready).await;
+    }
+
+    /// Takes no more proposals, closes the WAL, commits what is applied, and lets the threads exit.
+    pub fn stop(&self) {
+        let node = &self.node;
+        node.raft().execute(RaftCommand::Input(Input::Leave));
+        let (done, closed) = bounded(1);
+        node.log().send(LogCommand::Close(done));
+        let _ = closed.recv_timeout(STOP_TIMEOUT);
+        node.apply().close();
+        let _ = self.applier_running.recv_timeout(STOP_TIMEOUT);
+        self.compactions.close();
+        let (done, closed) = bounded(1);
+        if node.committer().send(CommitCommand::Close(done)).is_ok() {
+            let _ = closed.recv_timeout(STOP_TIMEOUT);
+        }
+        node.raft().close();
+        node.log().close();
+    }
+}

@@ -1,0 +1,157 @@
+//! The replicator and who drives it: whoever brings an input while it rests, else the thread `raft`, which also ticks.
+//!
+//! A step is short and never waits: what must be written and applied is left to other threads,
+//! in order, before the next step.
+
+use std::sync::Arc;
+
+use api::{MemberId, Term};
+use crossbeam_channel::Sender;
+use member::admission::Submission;
+use member::driver;
+use member::limits::READ_RETRY;
+use member::replicate::{Effect, Effects, Input, Proposal, ProposalId, Replicator};
+use telemetry::log::{self, field};
+
+use super::chores::Chore;
+use super::fatal;
+use super::heartbeats::Heartbeats;
+use crate::node::Node;
+use crate::queues::{CommitCommand, LogCommand, Machine, RaftCommand, Wakeups};
+
+/// The replicator with what it needs to act.
+pub(crate) struct RaftMachine {
+    pub(super) node: Arc<Node>,
+    pub(super) replicator: Replicator,
+    pub(super) transport: Option<peer::Transport>,
+    pub(super) chores: Sender<Chore>,
+    pub(super) commit: Sender<CommitCommand>,
+    pub(super) effects: Effects,
+    pub(super) wakeups: Wakeups,
+    pub(super) heartbeats: Heartbeats,
+    /// As its changes were told.
+    pub(super) leader: MemberId,
+}
+
+impl Machine for RaftMachine {
+    type Command = RaftCommand;
+
+    /// Proposals that follow each other become one batch.
+    fn take(&mut self, commands: &mut Vec<RaftCommand>) {
+        self.replicator.set_time(self.node.now());
+        let (mut proposals, mut writes) = (Vec::new(), Vec::new());
+        for command in commands.drain(..) {
+            let input = match command {
+                RaftCommand::Propose(proposal) => {
+                    proposals.push(proposal);
+                    continue;
+                }
+                RaftCommand::Submit(write) => {
+                    writes.push(write);
+                    continue;
+                }
+                RaftCommand::Read(context) => Input::Read(context),
+                RaftCommand::Input(input) => input,
+                RaftCommand::Status(sender) => {
+                    let _ = sender.send(self.replicator.status());
+                    continue;
+                }
+            };
+            self.step_batches(&mut proposals, &mut writes);
+            self.replicator.step(input, &mut self.effects);
+        }
+        self.step_batches(&mut proposals, &mut writes);
+        self.carry_out();
+    }
+}
+
+impl RaftMachine {
+    fn step_batches(&mut self, proposals: &mut Vec<Proposal>, writes: &mut Vec<Submission>) {
+        if !proposals.is_empty() {
+            self.replicator.step(Input::Propose(std::mem::take(proposals)), &mut self.effects);
+        }
+        if !writes.is_empty() {
+            self.replicator.step(Input::Submit(std::mem::take(writes)), &mut self.effects);
+        }
+    }
+
+    fn carry_out(&mut self) {
+        let leads = self.node.leads();
+        if leads && !self.effects.is_empty() {
+            // Before the messages of this step leave, and before its entries are written beside them.
+            world::fail::point("raftBeforeLeaderSend");
+        }
+        let mut effects = std::mem::replace(&mut self.effects, Effects::new());
+        for effect in effects.drain() {
+            if matches!(effect, Effect::InstallSnapshot(_)) {
+                world::fail::point("raftAfterApplySnap");
+            }
+            let (effect, command) = driver::route(effect, self.node.progress());
+            effect.into_iter().for_each(|effect| self.carry_out_one(effect, leads));
+            command.into_iter().for_each(|command| self.node.apply().send(command));
+        }
+        self.effects = effects;
+    }
+
+    fn carry_out_one(&mut self, effect: Effect, leads: bool) {
+        match effect {
+            Effect::Append(batch) => self.node.log().send(LogCommand::Append(batch)),
+            Effect::RecordSnapshot(record) => self.node.log().send(LogCommand::RecordSnapshot(record)),
+            Effect::Apply(_) | Effect::InstallSnapshot(_) => unreachable!("routed to the applier"),
+            Effect::ReadAt(_, reads) => self.node.release_reads(reads, &mut self.wakeups),
+            Effect::Refuse(ProposalId(id), refusal) => {
+                self.node.metrics().server_proposals_failed_total.inc();
+                self.node.refuse(id, refusal.into());
+            }
+            Effect::RefuseReads(reads) => self.node.refuse_reads(reads),
+            // While it hangs: afterwards the log tells how long it took, if there is an afterwards.
+            Effect::LogStalled => log::warn(
+                "waiting for slow fdatasync; overloaded likely from slow disk",
+                &[field("took-so-far", self.node.limits().election), field("is-leader", leads)],
+            ),
+            Effect::ReadLate(id) => {
+                let mut fields = vec![field("retry-timeout", READ_RETRY)];
+                fields.splice(0..0, id.map(|id| field("sent-request-id", id)));
+                log::warn("waiting for ReadIndex response took too long, retrying", &fields);
+            }
+            Effect::BadMessage(from, first) => {
+                let from = from.to_string();
+                self.node.metrics().network_peer_received_failures_total.with(&[&from]).inc();
+                if let Some(reason) = first {
+                    log::error(
+                        "refused a message of a member; more of this kind are only counted",
+                        &[field("from", from), field("reason", reason)],
+                    );
+                }
+            }
+            Effect::BecameLeader(_) => self.node.leadership().begun(),
+            Effect::LeaderChanged(leader, term) => {
+                tell_leader(self.node.member_id(), std::mem::replace(&mut self.leader, leader), leader, term);
+                self.node.leadership().changed();
+                self.heartbeats.forget();
+            }
+            Effect::Stop(reason) => fatal("this member cannot go on", &reason),
+            Effect::Send(messages) => {
+                if !leads {
+                    world::fail::point("raftBeforeFollowerSend");
+                }
+                self.heartbeats.look(&messages, self.node.metrics());
+                if let Some(transport) = &self.transport {
+                    transport.send(messages);
+                }
+            }
+            Effect::SendSnapshot(message) => drop(self.commit.send(CommitCommand::SendSnapshot(Box::new(message)))),
+            Effect::Purge => drop(self.chores.send(Chore::Purge)),
+        }
+    }
+}
+
+/// In the words of Go's raft, whose lines people look for.
+fn tell_leader(local: MemberId, before: MemberId, leader: MemberId, term: Term) {
+    let line = match (before.0, leader.0) {
+        (0, _) => format!("raft.node: {local} elected leader {leader} at term {}", term.0),
+        (_, 0) => format!("raft.node: {local} lost leader {before} at term {}", term.0),
+        _ => format!("raft.node: {local} changed leader from {before} to {leader} at term {}", term.0),
+    };
+    log::current().named("raft").log(log::Level::Info, &line, &[]);
+}
