@@ -1,7 +1,7 @@
 //! Serves the tests' toy service on a port, for measurements and for clients in other languages: `echo 127.0.0.1:50051
 //! [threads]`.
 
-#[path = "../tests/common/mod.rs"]
+#[path = "../tests/it/common/mod.rs"]
 mod common;
 
 use std::sync::Arc;

@@ -20,6 +20,8 @@ mod encoded;
 mod frame;
 mod grpc;
 mod hpack;
+#[cfg(test)]
+mod loom_model;
 mod output;
 mod ready;
 pub mod server;
@@ -28,6 +30,13 @@ mod shelf;
 mod status;
 mod streams;
 mod wire;
+
+/// The primitives that `loom_model` replaces.
+mod sync {
+    pub(crate) use std::sync::atomic::AtomicBool;
+
+    pub(crate) use parking_lot::Mutex;
+}
 
 pub use body::{Body, BoxError, HttpHandler};
 pub use channel::{MessageReceiver, MessageSender, SendError};

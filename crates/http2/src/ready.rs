@@ -4,10 +4,10 @@
 //! While the task runs, a wake-up only adds to the list: the task looks at it again before it sleeps.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Wake, Waker};
 
-use parking_lot::Mutex;
+use super::sync::{AtomicBool, Mutex};
 
 /// Numbers above all streams' slots.
 pub(crate) const SHUTDOWN: u32 = u32::MAX;
@@ -86,7 +86,8 @@ impl SlotWaker {
 
     /// Called by the task before it looks at the slot.
     pub(crate) fn rearm(&self) {
-        self.queued.store(false, Ordering::Release);
+        // Not a store: the task has to see what a waker that still finds the flag set has published.
+        self.queued.swap(false, Ordering::AcqRel);
     }
 
     pub(crate) fn notify(&self) {

@@ -1,5 +1,6 @@
 //! The server against peers that take nothing of what it says: each connection gives up once, and ends.
 
+#[path = "it/common/mod.rs"]
 mod common;
 
 use std::io;

@@ -1,6 +1,6 @@
 //! The server against raw frames: what RFC 9113 demands of each (after the chapters of h2spec), and the limits.
 
-mod common;
+use crate::common;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

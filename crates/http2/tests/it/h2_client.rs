@@ -1,6 +1,6 @@
 //! The server against the `h2` crate's client.
 
-mod common;
+use crate::common;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,6 +1,6 @@
 //! The client, against our server and against the `h2` crate's.
 
-mod common;
+use crate::common;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,6 +1,6 @@
 //! Windows grow with the bandwidth-delay product. The clock is simulated, so this counts round trips.
 
-mod common;
+use crate::common;
 
 use std::sync::Arc;
 use std::time::Duration;

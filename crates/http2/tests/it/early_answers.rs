@@ -1,7 +1,7 @@
 //! Answers that come before their request has ended: what follows of it is judged all the same, and does not cost the
 //! peer the answer.
 
-mod common;
+use crate::common;
 
 use std::time::Duration;
 
