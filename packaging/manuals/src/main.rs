@@ -1,10 +1,11 @@
 //! Writes man pages and completion scripts from the very lists that the command lines are read with: `manuals FOLDER`.
 //!
-//! Run by `packaging/deb`. Never holds a flag of its own.
+//! With `--docs`, it writes the flag and metric references instead. Run by `packaging/deb`. Never holds a flag of its own.
 
 mod completion;
 #[cfg(test)]
 mod pages;
+mod reference;
 mod roff;
 mod server_page;
 mod tool_page;
@@ -15,10 +16,12 @@ use anyhow::{Context, bail};
 
 fn main() -> anyhow::Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [folder] = &arguments[..] else {
-        bail!("usage: manuals FOLDER");
+    let (folder, files) = match &arguments[..] {
+        [flag, folder] if flag == "--docs" => (folder, reference::pages()),
+        [folder] => (folder, all()),
+        _ => bail!("usage: manuals [--docs] DIRECTORY"),
     };
-    for (name, text) in all() {
+    for (name, text) in files {
         let path = Path::new(folder).join(name);
         let parent = path.parent().context("a file stands in a folder")?;
         std::fs::create_dir_all(parent)?;
