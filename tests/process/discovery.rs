@@ -108,9 +108,10 @@ async fn members_meet_in_another_etcd() {
 }
 
 #[tokio::test]
-async fn members_find_each_other_by_dns() {
+#[ignore = "needs permission to mount"]
+async fn needs_mount_members_find_each_other_by_dns() {
     let hosts = "127.0.0.1 m0.quorate.test m1.quorate.test m2.quorate.test\n";
-    if !private::enter("discovery::members_find_each_other_by_dns", hosts, "") {
+    if !private::enter(hosts, "") {
         return;
     }
     let folder = tempfile::tempdir().expect("a folder");
@@ -139,9 +140,10 @@ async fn members_find_each_other_by_dns() {
 
 /// As in a container: every name is tried in other domains first, and one of these answers all of them.
 #[tokio::test]
-async fn members_find_each_other_where_a_search_list_misleads() {
+#[ignore = "needs permission to mount"]
+async fn needs_mount_members_find_each_other_where_a_search_list_misleads() {
     let resolver = "search corp.test\noptions ndots:5\n";
-    if !private::enter("discovery::members_find_each_other_where_a_search_list_misleads", "", resolver) {
+    if !private::enter("", resolver) {
         return;
     }
     let folder = tempfile::tempdir().expect("a folder");

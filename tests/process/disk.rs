@@ -217,24 +217,12 @@ async fn a_panic_ends_the_process() {
 struct Mount(PathBuf);
 
 impl Mount {
-    /// `None` where this process may not mount.
-    fn new(path: PathBuf, size: &str) -> Option<Mount> {
+    fn new(path: PathBuf, size: &str) -> Mount {
         std::fs::create_dir_all(&path).expect("a folder");
-        let output = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"])
-            .arg(&path)
-            .output();
-        match output {
-            Ok(output) if output.status.success() => Some(Mount(path)),
-            Ok(output) => {
-                eprintln!("SKIPPED, mount says: {}", String::from_utf8_lossy(&output.stderr).trim());
-                None
-            }
-            Err(error) => {
-                eprintln!("SKIPPED, mount does not run: {error}");
-                None
-            }
-        }
+        let mut mount = Command::new("mount");
+        mount.args(["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"]).arg(&path);
+        assert!(mount.status().expect("mount runs").success(), "this test needs permission to mount");
+        Mount(path)
     }
 }
 
@@ -247,12 +235,11 @@ impl Drop for Mount {
 /// No space left for log or database: the process ends rather than answer, refuses to serve while there is none, and
 /// has everything when there is space again.
 #[tokio::test]
-async fn a_full_file_system_loses_nothing() {
+#[ignore = "needs permission to mount"]
+async fn needs_mount_a_full_file_system_loses_nothing() {
     const VALUE: usize = 500_000;
     let folder = tempfile::tempdir().expect("a folder");
-    let Some(mount) = Mount::new(folder.path().join("disk"), "300m") else {
-        return;
-    };
+    let mount = Mount::new(folder.path().join("disk"), "300m");
     let ballast = mount.0.join("ballast");
     std::fs::write(&ballast, vec![1; 190 << 20]).expect("ballast");
     let mut plan = Plan::new(folder.path());
@@ -289,9 +276,8 @@ async fn a_full_file_system_loses_nothing() {
 struct ThinDisk(PathBuf);
 
 impl ThinDisk {
-    /// `None` where this process may not mount. The file system's own blocks get their room at once, so that only data
-    /// lacks it.
-    fn new(folder: &Path) -> Option<ThinDisk> {
+    /// The file system's own blocks get their room at once, so that only data lacks it.
+    fn new(folder: &Path) -> ThinDisk {
         let disk = ThinDisk(folder.to_owned());
         let made = disk.run(
             "mkdir host disk; mount -t tmpfs -o size=300m none host; truncate -s 250M host/image
@@ -300,10 +286,8 @@ host/image disk
              dd if=/dev/zero of=disk/zeros bs=1M 2>/dev/null || true; sync -f disk; rm disk/zeros; sync -f disk
              for i in $(seq 700); do : >disk/t$((i % 7)); sync -f disk; done; rm disk/t*; sync -f disk; fstrim disk",
         );
-        if let Err(text) = &made {
-            eprintln!("SKIPPED, no disk image can be mounted: {text}");
-        }
-        made.ok().map(|()| disk)
+        made.expect("this test needs permission to mount a loop device");
+        disk
     }
 
     fn run(&self, script: &str) -> Result<(), String> {
@@ -336,13 +320,12 @@ impl Drop for ThinDisk {
 /// What a failed sync did not write still shows in memory, and later syncs succeed without it. Nothing is acknowledged
 /// on top of that: neither behind a log nor in a database that the next power cut takes back.
 #[tokio::test]
-async fn what_was_acknowledged_after_a_failed_sync_outlives_the_machine() {
+#[ignore = "needs a loop device"]
+async fn needs_loop_what_was_acknowledged_after_a_failed_sync_outlives_the_machine() {
     // Either meets the full disk first: the log, or the database.
     for (interval, bytes, mount) in [("20s", 900_000, "disk"), ("1ms", 90_000, "disk"), ("20s", 900_000, "overlay")] {
         let folder = tempfile::tempdir().expect("a folder");
-        let Some(disk) = ThinDisk::new(folder.path()) else {
-            return;
-        };
+        let disk = ThinDisk::new(folder.path());
         let mut plan = Plan::new(folder.path()).with(&[&format!("--backend-batch-interval={interval}")]);
         plan.data = folder.path().join(mount).join("data");
         if mount == "overlay" {

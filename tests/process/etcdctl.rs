@@ -25,6 +25,12 @@ fn main() {
     if std::env::var_os(AS_ETCDCTL).is_some() {
         etcdctl::main();
     }
+    // Without a harness, this has to respect the test filter itself.
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let is_filtered_out = |word: &String| word == "--ignored" || !word.starts_with('-') && !"tools".contains(&**word);
+    if arguments.first().is_some_and(is_filtered_out) {
+        return println!("tools: filtered out");
+    }
     let packed = include_bytes!("../data/golden/etcdctl.jsonl.gz");
     let mut text = String::new();
     flate2::read::GzDecoder::new(&packed[..]).read_to_string(&mut text).unwrap();

@@ -7,9 +7,8 @@ use std::process::Command;
 /// Set for the process inside.
 const INSIDE: &str = "QUORATE_TEST_INSIDE";
 
-/// True inside: go on. False outside, once the test has passed inside; or where the system allows no namespaces, which
-/// is said.
-pub fn enter(test: &str, hosts: &str, resolver: &str) -> bool {
+/// True inside: go on. False outside, once the calling test has passed inside.
+pub fn enter(hosts: &str, resolver: &str) -> bool {
     if std::env::var_os(INSIDE).is_some() {
         return true;
     }
@@ -17,14 +16,9 @@ pub fn enter(test: &str, hosts: &str, resolver: &str) -> bool {
     if !rustix::process::geteuid().is_root() {
         unshare.extend(["--user", "--map-root-user"]);
     }
-    let allowed = Command::new("unshare")
-        .args(&unshare)
-        .args(["sh", "-c", "ip link set lo up && mount -t tmpfs none /mnt"])
-        .output();
-    if !allowed.is_ok_and(|output| output.status.success()) {
-        eprintln!("{test} is not played: it needs unshare, ip and mount, and the right to use them");
-        return false;
-    }
+    // The test harness names the thread after the test.
+    let thread = std::thread::current();
+    let test = thread.name().expect("a test's thread");
     let folder = tempfile::tempdir().expect("a folder");
     let file = |name: &str, content: &str| {
         std::fs::write(folder.path().join(name), content).expect("a file");
@@ -37,14 +31,18 @@ pub fn enter(test: &str, hosts: &str, resolver: &str) -> bool {
         "exec \"$0\" \"$@\"".to_owned(),
     ];
     let program = std::env::current_exe().expect("this program");
-    let status = Command::new("unshare")
+    let output = Command::new("unshare")
         .args(&unshare)
         .args(["sh", "-c", &prepare.join("; ")])
         .arg(Path::new(&program))
-        .args(["--exact", test, "--nocapture"])
+        .args(["--exact", test, "--include-ignored"])
         .env(INSIDE, "1")
-        .status()
+        .output()
         .expect("unshare runs");
-    assert!(status.success(), "{test} failed in its own network");
+    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(
+        stdout.contains("test result: ok. 1 passed"),
+        "{test} did not pass in its own network:\n{stdout}{stderr}"
+    );
     false
 }

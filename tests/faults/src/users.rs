@@ -86,6 +86,11 @@ impl Worker {
             tokio::time::sleep(PAUSE).await;
             let at = self.chance.below(self.members.len() as u64) as usize;
             let request = user.next(self.number, 0, &mut self.chance);
+            // etcd treats a transaction without operations as serializable, so its result may be stale.
+            if matches!(&request, Request::RequestTxn(txn) if txn.enter(|txn| txn.success.len() + txn.failure.len() == 0))
+            {
+                continue;
+            }
             let is_stale = matches!(request, Request::RequestRange(_)) && self.chance.one_in(4);
             let (client, starts) = &self.members[at];
             let (life, begun) = (starts.load(Ordering::Relaxed), self.record.now());

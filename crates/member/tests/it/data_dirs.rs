@@ -44,14 +44,11 @@ pub fn disk() -> DynDisk {
     Arc::new(OsDisk::without_sync())
 }
 
-/// All recorded directories, where they are at hand.
+/// The full set of recorded directories, if `QUORATE_SHARED` asks for it. The repository holds a selection.
 fn shared() -> Option<PathBuf> {
-    let folder = match std::env::var_os("QUORATE_SHARED") {
-        Some(folder) => PathBuf::from(folder),
-        None => PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../../shared"),
-    };
-    let folder = folder.join("fixtures/data-dirs");
-    folder.is_dir().then_some(folder)
+    let folder = PathBuf::from(std::env::var_os("QUORATE_SHARED")?).join("fixtures/data-dirs");
+    assert!(folder.is_dir(), "QUORATE_SHARED is set, and {} is missing", folder.display());
+    Some(folder)
 }
 
 fn fixture(name: &str, kind: &str) -> PathBuf {
@@ -62,13 +59,8 @@ fn fixture(name: &str, kind: &str) -> PathBuf {
     }
 }
 
-/// Whether a recorded directory is at hand; says so where it is not.
 pub fn is_at_hand(name: &str) -> bool {
-    let there = fixture(name, "tar.gz").exists();
-    if !there {
-        eprintln!("{name} is not tested: it lies in the shared folder, which is absent. Set QUORATE_SHARED.");
-    }
-    there
+    fixture(name, "tar.gz").exists()
 }
 
 /// Unpacks a directory. The zeros at the end of a log stay holes.
@@ -306,9 +298,6 @@ fn leases(node: &Node) -> Value {
 
 /// The names of all directories of single members that are at hand.
 fn names() -> BTreeSet<String> {
-    if shared().is_none() {
-        eprintln!("the shared folder is absent: only the selection in tests/data is tested. Set QUORATE_SHARED.");
-    }
     std::iter::once(data("data-dirs"))
         .chain(shared())
         .flat_map(|folder| fs::read_dir(folder).expect("fixtures"))

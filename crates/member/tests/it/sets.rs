@@ -22,7 +22,9 @@ use crate::node::Node;
 /// The recordings of a kind that are at hand, by the version that made them.
 fn versions(kind: &str) -> impl Iterator<Item = &'static str> {
     let all = ["3.5.33", "3.6.14", "3.7.1"].into_iter();
-    all.filter(move |version| is_at_hand(&format!("{version}-set-{kind}")))
+    let found: Vec<_> = all.filter(|version| is_at_hand(&format!("{version}-set-{kind}"))).collect();
+    assert!(!found.is_empty(), "no recording of {kind}");
+    found.into_iter()
 }
 
 fn config(dir: PathBuf, name: &str) -> Config {

@@ -1,8 +1,8 @@
 //! Go raft's data-driven scripts, and our own in the same form.
 //!
 //! Go's 41 scripts are the oracle of this crate: the same commands must print the same text. They are not part of this
-//! repository; they are read from `$QUORATE_SHARED/raft-testdata` or `../shared/raft-testdata`. Where that folder is
-//! absent these tests say so and pass; `.ci/run` fails then. Our own scripts are in `data`. Their texts were printed by
+//! repository; they are read from `$QUORATE_SHARED/raft-testdata` or `../shared/raft-testdata`. Those tests are ignored
+//! by default; `.ci/run shared-tests` runs them. Our own scripts are in `data`. Their texts were printed by
 //! Go's raft too. After a wanted change, `RAFT_SCRIPTS_REWRITE=1` writes into them what is printed now.
 
 mod confchange;
@@ -14,20 +14,16 @@ use std::path::{Path, PathBuf};
 
 use datadriven::{Case, run};
 
-/// Go's scripts of one kind, by name; `None` where they are absent.
-fn scripts_of_go(kind: &str, count: usize) -> Option<Vec<PathBuf>> {
+/// Go's scripts of one kind, by name.
+fn scripts_of_go(kind: &str, count: usize) -> Vec<PathBuf> {
     let shared = match std::env::var_os("QUORATE_SHARED") {
         Some(shared) => PathBuf::from(shared),
         None => Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared"),
     };
     let folder = shared.join("raft-testdata").join(kind);
-    if !folder.is_dir() {
-        println!("SKIPPED: Go's scripts are absent ({}); set QUORATE_SHARED", folder.display());
-        return None;
-    }
     let files = scripts_in(&folder);
     assert_eq!(files.len(), count, "scripts in {}", folder.display());
-    Some(files)
+    files
 }
 
 fn scripts_in(folder: &Path) -> Vec<PathBuf> {
@@ -54,27 +50,27 @@ fn run_all<H: FnMut(&Case) -> String>(files: &[PathBuf], mut fresh: impl FnMut()
 }
 
 #[test]
-fn quorum_scripts_of_go() {
-    if let Some(files) = scripts_of_go("quorum", 4) {
-        run_all(&files, || quorum::handle);
-    }
+#[ignore = "needs the shared directory"]
+fn needs_shared_quorum_scripts_of_go() {
+    let files = scripts_of_go("quorum", 4);
+    run_all(&files, || quorum::handle);
 }
 
 #[test]
-fn confchange_scripts_of_go() {
-    if let Some(files) = scripts_of_go("confchange", 9) {
-        run_all(&files, || {
-            let mut env = confchange::Environment::new();
-            move |case: &Case| env.handle(case)
-        });
-    }
+#[ignore = "needs the shared directory"]
+fn needs_shared_confchange_scripts_of_go() {
+    let files = scripts_of_go("confchange", 9);
+    run_all(&files, || {
+        let mut env = confchange::Environment::new();
+        move |case: &Case| env.handle(case)
+    });
 }
 
 #[test]
-fn interaction_scripts_of_go() {
-    if let Some(files) = scripts_of_go("interaction", 28) {
-        run_all(&files, interact);
-    }
+#[ignore = "needs the shared directory"]
+fn needs_shared_interaction_scripts_of_go() {
+    let files = scripts_of_go("interaction", 28);
+    run_all(&files, interact);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Readers keep what they saw, byte for byte, through commits, growth of the map, and reclaim.
 
-mod common;
+use crate::common;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -12,7 +12,7 @@ use prost::Message;
 use world::Rng;
 use world::os::SplitMix;
 
-mod common;
+use crate::common;
 
 /// A rank, and where it stood before.
 type Item = (u32, u32);

@@ -1,6 +1,6 @@
 //! The recorded histories of a real etcd 3.7.1: every answer and every hash must be the same.
 
-mod common;
+use crate::common;
 
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::ResponseHeader;

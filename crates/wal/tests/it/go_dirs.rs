@@ -1,7 +1,7 @@
 //! Whole log folders and snapshot files of real Go etcd: opened to go on writing, repaired where Go repairs, refused
 //! where Go refuses.
 
-mod common;
+use crate::common;
 
 use std::collections::BTreeMap;
 use std::path::Path;

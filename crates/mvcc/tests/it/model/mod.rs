@@ -1,8 +1,7 @@
 //! The store against a small reference: whole maps, one for every revision. Two members run each case, one of which
 //! commits, restarts and finishes its compactions at other moments: answers and hashes must not show it.
 
-#[path = "../common/mod.rs"]
-mod common;
+use crate::common;
 mod generate;
 mod reference;
 

@@ -1,7 +1,7 @@
 //! Power cuts and disk errors at every call: what is found afterwards is the last commit or the one that was on its
 //! way.
 
-mod common;
+use crate::common;
 
 use std::path::Path;
 

@@ -1,6 +1,6 @@
 //! Readers on other threads, while entries are applied, committed and compacted; and ranges in chunks.
 
-mod common;
+use crate::common;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

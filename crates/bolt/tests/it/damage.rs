@@ -1,6 +1,6 @@
 //! Damaged and foreign files: each is refused, reported or read, and nothing panics or runs for ever.
 
-mod common;
+use crate::common;
 
 use std::io::Read;
 use std::path::Path;

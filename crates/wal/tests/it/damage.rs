@@ -1,8 +1,7 @@
 //! Truncated, flipped, zeroed, shuffled and foreign files: a clear error that names the file, or the documented repair.
 //! Never a panic, never a hang, never an entry that was not written.
 
-#[path = "common/history.rs"]
-mod history;
+use crate::history;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

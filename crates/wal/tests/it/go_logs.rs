@@ -1,7 +1,7 @@
 //! Logs of real Go etcd: every record is read as the reference reads it, and writing the same again gives the same
 //! bytes.
 
-mod common;
+use crate::common;
 
 use std::path::Path;
 

@@ -1,6 +1,6 @@
 //! Range responses that are encoded on demand, and estimates of what a compaction frees.
 
-mod common;
+use crate::common;
 
 use api::pb::etcdserverpb as pb;
 use common::Member;

@@ -1,7 +1,7 @@
 //! The power goes at every call that changes the disk, also in the middle of a compaction; what was committed is there,
 //! what belongs together is there together, and the next start finishes the compaction.
 
-mod common;
+use crate::common;
 
 use std::path::Path;
 

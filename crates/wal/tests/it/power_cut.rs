@@ -1,8 +1,7 @@
 //! The power goes at every call to the disk of random histories, and any legal subset of the unsynced writes has
 //! happened: opening finds all that was synced, and a prefix of the rest.
 
-#[path = "common/history.rs"]
-mod history;
+use crate::history;
 
 use std::path::Path;
 

@@ -1,6 +1,6 @@
 //! Databases with content that no etcd writes: errors that say where, and no panic.
 
-mod common;
+use crate::common;
 
 use std::path::Path;
 

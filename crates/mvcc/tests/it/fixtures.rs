@@ -1,6 +1,6 @@
 //! Databases that real etcd left behind: the same keys, revisions, leases and hashes as Go finds in them.
 
-mod common;
+use crate::common;
 
 use std::collections::BTreeMap;
 use std::io::Read as _;

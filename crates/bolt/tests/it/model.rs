@@ -1,7 +1,7 @@
 //! Random operations against nested maps: what was committed is there, in order, and every file is sound after every
 //! commit.
 
-mod common;
+use crate::common;
 
 use common::{Model, Op, apply, assert_same, open};
 use proptest::prelude::*;

@@ -2,7 +2,7 @@
 //! same order, and every request the same answer. How events are spread over answers is not part of the contract, and
 //! yet nearly always the same.
 
-mod common;
+use crate::common;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 //!
 //! `tests/data/fixtures/bolt/<name>.db.gz` with `<name>.expect.json.gz`.
 
-mod common;
+use crate::common;
 
 use std::io::Read;
 use std::path::{Path, PathBuf};

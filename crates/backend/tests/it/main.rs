@@ -1,0 +1,5 @@
+//! The integration tests, in one binary so that they are compiled and linked once.
+
+mod failed_sync;
+mod fixtures;
+mod model;

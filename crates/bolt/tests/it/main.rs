@@ -1,0 +1,8 @@
+//! The integration tests, in one binary so that they are compiled and linked once.
+
+mod common;
+mod crash;
+mod damage;
+mod fixtures;
+mod model;
+mod readers;

@@ -1,0 +1,10 @@
+//! The integration tests, in one binary so that they are compiled and linked once.
+
+mod common;
+mod damage;
+mod go_dirs;
+mod go_logs;
+mod history;
+mod power_cut;
+mod real_disk;
+mod tail;
