@@ -1,5 +1,5 @@
-# Prometheus rules for etcd. Every alert says what is wrong, for whom, and what to do first. They expect the members to be scraped under a job
-# whose name contains "etcd"; alerts of several clusters are told apart by that name.
+# Prometheus alerting rules for etcd. Each alert has a summary, a first action and a runbook_url; README.md explains how to make that an absolute URL.
+# Scrape the members under a job whose name contains "etcd". Use one job per cluster: the rules group by job.
 groups:
   - name: etcd.cluster
     rules:
@@ -8,8 +8,9 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has no leader: it takes no writes and no linearizable reads"
-          action: "See whether most members of {{ $labels.job }} run and reach each other on their peer port."
+          summary: "{{ $labels.instance }} has no leader and cannot serve writes or linearizable reads"
+          action: "Check that a majority of the members of {{ $labels.job }} are running and can reach each other's peer port."
+          runbook_url: "docs/runbooks.md#etcdnoleader"
       - alert: EtcdQuorumAtRisk
         expr: |
           sum by (job) (up{job=~".*etcd.*"}) < count by (job) (up{job=~".*etcd.*"})
@@ -17,22 +18,25 @@ groups:
         for: 3m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }} can't lose another member: {{ $value }} are up"
-          action: "Bring a member back before anything else; don't restart the others."
+          summary: "{{ $labels.job }} has lost its quorum or is one failure from losing it: {{ $value }} members are up"
+          action: "Restore an unavailable member first. Do not restart the others."
+          runbook_url: "docs/runbooks.md#etcdquorumatrisk"
       - alert: EtcdMemberDown
         expr: up{job=~".*etcd.*"} == 0
         for: 3m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} can't be scraped"
-          action: "If it runs, look at its certificates and its client port; if not, at the last lines of its log."
+          summary: "Prometheus cannot scrape {{ $labels.instance }}"
+          action: "If the process is running, check its certificates and client port. Otherwise, read the end of its log."
+          runbook_url: "docs/runbooks.md#etcdmemberdown"
       - alert: EtcdLeaderChangesOften
         expr: increase(etcd_server_leader_changes_seen_total[1h]) > 3
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} saw {{ $value | printf \"%.0f\" }} leaders within an hour"
-          action: "Look for slow disks (EtcdWalSyncSlow), slow links (EtcdPeerSlow) and starved machines (EtcdHeartbeatsLate)."
+          summary: "{{ $labels.instance }} saw {{ $value | printf \"%.0f\" }} leader changes in the last hour"
+          action: "Check disk latency (EtcdWalSyncSlow), network latency (EtcdPeerSlow) and CPU starvation (EtcdHeartbeatsLate)."
+          runbook_url: "docs/runbooks.md#etcdleaderchangesoften"
       - alert: EtcdPeerDisconnected
         expr: |
           max by (job, instance, Remote) (etcd_network_active_peers) == 0
@@ -40,22 +44,25 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has no connection with member {{ $labels.Remote }}"
-          action: "If that member is up, look at the network and the peer certificates between the two."
+          summary: "{{ $labels.instance }} is disconnected from member {{ $labels.Remote }}"
+          action: "If that member is running, check the network between the two and their peer certificates."
+          runbook_url: "docs/runbooks.md#etcdpeerdisconnected"
       - alert: EtcdLearnerForgotten
         expr: etcd_server_is_learner == 1
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has been a learner for an hour: it does not count for the quorum"
-          action: "Promote it (etcdctl member promote) or remove it."
+          summary: "{{ $labels.instance }} has been a learner for an hour and does not count towards the quorum"
+          action: "Promote it with etcdctl member promote, or remove it."
+          runbook_url: "docs/runbooks.md#etcdlearnerforgotten"
       - alert: EtcdVersionsDiffer
         expr: count by (job) (count by (job, server_version) (etcd_server_version)) > 1
         for: 2h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} has run {{ $value }} versions side by side for two hours"
-          action: "Finish the upgrade, or go back."
+          summary: "{{ $labels.job }} has been running {{ $value }} different versions for two hours"
+          action: "Finish the upgrade or roll it back."
+          runbook_url: "docs/runbooks.md#etcdversionsdiffer"
   - name: etcd.requests
     rules:
       - alert: EtcdProposalsFail
@@ -63,29 +70,33 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} failed {{ $value | printf \"%.0f\" }} writes within an hour"
-          action: "Writes fail without a quorum, while the leader changes, and when the disk can't keep up: see the other alerts."
+          summary: "{{ $value | printf \"%.0f\" }} write proposals failed on {{ $labels.instance }} in the last hour"
+          action: "Check for a loss of quorum, leader changes, a slow disk and write overload."
+          runbook_url: "docs/runbooks.md#etcdproposalsfail"
       - alert: EtcdRequestsSlow
         expr: histogram_quantile(0.99, sum by (job, instance, type, le) (rate(etcd_server_request_duration_seconds_bucket[5m]))) > 1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "One in a hundred {{ $labels.type }} requests to {{ $labels.instance }} takes longer than {{ $value | printf \"%.1f\" }} s"
-          action: "See the disk and peer alerts first, then the log's \"request stats\" lines: they name slow requests."
+          summary: "The p99 latency of {{ $labels.type }} requests on {{ $labels.instance }} is {{ $value | printf \"%.1f\" }} s"
+          action: "Check the disk and peer alerts, then search the log for \"request stats\" to find the slow requests."
+          runbook_url: "docs/runbooks.md#etcdrequestsslow"
       - alert: EtcdAppliesSlow
         expr: rate(etcd_server_slow_apply_total[5m]) > 1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} applies {{ $value | printf \"%.1f\" }} requests a second too slowly"
-          action: "Look for large ranges and transactions in its log (\"apply request took too long\"), and for a busy CPU."
+          summary: "{{ $labels.instance }} has {{ $value | printf \"%.1f\" }} slow applies per second"
+          action: "Search the log for \"apply request took too long\" to find large ranges and transactions, and check CPU usage."
+          runbook_url: "docs/runbooks.md#etcdappliesslow"
       - alert: EtcdWatchersBehind
         expr: etcd_debugging_mvcc_slow_watcher_total > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} watchers of {{ $labels.instance }} have been behind for 15 minutes"
-          action: "Their clients do not read as fast as there is news."
+          summary: "{{ $labels.instance }} has had slow watchers for 15 minutes, currently {{ $value }}"
+          action: "Find the clients that read watch events more slowly than the events are written."
+          runbook_url: "docs/runbooks.md#etcdwatchersbehind"
   - name: etcd.storage
     rules:
       - alert: EtcdQuotaNearlyUsed
@@ -93,8 +104,9 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The database of {{ $labels.instance }} fills {{ $value | humanizePercentage }} of its quota; at 100 % it takes no more writes"
-          action: "Compact and defragment; then raise --quota-backend-bytes or find who writes so much."
+          summary: "The database of {{ $labels.instance }} is at {{ $value | humanizePercentage }} of its quota; at 100% it raises NOSPACE and rejects writes"
+          action: "Compact and defragment. If that is not enough, delete data or raise --quota-backend-bytes."
+          runbook_url: "docs/runbooks.md#etcdquotanearlyused"
       - alert: EtcdQuotaUsedSoon
         expr: |
           predict_linear(etcd_mvcc_db_total_size_in_bytes[4h], 4 * 3600) > etcd_server_quota_backend_bytes
@@ -102,27 +114,31 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "At this pace the database of {{ $labels.instance }} reaches its quota within four hours"
-          action: "Find who writes so much, and whether old revisions are compacted."
+          summary: "At its current growth rate, the database of {{ $labels.instance }} will reach its quota within four hours"
+          action: "Find the client that writes the most, and check that compaction is running."
+          runbook_url: "docs/runbooks.md#etcdquotausedsoon"
       - alert: EtcdAlarmRaised
         expr: max by (job, server_id, alarm_type) (etcd_debugging_server_alarms) == 1
         labels: {severity: critical}
         annotations:
-          summary: "Member {{ $labels.server_id }} has raised {{ $labels.alarm_type }}: {{ $labels.job }} takes no writes"
-          action: "NOSPACE: compact, defragment, then etcdctl alarm disarm. CORRUPT: replace that member."
+          summary: "Member {{ $labels.server_id }} has an active {{ $labels.alarm_type }} alarm: {{ $labels.job }} rejects writes"
+          action: "NOSPACE: compact, defragment, then run etcdctl alarm disarm. CORRUPT: compare the members' hashes, replace the corrupt member, then disarm."
+          runbook_url: "docs/runbooks.md#etcdalarmraised"
       - alert: EtcdBackupBehind
         expr: min by (job, target) (quorate_backup_behind_seconds) > 60
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "The writes of {{ $labels.job }} in the last {{ $value | printf \"%.0f\" }} s may not be restorable from {{ $labels.target }}"
-          action: "Run etcdctl backup status --cluster: it shows each member's error. Check that the target is reachable, has room and accepts uploads."
+          action: "Run etcdctl backup status --cluster to see each member's error. Check that the target is reachable, has free space and accepts uploads."
+          runbook_url: "docs/runbooks.md#etcdbackupbehind"
       - alert: EtcdBackupSnapshotOverdue
         expr: min by (job, target) (quorate_backup_snapshot_overdue_seconds) > 3600
         labels: {severity: warning}
         annotations:
-          summary: "The backup of {{ $labels.job }} at {{ $labels.target }} has lacked a due snapshot for over an hour"
+          summary: "A backup snapshot of {{ $labels.job }} to {{ $labels.target }} is more than an hour overdue"
           action: "Run etcdctl backup now to see the error. Check permissions for multipart uploads, and the target's free space."
+          runbook_url: "docs/runbooks.md#etcdbackupsnapshotoverdue"
       - alert: EtcdBackupFailing
         expr: sum by (job, target) (increase(quorate_backup_failures_total[10m])) > 0
         for: 30m
@@ -130,20 +146,23 @@ groups:
         annotations:
           summary: "Backup operations of {{ $labels.job }} at {{ $labels.target }} have been failing for 30 minutes"
           action: "Run etcdctl backup status --cluster, and search the members' logs for \"backup\"."
+          runbook_url: "docs/runbooks.md#etcdbackupfailing"
       - alert: EtcdWalSyncSlow
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.5
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The disk of {{ $labels.instance }} takes {{ $value | printf \"%.2f\" }} s to sync the log; every write waits for it"
-          action: "Give the log a disk of its own, or a faster one; look for neighbours that write much."
+          summary: "The p99 WAL fsync latency on {{ $labels.instance }} is {{ $value | printf \"%.2f\" }} s; every write waits for it"
+          action: "Check for other I/O on the disk. Move the WAL to a dedicated or faster disk."
+          runbook_url: "docs/runbooks.md#etcdwalsyncslow"
       - alert: EtcdCommitSlow
         expr: histogram_quantile(0.99, rate(etcd_disk_backend_commit_duration_seconds_bucket[5m])) > 0.5
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The disk of {{ $labels.instance }} takes {{ $value | printf \"%.2f\" }} s to commit the database"
-          action: "As for EtcdWalSyncSlow."
+          summary: "The p99 backend commit latency on {{ $labels.instance }} is {{ $value | printf \"%.2f\" }} s"
+          action: "Check for other I/O on the disk. Move the data directory to a dedicated or faster disk."
+          runbook_url: "docs/runbooks.md#etcdcommitslow"
   - name: etcd.machine
     rules:
       - alert: EtcdPeerSlow
@@ -151,19 +170,22 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "From {{ $labels.instance }} to member {{ $labels.To }} and back takes {{ $value | printf \"%.2f\" }} s"
-          action: "Look at the network between them; across regions raise --heartbeat-interval and --election-timeout."
+          summary: "The p99 round-trip time from {{ $labels.instance }} to member {{ $labels.To }} is {{ $value | printf \"%.2f\" }} s"
+          action: "Check the network between them. Across regions, raise --heartbeat-interval and --election-timeout."
+          runbook_url: "docs/runbooks.md#etcdpeerslow"
       - alert: EtcdHeartbeatsLate
         expr: increase(etcd_server_heartbeat_send_failures_total[10m]) > 3
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The leader {{ $labels.instance }} sends heartbeats late: elections will follow"
-          action: "Its machine has no time for it: look at CPU, steal time and swapping."
+          summary: "The leader {{ $labels.instance }} is sending heartbeats late, which can trigger elections"
+          action: "Check the host's CPU usage, CPU throttling, steal time and swapping."
+          runbook_url: "docs/runbooks.md#etcdheartbeatslate"
       - alert: EtcdFilesNearlyUsed
         expr: os_fd_used{job=~".*etcd.*"} / os_fd_limit > 0.8
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its files open; then it takes no more connections"
-          action: "Raise the limit (LimitNOFILE), or find the clients that open so many connections."
+          summary: "{{ $labels.instance }} is using {{ $value | humanizePercentage }} of its file descriptors; near the limit, new connections must wait"
+          action: "Raise the limit (LimitNOFILE), or find the clients that hold the most connections."
+          runbook_url: "docs/runbooks.md#etcdfilesnearlyused"

@@ -1,4 +1,4 @@
-# promtool test rules rules_test.yml: a healthy cluster is left alone, and one in every trouble at once raises every alert.
+# Run with: promtool test rules rules_test.yml. A healthy cluster fires no alert; a cluster with every fault fires them all.
 rule_files: [rules.yml]
 evaluation_interval: 1m
 tests:
@@ -8,17 +8,17 @@ tests:
       - {series: 'up{job="etcd", instance="a"}', values: "1x240"}
       - {series: 'up{job="etcd", instance="b"}', values: "1x240"}
       - {series: 'up{job="etcd", instance="c"}', values: "1x240"}
-      # Other jobs are none of ours.
+      # Other jobs are ignored.
       - {series: 'up{job="web", instance="d"}', values: "0x240"}
       - {series: 'etcd_server_has_leader{job="etcd", instance="a"}', values: "1x240"}
       - {series: 'etcd_server_leader_changes_seen_total{job="etcd", instance="a"}', values: "1x120 2x119"}
       - {series: 'etcd_network_active_peers{job="etcd", instance="a", Local="1", Remote="2"}', values: "1x240"}
-      # A member that was removed is not missed.
+      # A removed member does not count as disconnected.
       - {series: 'etcd_network_active_peers{job="etcd", instance="a", Local="1", Remote="3"}', values: "0x240"}
       - {series: 'etcd_network_known_peers{job="etcd", instance="a", Local="1", Remote="2"}', values: "1x240"}
       - {series: 'etcd_network_known_peers{job="etcd", instance="a", Local="1", Remote="3"}', values: "0x240"}
       - {series: 'etcd_server_is_learner{job="etcd", instance="a"}', values: "0x240"}
-      # An upgrade of an hour.
+      # An upgrade that takes an hour.
       - {series: 'etcd_server_version{job="etcd", instance="a", server_version="3.7.4"}', values: "1x240"}
       - {series: 'etcd_server_version{job="etcd", instance="b", server_version="3.6.0"}', values: "1x60"}
       - {series: 'etcd_server_proposals_failed_total{job="etcd", instance="a"}', values: "0x120 3x119"}
@@ -36,7 +36,7 @@ tests:
       - {series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="etcd", instance="a", To="2", le="0.0008"}', values: "0+12x240"}
       - {series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="etcd", instance="a", To="2", le="+Inf"}', values: "0+12x240"}
       - {series: 'etcd_server_heartbeat_send_failures_total{job="etcd", instance="a"}', values: "0x100 2x139"}
-      # One member writes it, and the others know of that a little later.
+      # One member uploads the backup; the others see its progress with a delay.
       - {series: 'quorate_backup_behind_seconds{job="etcd", instance="a", target="s3://b"}', values: "0x240"}
       - {series: 'quorate_backup_behind_seconds{job="etcd", instance="b", target="s3://b"}', values: "90x240"}
       - {series: 'quorate_backup_snapshot_overdue_seconds{job="etcd", instance="a", target="s3://b"}', values: "600x240"}
@@ -46,7 +46,7 @@ tests:
     promql_expr_test:
       - {expr: 'max_over_time(ALERTS{alertstate="firing"}[4h])', eval_time: 4h, exp_samples: []}
 
-  - name: in every trouble at once
+  - name: every fault at once
     interval: 1m
     input_series:
       - {series: 'up{job="etcd", instance="a"}', values: "1x240"}

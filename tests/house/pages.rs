@@ -80,3 +80,20 @@ fn comments_name_pages_that_are_there() {
     }
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
+
+#[test]
+fn every_alert_links_to_its_runbook() {
+    let rules = read("monitoring/rules.yml");
+    let runbooks = read("docs/runbooks.md");
+    let alerts: Vec<&str> = rules.split("- alert: ").skip(1).collect();
+    assert!(alerts.len() > 10, "monitoring/rules.yml has lost its alerts");
+    for alert in alerts {
+        let name = alert.lines().next().expect("an alert has a name").trim();
+        let link = format!("runbook_url: \"docs/runbooks.md#{}\"", anchor(name));
+        let has_link = alert.lines().any(|line| line.trim() == link);
+        assert!(has_link, "{name} in monitoring/rules.yml lacks {link}");
+        let heading = format!("### {name}");
+        let has_heading = runbooks.lines().any(|line| line == heading);
+        assert!(has_heading, "docs/runbooks.md lacks the heading {heading}");
+    }
+}
