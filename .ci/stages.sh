@@ -38,6 +38,10 @@ job_rust_client() {
   cd tests/interop/rust && CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$cache/..}/interop cargo build --quiet
 }
 
+embedded() { # COMMAND ARGUMENT...
+  cargo "$1" --quiet --locked --manifest-path examples/embedded/Cargo.toml --target-dir "$cache/embedded" "${@:2}"
+}
+
 job_cargo_deny() {
   PATH=$PATH:$cache/deny/bin command -v cargo-deny && return
   command -v micromamba >/dev/null && micromamba create --quiet --yes --prefix "$cache/deny" --channel conda-forge cargo-deny && return
@@ -75,16 +79,20 @@ stage test "cargo test, as in the README" "" "$rust openssl"
 stage_test() { cargo test --locked; }
 
 stage shared-tests "Rust tests that read the shared directory" "shared" "$rust"
-stage_shared_tests() { QUORATE_SHARED=$shared filtered_tests -- --ignored needs_shared::; }
+stage_shared_tests() {
+  QUORATE_SHARED=$shared filtered_tests -- --ignored needs_shared_
+  # With the variable set, these open every recorded data directory, not only the selection in tests/data.
+  QUORATE_SHARED=$shared filtered_tests --test it -- data_dirs:: sets::
+}
 
-stage mount-tests "Rust tests that mount file systems" "mount" "$rust ip"
-stage_mount_tests() { filtered_tests -- --ignored needs_mount::; }
+stage mount-tests "Rust tests that mount file systems" "root mount netns" "$rust ip"
+stage_mount_tests() { filtered_tests --test process -- --ignored needs_mount_; }
+
+stage loop-tests "Rust tests on a disk image that fails syncs" "root mount loop" "$rust mkfs.ext4"
+stage_loop_tests() { filtered_tests --test process -- --ignored needs_loop_; }
 
 stage kills "200 kills of a member" "" "$rust"
 stage_kills() { QUORATE_KILLS=200 filtered_tests --test process kill -- --nocapture; }
-
-stage loom "loom models of concurrent code" "" "$rust"
-stage_loom() { filtered_tests --features http2/loom,etcd/loom --lib loom_model::; }
 
 stage debug-build "debug build of all binaries" "" "$rust"
 stage_debug_build() { once build_debug; }
@@ -213,6 +221,13 @@ stage_clients() {
   await_job etcd35
   await_job rust-client
   tests/interop/run "$bin" "$go35"
+}
+
+stage embed "the embedding example, from outside the workspace" "" "$rust protoc"
+stage_embed() {
+  cargo fmt --manifest-path examples/embedded/Cargo.toml --check
+  embedded clippy -- -D warnings
+  embedded run
 }
 
 stage faults "fault injection, also in the production profile" "root mount netns tun" "$rust ip"

@@ -2,7 +2,7 @@
 //!
 //! A zero length field, or the end of a file, ends a segment. In the last segment a record that the file is too short
 //! for, and one whose checksum fails while one of its 512-byte sectors is all zero, is what a power cut leaves:
-//! `UnexpectedEof` (`docs/data-directory.md#torn-ends`). No end is taken for one before it is clear that the disk has
+//! `UnexpectedEof` (`docs/data-directory.md#torn-writes`). No end is taken for one before it is clear that the disk has
 //! not lost what it held: all records behind it would be cut off. Two things tell. No checksum covers the length field,
 //! but the record behind it says its length too. And the log is written forward over zeros, while a disk writes whole
 //! sectors: each holds what the log wrote up to some moment, and zeros.

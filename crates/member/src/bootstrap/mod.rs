@@ -1,6 +1,6 @@
 //! Opens a data directory, or makes a new one, and builds the member's machines on it.
 //!
-//! The steps and refusals are those of `docs/data-directory.md#a-start` and `docs/peer-protocol.md#a-first-start`.
+//! The steps and refusals are those of `docs/data-directory.md#startup` and `docs/peer-protocol.md#bootstrap`.
 //! Where Go would start and lose acknowledged writes, or hang, this refuses with advice.
 
 pub mod at_rest;
@@ -209,7 +209,7 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
         applied: database.backend.consistent_index(),
         snapshot: (RaftIndex(snapshot.index.unwrap_or(0)), Term(snapshot.term.unwrap_or(0))),
         // As of the consistent index: changes up to it are not made again, those behind it are
-        // (`docs/data-directory.md#a-start`).
+        // (`docs/data-directory.md#startup`).
         conf_state: database.state.conf_state(),
         tick: config.tick,
         election_ticks: config.election_ticks,

@@ -138,7 +138,7 @@ impl MemberChange {
         }
     }
 
-    /// Whether the membership of the entry before allows it (`docs/peer-protocol.md#changes-of-members`).
+    /// Whether the membership of the entry before allows it (`docs/peer-protocol.md#membership-changes`).
     ///
     /// # Errors
     /// `ChangeError` when it does not.

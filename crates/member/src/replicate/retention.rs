@@ -30,7 +30,7 @@ impl Replicator {
         self.node.report_snapshot(member.0, received);
     }
 
-    /// The log's record counts only if its hard state commits the index (`docs/data-directory.md#reading-the-log`).
+    /// The log's record counts only if its hard state commits the index (`docs/data-directory.md#reading-the-wal`).
     pub(super) fn snapshot_saved(&mut self, record: api::pb::walpb::Snapshot, effects: &mut Effects) {
         let index = record.index.unwrap_or(0);
         assert!(

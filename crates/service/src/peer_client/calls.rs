@@ -1,4 +1,4 @@
-//! What members ask each other outside of consensus, one function each (`docs/peer-protocol.md#pages`).
+//! What members ask each other outside of consensus, one function each (`docs/peer-protocol.md#other-endpoints`).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,6 +1,6 @@
 //! Keep-alives on their way to the leader. One call is under way at a time, and who comes meanwhile shares the next.
 //!
-//! The page for that is ours alone (`docs/peer-protocol.md#pages`). Whom it does not serve asks alone, as in etcd.
+//! The page for that is ours alone (`docs/peer-protocol.md#other-endpoints`). Whom it does not serve asks alone, as in etcd.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

@@ -1,6 +1,6 @@
 //! The peer port's pages beside `/raft`: membership, versions, leases, promotions, hashes.
 //!
-//! Statuses, texts and headers are those of `docs/peer-protocol.md#pages`. Never decides anything: the member behind
+//! Statuses, texts and headers are those of `docs/peer-protocol.md#other-endpoints`. Never decides anything: the member behind
 //! [`PeerMember`] does.
 
 use std::sync::Arc;
