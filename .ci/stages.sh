@@ -39,7 +39,7 @@ job_rust_client() {
 }
 
 embedded() { # COMMAND ARGUMENT...
-  cargo "$1" --quiet --locked --manifest-path examples/embedded/Cargo.toml --target-dir "$cache/embedded" "${@:2}"
+  cargo "$1" --quiet --manifest-path examples/embedded/Cargo.toml --target-dir "$cache/embedded" "${@:2}"
 }
 
 job_cargo_deny() {

@@ -51,7 +51,7 @@ const SLIPS: &[Slip] = &[
             cluster.restart(1);
         },
         refused: None,
-        told: Some((2, "somebody else answers at the address of a member")),
+        told: Some((2, "another process responds at a member's peer URL")),
     },
     Slip {
         what: "a member comes back with the data directory of another cluster",
@@ -84,7 +84,7 @@ const SLIPS: &[Slip] = &[
             serves(cluster, 0);
         },
         refused: None,
-        told: Some((1, "somebody says that this member was removed from the cluster")),
+        told: Some((1, "a peer claims that this member was removed from the cluster")),
     },
 ];
 

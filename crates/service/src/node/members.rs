@@ -114,7 +114,7 @@ impl Node {
                 let error = Error::PeerURLExist;
                 let text = format!("{}: at {url} answers {who}", error.message());
                 return Err(self.refuse_change(
-                    "rejecting an address for a member; somebody else answers there",
+                    "rejecting a peer URL at which another process responds",
                     wanted,
                     Status::new(error.code(), text),
                 ));
@@ -288,7 +288,7 @@ impl Node {
 /// The leader saw no proof that a client is root, and never will.
 fn unproven(leader: &Member) -> Status {
     let urls = leader.client_urls.join(",");
-    let text = format!("etcdserver: a certificate can't be passed on to the leader: ask it yourself ({urls})");
+    let text = format!("etcdserver: a client certificate cannot be forwarded; send the request to the leader ({urls})");
     Status::new(Code::PermissionDenied, text)
 }
 

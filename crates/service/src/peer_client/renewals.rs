@@ -101,7 +101,7 @@ impl Peers {
 
     fn renew_singly(&self, url: String, status: StatusCode) {
         log::info(
-            "keep-alives go to the leader one by one for a while",
+            "the leader does not accept batched keep-alives; forwarding them individually",
             &[
                 field("leader-url", url.clone()),
                 field("reason", format!("{PATH} answered {status}")),

@@ -117,17 +117,16 @@ fn report(members: &[Member], (id, url): &Address, reception: Reception, who: &W
     let is_meant = matches!(who, Who::Member(member) if member.id() == *id);
     let (text, advice) = match (reception, is_meant) {
         (Reception::Removed, _) => (
-            "somebody says that this member was removed from the cluster",
-            "unless others say the same, this member goes on: whoever was made a cluster of its own \
-             (--force-new-cluster) says so, too",
+            "a peer claims that this member was removed from the cluster",
+            "this member continues unless other peers confirm it; a member that was started with --force-new-cluster \
+             claims this too",
         ),
         // It will know this member as soon as it has caught up.
         (_, true) => return,
         (_, false) => (
-            "somebody else answers at the address of a member",
-            "compare the addresses in `etcdctl member list` with where each member listens, and which data directory \
-             it has; correct an address with `etcdctl member update`, and take a member back that never started with \
-             `etcdctl member remove`",
+            "another process responds at a member's peer URL",
+            "compare the peer URLs in `etcdctl member list` with each member's listen URLs and data directory; fix a \
+             URL with `etcdctl member update`, or remove a member that never started with `etcdctl member remove`",
         ),
     };
     log::warn(text, &[&fields[..], &[field("advice", advice)]].concat());

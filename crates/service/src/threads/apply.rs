@@ -200,7 +200,7 @@ impl Outputs {
         if let Err(error) = followed {
             // As every member has it: whoever proposed it must have checked it.
             log::error(
-                "a member's peer URLs can't be used",
+                "a member has invalid peer URLs",
                 &[field("member-id", id.to_string()), field("error", error.to_string())],
             );
         }

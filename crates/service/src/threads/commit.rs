@@ -122,7 +122,7 @@ impl CommitThread {
             });
             // Cut short, it is not taken for whole; the transport says so to raft.
             if let Err(error) = written {
-                log::warn("a database snapshot was not sent to its end", &[field("error", error.to_string())]);
+                log::warn("sending a database snapshot was interrupted", &[field("error", error.to_string())]);
             }
         });
     }

@@ -22,12 +22,12 @@ impl CommitThread {
                 }
                 Step::Reclaim => match self.node.committer().monitor(0, || self.committer.reclaim(STEP_PAGES)) {
                     Ok(result) => defrag.reclaimed(self.node.now(), &result),
-                    Err(error) => fatal("failed to give space of the database back", &error),
+                    Err(error) => fatal("failed to defragment the database", &error),
                 },
                 Step::Finished { freed_bytes, took } if freed_bytes > 0 => {
                     let about = [field("freed-bytes", freed_bytes), field("took", took)];
                     let fields = [&about[..], &db_sizes(&self.node)[..]].concat();
-                    break log::info("gave free space of the database back to the file system", &fields);
+                    break log::info("finished automatic defragmentation", &fields);
                 }
                 Step::Finished { .. } | Step::Idle => break,
             };

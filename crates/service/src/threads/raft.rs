@@ -119,7 +119,7 @@ impl RaftMachine {
                 self.node.metrics().network_peer_received_failures_total.with(&[&from]).inc();
                 if let Some(reason) = first {
                     log::error(
-                        "refused a message of a member; more of this kind are only counted",
+                        "rejected an invalid Raft message; further ones of this kind are only counted",
                         &[field("from", from), field("reason", reason)],
                     );
                 }

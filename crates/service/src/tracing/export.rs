@@ -32,7 +32,7 @@ impl Collector {
         let address = config.distributed_tracing_address.clone();
         let endpoint = address.parse::<Endpoint>().inspect_err(|error| {
             log::warn(
-                "the address of the tracing collector can't be used",
+                "invalid address of the tracing collector",
                 &[field("error", error.to_string())],
             );
         });
