@@ -1,4 +1,4 @@
-//! Measures the engine on a real disk: `cargo run --release -p bolt --example load -- FOLDER [KEYS]`.
+//! Measures the engine on a real disk: `cargo run --release -p bolt --example fill -- FOLDER [KEYS]`.
 //!
 //! Appends 17-byte keys with 512-byte values to bucket `key` in commits of 10 000, as etcd does under load, then reads
 //! them at random, scans them, deletes half of them in batches of 1000 as a compaction does, gives the space back, and
