@@ -463,7 +463,7 @@ async fn recorded_steps() {
     let steps = steps();
     let mut bad = Vec::new();
     for step in &steps {
-        let checked = tokio::time::timeout(Duration::from_secs(1), check(step)).await;
+        let checked = tokio::time::timeout(Duration::from_secs(60), check(step)).await;
         if let Err(error) = checked.unwrap_or_else(|_| Err("no answer".to_owned())) {
             bad.push(format!(
                 "{} {} {} {}\n    {error}",

@@ -198,8 +198,9 @@ fn an_entry_applied_twice_after_a_crash_is_found() {
     found(Planted::ApplyTwice, 60, Operations::None);
 }
 
+/// The corruption check reads too, and then finds a follower ahead.
 fn is_stale_read(what: &str) -> bool {
-    what.contains("not linearizable") || what.contains("went back")
+    what.contains("not linearizable") || what.contains("went back") || what.contains("revision from follower")
 }
 
 #[test]
@@ -233,7 +234,6 @@ fn a_bug_in_each_decision_is_found() {
         (Planted::CheckpointKept, None, "had to live until"),
         (Planted::GuardsIgnoreLinks, ChangeMembers, "leaves no quorum"),
         (Planted::FirstClaimBelieved, None, "stops as removed"),
-        (Planted::ShedWriteSubmitted, None, "not linearizable"),
         (Planted::TimeoutIsRejection, None, "not linearizable"),
         (Planted::CompactionsConfused, None, "false CORRUPT alarm"),
         (Planted::CheckSkipsReadIndex, None, "false CORRUPT alarm"),
@@ -244,12 +244,14 @@ fn a_bug_in_each_decision_is_found() {
         let what = found(planted, 1_000, operations);
         assert!(what.contains(symptom), "{planted:?}: {what}");
     }
+    // It shows as a write that was said to have no effect, or as an overload that never ends.
+    found(Planted::ShedWriteSubmitted, 1_000, None);
 }
 
 #[test]
 fn a_former_only_voter_that_reads_locally_is_found() {
     let what = found_with(Planted::ReadsStayLocal, 2_000, with(1, Operations::ChangeMembers));
-    assert!(is_stale_read(&what) || what.contains("false CORRUPT alarm"), "{what}");
+    assert!(is_stale_read(&what), "{what}");
 }
 
 /// The only voter answered reads at once while a learner, or a member that was being promoted, was ahead of it.

@@ -88,12 +88,14 @@ impl Driver {
         })
     }
 
-    /// Returns after a stop, when the last entries are uploaded or the target has failed.
+    /// Returns after a stop, when the last entries are uploaded or the target has failed or takes too long.
     pub fn run(mut self, inputs: &Receiver<Input>) {
-        let mut is_stopping = false;
-        while !(is_stopping && self.uploader.is_flushed()) {
+        let mut stopped: Option<std::time::Instant> = None;
+        while !stopped.is_some_and(|at| self.uploader.is_flushed() || at.elapsed() >= super::FLUSH_TIMEOUT) {
             for input in inputs.recv_timeout(STEP_INTERVAL).into_iter().chain(inputs.try_iter()) {
-                is_stopping |= matches!(input, Input::Stop);
+                if matches!(input, Input::Stop) {
+                    stopped = Some(std::time::Instant::now());
+                }
                 self.take(input);
             }
             for effect in self.uploader.step(self.handle.started.elapsed(), &mut self.entries) {

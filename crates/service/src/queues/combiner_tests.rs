@@ -200,4 +200,6 @@ fn who_finds_it_driven_may_go() {
         go_on.send(()).expect("the machine is gone");
         assert_eq!(steps.recv_timeout(LIMIT), Ok(next));
     }
+    // The last step must end too: a panic in it would abort the process.
+    go_on.send(()).expect("the machine is gone");
 }

@@ -31,10 +31,7 @@ impl Collector {
         }
         let address = config.distributed_tracing_address.clone();
         let endpoint = address.parse::<Endpoint>().inspect_err(|error| {
-            log::warn(
-                "invalid address of the tracing collector",
-                &[field("error", error.to_string())],
-            );
+            log::warn("invalid address of the tracing collector", &[field("error", error.to_string())]);
         });
         let options = |endpoint| Options {
             endpoints: vec![endpoint],
