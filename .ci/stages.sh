@@ -14,7 +14,8 @@ go37=$cache/etcd-3.7/bin
 
 # One build for all tools, so that no crate is compiled once per feature set. It also replaces target/debug/etcd, and the monitoring
 # stage needs that binary to have failpoints.
-build_debug() { cargo build --locked --workspace --bins --features etcd/failpoints; }
+# Optimized, unlike the tests: these tools generate load.
+build_debug() { CARGO_PROFILE_DEV_OPT_LEVEL=1 cargo build --locked --workspace --bins --features etcd/failpoints; }
 
 # Sets $bin to a directory that holds only the three binaries.
 build_release() {
