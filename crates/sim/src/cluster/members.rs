@@ -73,7 +73,9 @@ impl Cluster {
         let members = self.newest()?.parts.cluster.members();
         let voters: Vec<MemberId> = members.iter().filter(|member| !member.is_learner).map(Member::id).collect();
         if let Some(learner) = members.iter().find(|member| member.is_learner) {
-            let change = if self.chance.one_in(4) { Change::Remove } else { Change::Promote };
+            // A late duplicate of an earlier request may have added a learner that never starts.
+            let is_unwanted = self.chance.one_in(4) || !self.places.contains_key(&learner.id);
+            let change = if is_unwanted { Change::Remove } else { Change::Promote };
             return Some(change(learner.id()));
         }
         let spare = self.hosts.iter().position(|host| !host.is_member);
