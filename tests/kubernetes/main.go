@@ -20,6 +20,10 @@ func main() {
 		soak(os.Args[2])
 		return
 	}
+	if os.Getenv("FAILOVER") != "" {
+		failover(os.Args[2])
+		return
+	}
 	if len(os.Args) == 4 {
 		compare(os.Args[2], os.Args[3])
 		return

@@ -9,6 +9,7 @@ mod counted;
 mod discovery;
 mod disk;
 mod dns;
+mod failover;
 mod harness;
 mod hosts;
 mod kill;

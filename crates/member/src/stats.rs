@@ -24,6 +24,10 @@ pub struct Progress {
     proposals_failed: AtomicU64,
     leader_changes: AtomicU64,
     leader_seen_at: Mutex<Option<Duration>>,
+    failing_over: AtomicBool,
+    write_retries: AtomicU64,
+    /// In microseconds: when a write last became impossible to retry.
+    untracked_write_at: AtomicU64,
     snapshot_index: AtomicU64,
     queued_write_bytes: AtomicU64,
     write_window_bytes: AtomicU64,
@@ -52,6 +56,8 @@ numbers! {
     proposals_failed, set_proposals_failed, proposals_failed;
     /// Times a leader was seen (`etcd_server_leader_changes_seen_total`).
     leader_changes, set_leader_changes, leader_changes;
+    /// Writes proposed again after a leader change.
+    write_retries, set_write_retries, write_retries;
     /// Index of the last disk snapshot.
     snapshot_index, set_snapshot_index, snapshot_index;
     /// Bytes of writes that wait for admission.
@@ -102,6 +108,25 @@ impl Progress {
     /// When this member learned of the newest leader; `None` if it has known none since startup.
     pub fn leader_seen_at(&self) -> Option<Duration> {
         *self.leader_seen_at.lock()
+    }
+
+    /// Whether a request that requires a leader may proceed: there is one, or a failover is in progress.
+    pub fn expects_leader(&self) -> bool {
+        self.leader() != 0 || self.failing_over.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_failing_over(&self, failing_over: bool) {
+        self.failing_over.store(failing_over, Ordering::Release);
+    }
+
+    /// Whether any write that was in flight at this time or later cannot be retried.
+    pub(crate) fn has_untracked_write_since(&self, time: Duration) -> bool {
+        u128::from(self.untracked_write_at.load(Ordering::Acquire)) >= time.as_micros()
+    }
+
+    pub(crate) fn note_untracked_write(&self, now: Duration) {
+        let micros = u64::try_from(now.as_micros()).unwrap_or(u64::MAX);
+        self.untracked_write_at.fetch_max(micros, Ordering::Release);
     }
 
     pub(crate) fn saw_leader(&self, now: Duration) {

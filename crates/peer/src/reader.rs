@@ -47,7 +47,28 @@ enum DialError {
     Status(u16),
 }
 
+/// Keeps the kind of a failure between request and response, by which [`DialError::is_refusal`] judges it.
+fn unanswered(error: hyper::Error) -> io::Error {
+    let cause = std::error::Error::source(&error).and_then(|cause| cause.downcast_ref::<io::Error>());
+    let kind = match cause {
+        Some(cause) => cause.kind(),
+        None if error.is_incomplete_message() || error.is_canceled() => io::ErrorKind::UnexpectedEof,
+        None => io::ErrorKind::Other,
+    };
+    io::Error::new(kind, error)
+}
+
 impl DialError {
+    /// Whether nothing listens at the address. A TCP proxy shows that by closing the connection that it accepted.
+    fn is_refusal(&self) -> bool {
+        use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionRefused, ConnectionReset, UnexpectedEof};
+        let DialError::Io(error) = self else { return false };
+        matches!(
+            error.kind(),
+            ConnectionRefused | ConnectionReset | ConnectionAborted | BrokenPipe | UnexpectedEof
+        )
+    }
+
     /// What the answer says of us, if there was one.
     fn reception(&self) -> Option<Reception> {
         match self {
@@ -72,10 +93,15 @@ enum StreamEnd {
 impl Reader {
     /// Reads until the task is dropped.
     pub async fn run(self) {
+        let mut had_stream = false;
         loop {
             let next_dial = Instant::now() + self.shared.config.timing.redial;
             let url = self.urls.pick();
-            if let Err(error) = self.dial_and_read(&url).await {
+            let result = self.dial_and_read(&url).await;
+            if std::mem::replace(&mut had_stream, result.is_ok()) && result.as_ref().is_err_and(DialError::is_refusal) {
+                self.shared.host.report_gone(self.peer);
+            }
+            if let Err(error) = result {
                 self.urls.failed(&url);
                 if !matches!(error, DialError::Unsupported) {
                     self.status.deactivate(self.kind.log_name(), "dial", &error.to_string());
@@ -102,9 +128,7 @@ impl Reader {
             let to = HeaderValue::from_str(&self.peer.to_string()).map_err(io::Error::other)?;
             request.headers_mut().insert("x-raft-to", to);
             let answer = timeout(timing.dial, sender.send_request(request)).await;
-            let answer = answer
-                .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
-                .map_err(io::Error::other)?;
+            let answer = answer.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?.map_err(unanswered)?;
             let checked = self.check(answer).await;
             if let Some(reception) = checked.as_ref().map_or_else(DialError::reception, |_| Some(Reception::Welcome)) {
                 self.shared.host.received(self.peer, url, reception);

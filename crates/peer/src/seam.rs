@@ -66,6 +66,10 @@ pub trait Host: Send + Sync + 'static {
     /// A message to this peer was lost.
     fn report_unreachable(&self, id: MemberId);
 
+    /// A stream from this peer ended, and a new connection was refused or closed at once: its process has probably
+    /// exited. Reported at most once per stream.
+    fn report_gone(&self, _id: MemberId) {}
+
     /// This proposal for the leader certainly did not leave: it may be made again without being made twice. Other
     /// messages that are lost raft repeats by itself, but nobody repeats a client's request.
     fn unsent(&self, proposal: Message);

@@ -257,6 +257,16 @@ impl<S: Storage> RawNode<S> {
         self.raft.log.last_index()
     }
 
+    /// The term of the entry at [`RawNode::last_index`].
+    pub fn last_term(&self) -> u64 {
+        self.raft.log.last_id().term
+    }
+
+    /// The IDs of the voters, ascending.
+    pub fn voters(&self) -> Vec<u64> {
+        self.raft.tracker.voter_nodes()
+    }
+
     /// Whether this node is the whole quorum.
     pub fn is_only_voter(&self) -> bool {
         self.raft.is_only_voter()

@@ -30,7 +30,7 @@ pub fn usage() -> String {
     format!(
         "usage: sim [--seeds N] [--from S] [--report FILE] [--keep-going] [--shrink] [--verbose]\n\
          \x20          [--members 1..7] [--seconds VIRTUAL] [--until MICROSECONDS] [--operations {}] [--quota BYTES]\n\
-         \x20          [--without PART,...] [--planted FAULT] [--canaries TIMES]\n\
+         \x20          [--long-delays] [--without PART,...] [--planted FAULT] [--canaries TIMES]\n\
          \x20      sim --backups [--seeds N] [--from S] [--keep-going] [--verbose] [--canaries RUNS]\n\
          parts: {}\n\
          faults: {}",
@@ -59,6 +59,7 @@ impl Arguments {
             match name.as_str() {
                 "--backups" => parsed.backups = true,
                 "--keep-going" => parsed.keeps_going = true,
+                "--long-delays" => parsed.settings.long_delays = true,
                 "--shrink" => parsed.shrinks = true,
                 "--verbose" => parsed.verbose = true,
                 _ => parsed.take(&name, &list.next()?)?,
@@ -111,6 +112,9 @@ pub fn command(seed: u64, settings: &Settings) -> String {
     }
     if let Some((name, ..)) = Planted::ALL.iter().find(|(_, planted, _)| Some(*planted) == settings.planted) {
         command += &format!(" --planted {name}");
+    }
+    if settings.long_delays {
+        command += " --long-delays";
     }
     if !settings.without.is_empty() {
         command += &format!(" --without {}", settings.without.join(","));

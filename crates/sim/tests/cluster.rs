@@ -88,7 +88,7 @@ fn disks_that_are_put_back_make_no_second_history() {
 /// A copy was made between a member's hearing of a term and its vote in it, so that it voted twice.
 #[test]
 fn disks_that_are_put_back_forget_no_deciding_vote() {
-    hold(3_069_670..3_069_671, &Settings::default());
+    hold(3_069_670..3_069_671, &as_found());
 }
 
 /// Found by seed 100447: room was to be made up to a revision that clients had been told before the disks were put
@@ -123,6 +123,9 @@ fn rare_things_happen() {
         "a member yielded to a forced cluster",
         "the only voter skipped a read index",
         "a write was lost with its leader",
+        "a lost write was retried",
+        "a fenced proposal arrived in a later term",
+        "a leader was elected after a disconnect",
         "members' hashes were compared",
         "a store was compacted automatically",
         "a database was defragmented automatically",
@@ -240,6 +243,8 @@ fn a_bug_in_each_decision_is_found() {
         (Planted::RetentionShort, None, "compacts to revision"),
         (Planted::DefragStopsEarly, None, "ends a defragmentation"),
         (Planted::AnswerBeforeApplied, ChangeMembers, "still holds as pending"),
+        (Planted::RetryWithoutFence, None, "is committed twice"),
+        (Planted::RetryAcrossSnapshot, None, "is committed twice"),
     ] {
         let what = found(planted, 1_000, operations);
         assert!(what.contains(symptom), "{planted:?}: {what}");
@@ -254,18 +259,26 @@ fn a_former_only_voter_that_reads_locally_is_found() {
     assert!(is_stale_read(&what), "{what}");
 }
 
+/// For seeds that found their bugs without these parts, which change every run.
+fn as_found() -> Settings {
+    Settings {
+        without: vec!["fast-failover", "long-delays"],
+        ..Settings::default()
+    }
+}
+
 /// The only voter answered reads at once while a learner, or a member that was being promoted, was ahead of it.
 #[test]
 fn a_cluster_that_grows_from_one_member_serves_no_stale_read() {
     for seed in [1905, 2308, 2493, 2953, 4345, 4578] {
-        hold(seed..seed + 1, &Settings::default());
+        hold(seed..seed + 1, &as_found());
     }
 }
 
 /// A learner that had caught up and then failed was promoted.
 #[test]
 fn a_promotion_keeps_the_quorum() {
-    hold(4756..4757, &Settings::default());
+    hold(4756..4757, &as_found());
 }
 
 /// Found by seed 14: the killed start had made the folders and not synced them, the next one took them as they were,

@@ -92,7 +92,7 @@ impl WriteGate {
             started: now,
             deadline: now + self.request_timeout,
             election_timeout: self.election_timeout,
-            had_leader: member.progress.leader() != 0,
+            had_leader: member.progress.expects_leader(),
         }
     }
 }
@@ -133,6 +133,8 @@ impl PendingWrite {
         let progress = &member.progress;
         progress.leader_seen_at().is_some_and(|at| self.started < at && at + self.election_timeout <= now)
             && progress.leader() != 0
+            // Otherwise the replicator retries it.
+            && progress.has_untracked_write_since(self.started)
             // A queued write has not gone to any leader.
             && progress.queued_write_bytes() == 0
             && progress.applied_term() == progress.term()

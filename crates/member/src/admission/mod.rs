@@ -19,6 +19,7 @@ mod window;
 
 use std::time::Duration;
 
+use api::Term;
 use api::pb::etcdserverpb::RequestHeader;
 use bytes::Bytes;
 
@@ -55,20 +56,26 @@ pub enum Content {
     Request(RequestHeader, Body, Bytes),
     /// Proposed by another member.
     Forwarded(Proposal),
+    /// Proposed by another member, and valid only while this member leads this term.
+    Fenced(Proposal, Term),
+    /// A request whose earlier attempt can never commit.
+    Retry(Proposal),
 }
 
 impl Submission {
     pub fn id(&self) -> ProposalId {
         match &self.content {
             Content::Request(header, ..) => ProposalId(header.id),
-            Content::Forwarded(proposal) => proposal.id,
+            Content::Forwarded(proposal) | Content::Fenced(proposal, _) | Content::Retry(proposal) => proposal.id,
         }
     }
 
     pub(crate) fn cost(&self) -> u64 {
         cost(match &self.content {
             Content::Request(header, body, raw) => wrapped_len(header, *body, raw.len()),
-            Content::Forwarded(proposal) => proposal.data.len(),
+            Content::Forwarded(proposal) | Content::Fenced(proposal, _) | Content::Retry(proposal) => {
+                proposal.data.len()
+            }
         })
     }
 
@@ -80,7 +87,7 @@ impl Submission {
                 data: wrap(&header, body, &raw),
                 of_leader: false,
             },
-            Content::Forwarded(proposal) => proposal,
+            Content::Forwarded(proposal) | Content::Fenced(proposal, _) | Content::Retry(proposal) => proposal,
         }
     }
 }

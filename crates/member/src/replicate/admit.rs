@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api::Term;
 use api::pb::raftpb::{Entry, Message};
 use raft::Role;
 
@@ -12,7 +13,7 @@ use crate::admission::{Content, Origin, Submission, cost, is_exempt};
 use crate::limits::{MAX_ADMITTED_WRITES, MAX_UNAPPLIED};
 
 impl Replicator {
-    /// Sets the monotonic time for the following steps. It affects only when writes are admitted, never safety.
+    /// Sets the monotonic time for the following steps. It affects admission and the timing of elections, never safety.
     pub fn set_time(&mut self, now: Duration) {
         self.now = now;
     }
@@ -31,7 +32,7 @@ impl Replicator {
             } else if write.deadline <= self.now {
                 // The caller's own timer reports it.
             } else if matches!(&write.content, Content::Request(_, body, _) if is_exempt(*body, write.cost())) {
-                exempt.push(write.into_proposal());
+                exempt.push(self.track(write));
             } else if is_open && self.queue.bytes() == 0 && self.fits(write.cost()) {
                 admitted.push(self.admit(write));
             } else {
@@ -51,35 +52,43 @@ impl Replicator {
         let completion = self.now + self.backlog.window.latency().min(self.every.tick);
         let mut admitted = Vec::new();
         while self.queue.next_cost().is_some_and(|cost| self.fits(cost)) {
-            let write = self.queue.pop().filter(|write| write.deadline > completion);
+            let write = self.queue.pop().filter(|write| match write.content {
+                Content::Fenced(_, term) if !self.leads(term.0) => false,
+                _ => write.deadline > completion,
+            });
             admitted.extend(write.map(|write| self.admit(write)));
         }
         self.hand_over(admitted, effects);
     }
 
     /// Moves the writes of a forwarded proposal into the queue if the leader's backlog is large. A Quorate follower
-    /// limits itself before that; etcd and earlier releases do not.
+    /// limits itself before that; etcd and earlier releases do not. Fenced writes also wait there during a leadership
+    /// transfer, which may fail.
     pub(super) fn queue_forwarded(&mut self, message: &mut Message, effects: &mut Effects) {
-        let from = message.from();
+        let (from, fence, is_transferring) = (message.from(), message.term(), !self.has_open_leader());
         let is_congested = self.backlog.bytes() >= self.write_budget / 4
             || self.unapplied() > MAX_UNAPPLIED
             || self.queue.has_identity(from);
-        if self.role != Role::Leader || !is_congested {
+        if self.role != Role::Leader || !(is_congested || is_transferring) {
             return;
         }
-        let is_load = |entry: &mut Entry| {
+        let waits = |entry: &mut Entry| {
             summary_of(entry)
                 .body
-                .is_some_and(|body| !is_exempt(body, cost(entry.data().len())))
+                .is_some_and(|body| is_transferring || !is_exempt(body, cost(entry.data().len())))
         };
-        for entry in message.entries.extract_if(.., is_load) {
+        for entry in message.entries.extract_if(.., waits) {
+            let proposal = proposal_of(&entry, EntryKind::Normal);
             let write = Submission {
                 origin: Origin {
                     identity: from,
                     connection: 0,
                 },
                 deadline: self.now + self.every.tick * self.every.request as u32,
-                content: Content::Forwarded(proposal_of(&entry, EntryKind::Normal)),
+                content: match fence {
+                    0 => Content::Forwarded(proposal),
+                    term => Content::Fenced(proposal, Term(term)),
+                },
             };
             self.enqueue(write, effects);
         }
@@ -110,7 +119,7 @@ impl Replicator {
 
     fn admit(&mut self, write: Submission) -> Proposal {
         self.backlog.window.admit(write.id(), write.cost(), self.now);
-        write.into_proposal()
+        self.track(write)
     }
 
     fn enqueue(&mut self, write: Submission, effects: &mut Effects) {

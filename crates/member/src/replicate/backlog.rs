@@ -14,6 +14,7 @@ use crate::stats::Progress;
 #[derive(Debug)]
 struct Unapplied {
     index: u64,
+    term: u64,
     cost: u64,
     summary: Summary,
 }
@@ -53,7 +54,12 @@ impl Backlog {
             if let Some(lease) = summary.lease {
                 *self.progress.lease_changes.lock().entry(lease).or_default() += 1;
             }
-            self.entries.push_back(Unapplied { index, cost, summary });
+            self.entries.push_back(Unapplied {
+                index,
+                term: entry.term(),
+                cost,
+                summary,
+            });
         }
     }
 
@@ -63,6 +69,12 @@ impl Backlog {
             self.forget(&entry);
             self.window.release(ProposalId(entry.summary.id));
         }
+    }
+
+    /// The request IDs and terms of the entries up to this index.
+    pub fn up_to(&self, index: u64) -> impl Iterator<Item = (ProposalId, u64)> {
+        let entries = self.entries.iter().take_while(move |entry| entry.index <= index);
+        entries.map(|entry| (ProposalId(entry.summary.id), entry.term))
     }
 
     pub fn applied(&mut self, index: u64, now: Duration) {

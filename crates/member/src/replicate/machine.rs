@@ -13,10 +13,12 @@ use raft::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, MemoryStorage, RawNode, Read
 use world::recovery::{Way, takes};
 
 use super::backlog::Backlog;
+use super::election::Elections;
 use super::entries::{self, committed, entry_kind};
 use super::log::LogWrites;
 use super::parting::Parting;
 use super::reads::Reads;
+use super::retry::Attempts;
 use super::start::{Intervals, check, stored};
 use super::{Effect, Effects, Input, LogAck, Proposal, ReadContext, Refusal, ReplicationStatus, Start, StartError};
 use crate::admission::FairQueue;
@@ -34,6 +36,9 @@ pub struct Replicator {
     reads: Reads,
     pub(super) queue: FairQueue,
     pub(super) backlog: Backlog,
+    pub(super) fast_failover: bool,
+    pub(super) elections: Elections,
+    pub(super) attempts: Attempts,
     pub(super) write_budget: u64,
     pub(super) now: Duration,
     /// The tick from which a stalled database may cause another leadership transfer.
@@ -127,6 +132,9 @@ impl Replicator {
             reads: Reads::default(),
             queue: FairQueue::default(),
             backlog: Backlog::new(progress.clone()),
+            fast_failover: true,
+            elections: Elections::new(start.pre_vote, hard_state.term()),
+            attempts: Attempts::default(),
             write_budget: WRITE_BUDGET_BYTES,
             now: Duration::ZERO,
             next_stall_transfer: 0,
@@ -159,6 +167,12 @@ impl Replicator {
         })
     }
 
+    /// Turns off staggered elections and the retry of lost writes. Call it before the first step.
+    pub fn disable_fast_failover(&mut self) {
+        self.fast_failover = false;
+        self.progress.note_untracked_write(Duration::MAX);
+    }
+
     /// Takes in what happened and says what must be done. Effects are added behind those that `effects` already holds.
     pub fn step(&mut self, input: Input, effects: &mut Effects) {
         match input {
@@ -166,7 +180,10 @@ impl Replicator {
             Input::FromPeer(message) => self.take_message(*message, effects),
             Input::Propose(proposals) => self.propose(proposals, effects),
             Input::Submit(writes) => self.submit(writes, effects),
-            Input::Cancel(id) => drop(self.queue.cancel(id)),
+            Input::Cancel(id) => {
+                self.queue.cancel(id);
+                self.attempts.forget(id);
+            }
             Input::DatabaseStalled => self.database_stalled(),
             Input::LogSynced(ack) => self.synced(ack, effects),
             Input::Applied(index, conf_changes) => self.applied(index, &conf_changes, effects),
@@ -177,7 +194,9 @@ impl Replicator {
             Input::Confirm(context, leases) => self.confirm(context, &leases),
             Input::PeerActive => self.hurry(),
             Input::PeerUnreachable(member) => self.node.report_unreachable(member.0),
-            Input::Unsent(message) => self.keep(&message.entries),
+            Input::PeerGone(member) => self.peer_gone(member, effects),
+            Input::Wake => self.campaign_if_due(effects),
+            Input::Unsent(message) => self.unsent(*message),
             Input::SnapshotSent(member, received) => self.snapshot_sent(member, received),
             Input::SnapshotSaved(record) => self.snapshot_saved(record, effects),
             Input::TransferLeader(member) => self.node.transfer_leader(member.0),
@@ -186,7 +205,7 @@ impl Replicator {
         self.carry_on(effects);
     }
 
-    fn term(&self) -> u64 {
+    pub(super) fn term(&self) -> u64 {
         self.node.basic_status().hard_state.term()
     }
 
@@ -211,6 +230,8 @@ impl Replicator {
         self.propose_early(effects);
         self.give_up_early(effects);
         self.release_lost_writes();
+        self.attempts.expire(self.now);
+        self.tick_elections(effects);
         if !self.leaving {
             self.node.tick();
             if self.leader == 0 && self.role == Role::Follower && self.node.is_only_voter() {
@@ -322,7 +343,6 @@ impl Replicator {
             }
         }
         self.applied = self.applied.max(index.0);
-        self.backlog.applied(index.0, self.now);
         while let Some((_, responses)) = self.applying.pop_front_if(|(last, _)| *last <= index.0) {
             for response in responses {
                 let _ = self.node.step(response);
@@ -332,6 +352,7 @@ impl Replicator {
             self.removed = true;
             self.turn_away(effects);
         }
+        self.settle_writes(index.0, effects);
         if !self.early.is_empty() {
             self.propose_early(effects);
         }
@@ -368,6 +389,7 @@ impl Replicator {
             self.take_ready(ready, effects);
         }
         self.part(effects);
+        self.finish_election(effects);
         self.publish();
     }
 
@@ -386,7 +408,8 @@ impl Replicator {
             self.roles(state, effects);
         }
         let mut ballots = Vec::new();
-        for message in ready.messages {
+        for mut message in ready.messages {
+            self.announce_fences(&mut message);
             match message.to.unwrap_or(0) {
                 _ if message.r#type == Some(MessageType::MsgVote as i32) => ballots.push(message),
                 LOCAL_APPEND_THREAD => self.append(message, effects),
@@ -430,6 +453,9 @@ impl Replicator {
     }
 
     fn roles(&mut self, state: raft::SoftState, effects: &mut Effects) {
+        if state.lead == 0 && self.leader != 0 {
+            self.leader_lost();
+        }
         if state.role != self.role {
             self.own_first = None;
             self.reads.require_apply();
@@ -441,7 +467,10 @@ impl Replicator {
         self.leader = state.lead;
         self.backlog.window.release_lost(self.now);
         if self.leader != 0 {
-            self.progress.saw_leader(self.now);
+            // Each connection reset makes a follower forget its leader for a moment, which is no leader change.
+            if !(self.fast_failover && self.elections.knows(self.leader, self.term())) {
+                self.progress.saw_leader(self.now);
+            }
             // An answer from the leader before may be lost with it.
             self.reads.again();
             self.propose_early(effects);
@@ -450,15 +479,15 @@ impl Replicator {
     }
 
     fn append(&mut self, request: Message, effects: &mut Effects) {
-        let storage = self.node.storage_mut();
         if let Some(snapshot) = &request.snapshot {
+            self.forget_hidden_writes(snapshot.metadata.as_ref().map_or(u64::MAX, |m| m.term()));
             self.restored = snapshot.metadata.as_ref().and_then(|m| m.index).unwrap_or(0);
             self.backlog.truncate(0);
             // An older one than what is there changes nothing.
-            let _ = storage.apply_snapshot(snapshot.clone());
+            let _ = self.node.storage_mut().apply_snapshot(snapshot.clone());
         }
         // Raft reads its entries from here only when it has heard that they are durable; until then it has its own.
-        if let Err(error) = storage.append(&request.entries) {
+        if let Err(error) = self.node.storage_mut().append(&request.entries) {
             effects.push(Effect::Stop(format!(
                 "Raft appended entries that do not continue the Raft log: {error}"
             )));
@@ -506,6 +535,8 @@ impl Replicator {
         self.progress.set_committed(RaftIndex(self.commit));
         self.progress.set_queued_write_bytes(self.queue.bytes());
         self.progress.set_write_window_bytes(self.backlog.window.size());
+        // Before the leader, so that no thread sees neither.
+        self.progress.set_failing_over(self.is_failing_over());
         // Who was removed has no leader, and is none.
         self.progress.set_leader(if self.removed { 0 } else { self.leader });
         // Another member may apply an entry first, and acknowledge it: a learner that applies its promotion, or a

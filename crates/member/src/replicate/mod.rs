@@ -6,6 +6,7 @@
 
 mod admit;
 mod backlog;
+mod election;
 mod entries;
 mod log;
 mod machine;
@@ -15,6 +16,7 @@ mod proposals;
 mod reads;
 mod receive;
 mod retention;
+mod retry;
 mod start;
 mod status;
 
@@ -25,6 +27,7 @@ use api::pb::walpb;
 use api::{LeaseId, MemberId, RaftIndex, Term};
 use bytes::Bytes;
 
+pub use election::{Election, ElectionCause};
 pub use machine::Replicator;
 pub use status::{PeerStatus, ReplicationStatus};
 
@@ -128,6 +131,10 @@ pub enum Input {
     FromPeer(Box<raftpb::Message>),
     /// A peer can be reached for the first time since the start: the wait for an election may be cut short.
     PeerActive,
+    /// This member's stream ended, and a new connection to it was refused or closed at once.
+    PeerGone(MemberId),
+    /// The time of an [`Effect::WakeAfter`] has passed.
+    Wake,
     /// A message to this member was dropped.
     PeerUnreachable(MemberId),
     /// A proposal for the leader (a MsgProp) certainly did not leave this member: it is made again as soon as it can
@@ -141,7 +148,7 @@ pub enum Input {
     Propose(Vec<Proposal>),
     /// Clients' writes, subject to [`crate::admission`].
     Submit(Vec<Submission>),
-    /// The caller of a submitted write has given up. No effect once the write is admitted.
+    /// The caller of a submitted write has given up. An admitted write may still commit, but is not retried.
     Cancel(ProposalId),
     /// A write to the database file is overdue. Repeated while that lasts.
     DatabaseStalled,
@@ -186,6 +193,10 @@ pub enum Effect {
     BecameLeader(Term),
     /// Another leader is known, or none (0), in this term.
     LeaderChanged(MemberId, Term),
+    /// The leader of a new term is known.
+    Elected(Election),
+    /// Step with [`Input::Wake`] after this time. It may replace an earlier request.
+    WakeAfter(std::time::Duration),
     /// Delete old segments and snapshots ([`crate::snapshot::purge`]).
     Purge,
     /// Send to other members. A message that can't be sent is dropped and reported by `Input::PeerUnreachable`,

@@ -3,7 +3,7 @@
 //!
 //! While no leader can take them they wait here, as long as their clients do.
 
-use api::pb::raftpb;
+use api::pb::raftpb::{self, Message, MessageType};
 use raft::Role;
 
 use super::entries::{entry_kind, entry_of, proposal_of};
@@ -62,6 +62,14 @@ impl Replicator {
         !is_settled && kinds.any(|kind| kind == EntryKind::ConfChange)
     }
 
+    /// A forwarded proposal never left this member.
+    pub(super) fn unsent(&mut self, mut message: Message) {
+        if let fence @ 1.. = message.term() {
+            message.entries.retain(|entry| self.attempts.unsent(entry, fence));
+        }
+        self.keep(&message.entries);
+    }
+
     /// Keeps proposals that no leader has seen.
     pub(super) fn keep(&mut self, entries: &[raftpb::Entry]) {
         let kept: u64 = self.early.iter().map(|(_, proposal)| proposal.data.len() as u64).sum();
@@ -96,8 +104,20 @@ impl Replicator {
         self.refuse(&late, Refusal::LeaderChanged, effects);
     }
 
-    /// Gives proposals to raft: it appends them to its log, or sends them on to the leader.
+    /// Appends proposals to the Raft log, or forwards them to the leader.
     pub(super) fn hand_over(&mut self, mut proposals: Vec<Proposal>, effects: &mut Effects) {
+        let fence = self.fence();
+        let untracked: Vec<Proposal> = proposals
+            .extract_if(.., |proposal| !self.attempts.sent(proposal.id, fence))
+            .collect();
+        if !untracked.is_empty() {
+            self.progress.note_untracked_write(self.now);
+        }
+        self.propose_in_batches(untracked, None, effects);
+        self.propose_in_batches(proposals, fence, effects);
+    }
+
+    fn propose_in_batches(&mut self, mut proposals: Vec<Proposal>, fence: Option<u64>, effects: &mut Effects) {
         while !proposals.is_empty() {
             let mut bytes = 0;
             let count = proposals.iter().take_while(|proposal| {
@@ -108,7 +128,17 @@ impl Replicator {
             let count = count.count();
             let rest = proposals.split_off(count);
             let entries = proposals.iter().map(entry_of).collect();
-            if self.node.propose_entries(entries).is_err() {
+            if fence.is_some_and(|term| !self.leads(term)) {
+                // Raft would forward it without the term.
+                effects.send(Message {
+                    r#type: Some(MessageType::MsgProp as i32),
+                    from: Some(self.member.0),
+                    to: Some(self.leader),
+                    term: fence,
+                    entries,
+                    ..Message::default()
+                });
+            } else if self.node.propose_entries(entries).is_err() {
                 self.refuse(&proposals, Refusal::LeaderChanged, effects);
             }
             proposals = rest;
@@ -124,6 +154,7 @@ impl Replicator {
     pub(super) fn refuse_one(&mut self, id: ProposalId, refusal: Refusal, effects: &mut Effects) {
         self.progress.set_proposals_failed(self.progress.proposals_failed() + 1);
         self.backlog.window.release(id);
+        self.attempts.forget(id);
         effects.push(Effect::Refuse(id, refusal));
     }
 }

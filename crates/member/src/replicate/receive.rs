@@ -25,6 +25,7 @@ const BEYOND_LOG: &str = "it acknowledges entries that this leader does not have
 
 impl Replicator {
     pub(super) fn take_message(&mut self, mut message: Message, effects: &mut Effects) {
+        use MessageType::{MsgPreVote, MsgPreVoteResp, MsgTimeoutNow, MsgVote};
         let from = message.from.unwrap_or(0);
         if [LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD].contains(&from) {
             return self.bad_message(from, MALFORMED, effects);
@@ -47,7 +48,12 @@ impl Replicator {
                     // They would be committed, and every member of the cluster would die on them.
                     return self.bad_message(from, UNKNOWN_ENTRY, effects);
                 }
-                if !self.has_open_leader() || self.is_too_early(message.entries.iter().filter_map(entry_kind)) {
+                if message.term() != 0 {
+                    if !self.leads(message.term()) {
+                        // Fenced: its origin retries it in a later term.
+                        return;
+                    }
+                } else if !self.has_open_leader() || self.is_too_early(message.entries.iter().filter_map(entry_kind)) {
                     // Raft would drop them, and whoever sent them on would not hear of it.
                     return self.keep(&message.entries);
                 }
@@ -65,8 +71,15 @@ impl Replicator {
             }
             Some(MessageType::MsgApp) if self.is_backlog_full() => return,
             Some(MessageType::MsgReadIndex) if !self.may_answer_reads() => return,
+            Some(kind @ (MsgPreVote | MsgPreVoteResp | MsgVote | MsgTimeoutNow))
+                if !self.admits_vote(&message, kind) =>
+            {
+                return;
+            }
+            Some(MsgVote | MessageType::MsgHeartbeat) => self.note_announcement(&message),
             _ => {}
         }
+        let term = message.term();
         let only_commits = kind == Some(MessageType::MsgApp) && self.only_commits(&message);
         match self.node.step(message) {
             Err(error) => self.refused(from, error, effects),
@@ -74,6 +87,12 @@ impl Replicator {
                 self.log.spare_answer()
             }
             Ok(()) => {}
+        }
+        // The messages that reset Raft's election timer.
+        if matches!(kind, Some(MessageType::MsgApp | MessageType::MsgHeartbeat | MessageType::MsgSnap))
+            && term == self.term()
+        {
+            self.elections.heard(term, self.now);
         }
     }
 

@@ -171,6 +171,8 @@ impl Node {
             | Effect::LogStalled
             | Effect::ReadLate(_)
             | Effect::LeaderChanged(..)
+            | Effect::Elected(_)
+            | Effect::WakeAfter(_)
             | Effect::SendSnapshot(_) => {}
             Effect::BadMessage(from, what) => panic!("{from}: {what:?}"),
             Effect::Stop(reason) => return Err(Stopped(reason)),

@@ -13,7 +13,7 @@ const LENGTH: u8 = 2;
 /// Bytes that [`put_message`] will write.
 pub fn message_len(message: &Message) -> usize {
     let scalars = [
-        enum_value(message.r#type()),
+        wire_type(message),
         message.to(),
         message.from(),
         message.term(),
@@ -31,7 +31,7 @@ pub fn message_len(message: &Message) -> usize {
 
 /// Appends the message.
 pub fn put_message(message: &Message, out: &mut BytesMut) {
-    put_scalar(out, 1, enum_value(message.r#type()));
+    put_scalar(out, 1, wire_type(message));
     put_scalar(out, 2, message.to());
     put_scalar(out, 3, message.from());
     put_scalar(out, 4, message.term());
@@ -132,8 +132,11 @@ fn int_value(value: i32) -> u64 {
     i64::from(value) as u64
 }
 
-fn enum_value(kind: MessageType) -> u64 {
-    int_value(kind as i32)
+fn wire_type(message: &Message) -> u64 {
+    match message.r#type() {
+        MessageType::MsgProp if message.term() != 0 => int_value(super::FENCED_PROPOSAL),
+        kind => int_value(kind as i32),
+    }
 }
 
 /// One byte of key, the length, the content. All field numbers here are below 16.
@@ -176,6 +179,21 @@ mod tests {
             let mut out = BytesMut::new();
             put_varint(&mut out, value);
             assert_eq!(out.len(), varint_len(value), "{value}");
+        }
+    }
+
+    #[test]
+    fn only_a_decoder_that_knows_fences_sees_a_fenced_proposal() {
+        for (term, on_the_wire) in [(0, MessageType::MsgProp as i32), (5, 102)] {
+            let proposal = Message {
+                r#type: Some(MessageType::MsgProp as i32),
+                term: Some(term),
+                ..Message::default()
+            };
+            let bytes = crate::codec::encode_message(&proposal);
+            assert_eq!(Message::decode(bytes.clone()).unwrap().r#type, Some(on_the_wire));
+            let decoded = crate::codec::decode_message(bytes).unwrap();
+            assert_eq!((decoded.r#type(), decoded.term()), (MessageType::MsgProp, term));
         }
     }
 

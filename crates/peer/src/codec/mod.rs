@@ -19,6 +19,10 @@ pub const STREAM_LIMIT: u64 = 512 * 1024 * 1024;
 /// Largest message before the image of a snapshot, in bytes.
 pub const SNAPSHOT_MESSAGE_LIMIT: u64 = 64 * 1024 * 1024;
 
+/// The wire type of a MsgProp that carries a term. A leader may restart as etcd or an earlier release while such a
+/// proposal is in flight. Those ignore an unknown type, but might forward a MsgProp to the leader of a later term.
+const FENCED_PROPOSAL: i32 = 102;
+
 /// What is wrong with bytes from a peer. The connection they came on is of no more use.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
@@ -48,6 +52,9 @@ pub enum Frame {
 /// [`CodecError::NotAMessage`].
 pub fn decode_message(bytes: Bytes) -> Result<Message, CodecError> {
     let mut message: Message = prost::Message::decode(bytes)?;
+    if message.r#type == Some(FENCED_PROPOSAL) && message.term() != 0 {
+        message.set_type(MessageType::MsgProp);
+    }
     // 3.5 sends an empty snapshot with every message.
     if message.r#type() != MessageType::MsgSnap && message.snapshot.as_ref().is_some_and(is_empty_snapshot) {
         message.snapshot = None;

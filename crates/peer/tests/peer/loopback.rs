@@ -176,6 +176,33 @@ impl Proxy {
 }
 
 #[test]
+fn a_peer_is_reported_gone_when_its_stream_ends_and_it_accepts_no_other() {
+    run(async {
+        for is_proxied in [false, true] {
+            let (local, remote) = (Member::start(1).await, Member::start(2).await);
+            let proxy = Proxy::start(remote.address).await;
+            let address = if is_proxied { proxy.address } else { remote.address };
+            remote.knows(&local);
+            local.transport.add_peer(remote.id, &[format!("http://{address}")]).unwrap();
+            let streams = || {
+                let lines = local.notes.lines.lock();
+                lines
+                    .iter()
+                    .filter(|line| line.contains("established") && line.contains("reader"))
+                    .count()
+            };
+            until("both streams are open", || streams() == 2).await;
+            let reopened = proxy.cut().min(2);
+            until("they are open again", || streams() == 2 + reopened).await;
+            assert!(local.notes.gone.lock().is_empty());
+            // Like a killed process, it responds to nothing from now on.
+            remote.kill().await;
+            until("it is reported", || local.notes.gone.lock().len() == 2).await;
+        }
+    });
+}
+
+#[test]
 fn cut_connections_are_made_anew() {
     run(async {
         let members = [Member::start(1).await, Member::start(2).await];

@@ -32,6 +32,7 @@ pub struct Notes {
     pub snapshot_reports: Mutex<Vec<(MemberId, bool)>>,
     pub removed_ids: Mutex<HashSet<u64>>,
     pub unreachable: Mutex<HashMap<u64, u64>>,
+    pub gone: Mutex<Vec<MemberId>>,
     pub unsent: Mutex<Vec<Message>>,
     pub receptions: Mutex<HashMap<u64, Reception>>,
     /// What `process` answers.
@@ -82,6 +83,10 @@ impl Host for NotingHost {
 
     fn report_unreachable(&self, id: MemberId) {
         *self.0.unreachable.lock().entry(id.0).or_default() += 1;
+    }
+
+    fn report_gone(&self, id: MemberId) {
+        self.0.gone.lock().push(id);
     }
 
     fn unsent(&self, proposal: Message) {
@@ -249,6 +254,13 @@ impl Member {
         self.stop.send_replace(true);
         self.listening.await.expect("listening");
         self.address
+    }
+
+    /// Stops listening before its streams end.
+    pub async fn kill(self) {
+        self.listening.abort();
+        let _ = self.listening.await;
+        self.transport.stop();
     }
 
     pub fn is_linked(&self, other: &Member) -> bool {

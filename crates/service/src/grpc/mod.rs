@@ -97,7 +97,7 @@ impl Services {
         if self.node.cluster().is_local_learner() && !serves_as_learner(entry.method, message) {
             return Err(Error::NotSupportedForLearner.into());
         }
-        if caller.needs_leader() && self.node.progress().leader() == 0 {
+        if caller.needs_leader() && !self.node.progress().expects_leader() {
             return Err(Error::NoLeader.into());
         }
         Ok(())

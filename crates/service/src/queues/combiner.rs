@@ -29,6 +29,7 @@ pub(crate) struct Combiner<C> {
 
 struct Queue<C> {
     waiting: Vec<C>,
+    delayed: Option<(Instant, C)>,
     /// A thread is stepping the state machine, or there is none.
     driven: bool,
     closed: bool,
@@ -55,6 +56,7 @@ impl<C: Send + 'static> Combiner<C> {
         Combiner {
             queue: Mutex::new(Queue {
                 waiting: Vec::new(),
+                delayed: None,
                 driven: true,
                 closed: false,
             }),
@@ -78,6 +80,12 @@ impl<C: Send + 'static> Combiner<C> {
         if self.push(command).is_some() {
             self.wake.notify_one();
         }
+    }
+
+    /// Queues a command after a delay, in place of any other delayed command. The state machine must have a [`Tick`].
+    pub(crate) fn send_after(&self, delay: Duration, command: C) {
+        self.queue.lock().delayed = Some((Instant::now() + delay, command));
+        self.wake.notify_one();
     }
 
     /// Queues a command, and steps the state machine here if it is idle.
@@ -152,6 +160,8 @@ impl<C: Send + 'static> Combiner<C> {
                     queue.waiting.push((tick.command)());
                     next_tick = now + tick.interval;
                 }
+                let due = queue.delayed.take_if(|(at, _)| *at <= now);
+                queue.waiting.extend(due.map(|(_, command)| command));
             }
             if !queue.driven && (queue.closed || !queue.waiting.is_empty()) {
                 queue.driven = true;
@@ -161,7 +171,8 @@ impl<C: Send + 'static> Combiner<C> {
                 drop(queue);
                 self.drive(1);
             } else if tick.is_some() && !queue.closed {
-                self.wake.wait_until(&mut queue, next_tick);
+                let until = queue.delayed.as_ref().map_or(next_tick, |(at, _)| next_tick.min(*at));
+                self.wake.wait_until(&mut queue, until);
             } else {
                 self.wake.wait(&mut queue);
             }

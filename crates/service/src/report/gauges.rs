@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use api::pb::etcdserverpb::AlarmType;
 use config::feature_gates::{FeatureGates, GATES};
+use member::replicate::ElectionCause;
 use telemetry::metrics::{Metrics, RUNTIME_VERSION};
 
 use crate::node::Node;
@@ -18,6 +19,10 @@ pub fn register(metrics: &Metrics, node: &Arc<Node>, gates: &FeatureGates) {
         };
         let labels = [gate.name, gate.stage.title()];
         metrics.server_feature_enabled.with(&labels).set(i64::from(enabled));
+    }
+    // A series that appears with its first increment would hide that increment from `increase()`.
+    for cause in ElectionCause::ALL {
+        metrics.elections_total.with(&[cause.name()]);
     }
     metrics.server_id.with(&[&node.member_id().to_string()]).set(1);
     metrics.server_version.with(&[api::SERVER_VERSION]).set(1);
@@ -57,6 +62,7 @@ fn refresh(metrics: &Metrics, node: &Node) {
     metrics.server_is_leader.set(i64::from(leader == node.member_id().0));
     metrics.server_is_learner.set(i64::from(node.cluster().is_local_learner()));
     raise(&metrics.server_leader_changes_seen_total, progress.leader_changes());
+    raise(&metrics.write_retries_total, progress.write_retries());
     metrics.server_proposals_committed_total.set(progress.committed().0 as i64);
     metrics.server_proposals_applied_total.set(progress.applied().0 as i64);
     metrics.server_proposals_pending.set(node.pending_proposals() as i64);

@@ -35,7 +35,7 @@ impl Pages for MemberPages {
     }
 
     fn has_leader(&self) -> bool {
-        self.node.progress().leader() != 0
+        self.node.progress().expects_leader()
     }
 
     fn is_learner(&self) -> bool {

@@ -94,6 +94,9 @@ fn take_apart(
     let state = Handles::of(&opened);
     let mut replicator = Replicator::new(opened.start, opened.progress.clone()).map_err(OpenError::from)?;
     replicator.set_write_budget(host::memory_budget(member::limits::WRITE_BUDGET_BYTES));
+    if !config.feature_gates.is_on("FastFailover") {
+        replicator.disable_fast_failover();
+    }
     http2::set_response_budget(host::memory_budget(http2::SHELF_BYTES as u64) as usize);
     tell(&opened.notes);
     tell_start(opened.member_id, &opened.cluster);

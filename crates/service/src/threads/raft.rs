@@ -10,7 +10,7 @@ use crossbeam_channel::Sender;
 use member::admission::Submission;
 use member::driver;
 use member::limits::READ_RETRY;
-use member::replicate::{Effect, Effects, Input, Proposal, ProposalId, Replicator};
+use member::replicate::{Effect, Effects, Election, Input, Proposal, ProposalId, Replicator};
 use telemetry::log::{self, field};
 
 use super::chores::Chore;
@@ -130,6 +130,8 @@ impl RaftMachine {
                 self.node.leadership().changed();
                 self.heartbeats.forget();
             }
+            Effect::Elected(election) => report_election(&self.node, election),
+            Effect::WakeAfter(delay) => self.node.raft().send_after(delay, RaftCommand::Input(Input::Wake)),
             Effect::Stop(reason) => fatal("this member cannot go on", &reason),
             Effect::Send(messages) => {
                 if !leads {
@@ -144,6 +146,22 @@ impl RaftMachine {
             Effect::Purge => drop(self.chores.send(Chore::Purge)),
         }
     }
+}
+
+fn report_election(node: &Node, election: Election) {
+    let (metrics, cause) = (node.metrics(), election.cause.name());
+    metrics.elections_total.with(&[cause]).inc();
+    metrics.election_duration_seconds.with(&[cause]).observe_duration(election.took);
+    log::info(
+        "leader election finished",
+        &[
+            field("local-member-id", node.member_id().to_string()),
+            field("leader-member-id", election.leader.to_string()),
+            field("term", election.term.0),
+            field("cause", cause),
+            field("took", election.took),
+        ],
+    );
 }
 
 /// In the words of Go's raft, whose lines people look for.

@@ -86,6 +86,7 @@ impl Cluster {
     /// Others are not heard here, or do not hear from here.
     fn one_way(&mut self, host: usize) {
         let deaf = self.chance.one_in(2);
+        self.refuse_connections(host);
         for other in (0..self.hosts.len()).filter(|other| *other != host) {
             if self.chance.one_in(3) {
                 continue;

@@ -12,6 +12,8 @@ use super::life::StateHash;
 pub struct Laws {
     leaders: BTreeMap<u64, (u64, usize)>,
     entries: BTreeMap<u64, (u64, u32, usize)>,
+    /// The index of each request, by its ID.
+    requests: BTreeMap<u64, u64>,
     states: BTreeMap<u64, (StateHash, usize)>,
     /// By compact revision and revision.
     compactions: BTreeMap<(i64, i64), (u32, usize)>,
@@ -65,6 +67,20 @@ impl Laws {
                 "two committed entries at index {index}: term {first_term}, sum {first_sum:x} (m{by}) and term \
                  {term}, sum {sum:x} (m{host})"
             ))
+        }
+    }
+
+    /// A member was handed this request.
+    ///
+    /// # Errors
+    /// It was committed before, at another index.
+    pub fn request(&mut self, (id, index, term): (u64, u64, u64)) -> Result<(), String> {
+        if term <= self.forgotten {
+            return Ok(());
+        }
+        match *self.requests.entry(id).or_insert(index) {
+            first if first == index => Ok(()),
+            first => Err(format!("request {id:x} is committed twice, at indexes {first} and {index}")),
         }
     }
 
@@ -134,6 +150,7 @@ impl Laws {
     pub fn begin_again(&mut self, term: u64) {
         self.forgotten = term;
         self.entries.clear();
+        self.requests.clear();
         self.states.clear();
     }
 

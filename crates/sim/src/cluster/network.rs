@@ -16,6 +16,7 @@ pub struct Network {
     twice_percent: u64,
     late_permille: u64,
     held_back: bool,
+    long_delay_permille: u64,
     /// When the last of the late messages comes.
     pub last_late: Micros,
     in_order: bool,
@@ -33,6 +34,7 @@ impl Network {
             twice_percent: options.twice_percent,
             late_permille: options.late_permille,
             held_back: options.held_back,
+            long_delay_permille: options.long_delay_permille,
             last_late: 0,
             in_order: options.in_order,
         }
@@ -72,6 +74,17 @@ impl Network {
         arrivals
     }
 
+    /// The time that a stalled connection adds to a message's delay; usually 0.
+    pub fn stall(&mut self, now: Micros, is_proposal: bool, chance: &mut Chance) -> Micros {
+        let permille = self.long_delay_permille * if is_proposal { 10 } else { 1 };
+        if permille == 0 || chance.below(1_000) >= permille {
+            return 0;
+        }
+        let stall = chance.between(SECOND / 10, 8 * SECOND);
+        self.last_late = self.last_late.max(now + stall + self.delay.1);
+        stall
+    }
+
     /// Whether a message that is under way still gets through.
     pub fn is_cut(&self, from: usize, to: usize) -> bool {
         self.cut[from * self.members + to]
@@ -92,6 +105,7 @@ impl Network {
         self.loss_percent = 0;
         self.twice_percent = 0;
         self.late_permille = 0;
+        self.long_delay_permille = 0;
         self.delay = (100, 2_000);
     }
 }

@@ -20,6 +20,9 @@ impl Cluster {
             );
             self.laws.committed(host, entry).unwrap_or_else(|what| self.fail(what));
         }
+        for request in out.requests.drain(..) {
+            self.laws.request(request).unwrap_or_else(|what| self.fail(what));
+        }
         for hash in out.compacted.drain(..) {
             self.laws.compacted(host, hash).unwrap_or_else(|what| self.fail(what));
         }

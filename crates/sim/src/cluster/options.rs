@@ -32,6 +32,8 @@ pub struct Settings {
     pub operations: Option<Operations>,
     /// The most bytes that a database may have.
     pub quota: Option<u64>,
+    /// Every run delays some messages for seconds.
+    pub long_delays: bool,
     /// Of [`super::parts::PARTS`].
     pub without: Vec<&'static str>,
 }
@@ -89,6 +91,9 @@ pub struct Options {
     /// Those come once, and up to five minutes late. When all is well again, the cluster goes on until the last one has
     /// come.
     pub held_back: bool,
+    /// Of 1000 messages, those whose only copy is delayed for up to eight seconds, past an election. Forwarded proposals
+    /// are ten times as likely to be.
+    pub long_delay_permille: u64,
     /// Messages of one link keep their order, as on a stream.
     pub in_order: bool,
     pub log_delay: (Micros, Micros),
@@ -152,6 +157,7 @@ impl Options {
             twice_percent: c.pick(&[0, 0, 2, 10]),
             late_permille: c.pick(&[0, 0, 1, 10]),
             held_back: false,
+            long_delay_permille: 0,
             in_order: c.one_in(3),
             log_delay: c.pick(&[(50, 300), (200, 5_000), (1_000, 60_000)]),
             apply_delay: c.pick(&[(10, 200), (100, 4_000), (1_000, 30_000)]),
@@ -187,6 +193,9 @@ impl Options {
             options.late_permille = options.late_permille.max(5);
         }
         options.policies = Policies::drawn(members, c);
+        if c.one_in(3) || settings.long_delays {
+            options.long_delay_permille = c.pick(&[2, 10, 30]);
+        }
         for part in &settings.without {
             options.leave_out(part);
         }

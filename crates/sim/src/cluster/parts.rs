@@ -1,18 +1,20 @@
 //! What can be left out of a run, and the smallest run that still fails.
 
 use super::options::{Operations, Options, Settings, Weights};
-use super::policies::Policies;
+use super::policies::{FastFailover, Policies};
 use super::{Failure, run};
 
 /// Parts that a run can do without, the coarse ones first.
-pub const PARTS: [&str; 37] = [
+pub const PARTS: [&str; 39] = [
     "faults",
     "operations",
     "policies",
+    "fast-failover",
     "haste",
     "clients",
     "loss",
     "held-back",
+    "long-delays",
     "late",
     "twice",
     "users",
@@ -53,10 +55,12 @@ impl Options {
             "faults" => (self.fault_every, *weights) = (0, Weights::default()),
             "operations" => (self.operations, self.spares) = (Operations::None, 0),
             "policies" => self.policies = Policies::PLAIN,
+            "fast-failover" => self.policies.fast_failover = FastFailover::None,
             "haste" => self.think = (50_000, 400_000),
             "clients" => self.clients = 2,
             "loss" => self.loss_percent = 0,
             "held-back" => self.held_back = false,
+            "long-delays" => self.long_delay_permille = 0,
             "late" => self.late_permille = 0,
             "twice" => self.twice_percent = 0,
             "users" => self.user_percent = 0,

@@ -5,11 +5,13 @@ use api::MemberId;
 use member::lessor::call;
 use member::maintenance::corruption::{self, PeerHash};
 use member::removal::{Probe, ProbeResult, Question, Reception, Step};
+use member::replicate::Input;
 
 use super::Micros;
 use super::agenda::Event;
 use super::life::{Forward, Life, Work};
 use super::planted::Planted;
+use super::policies::FastFailover;
 use super::run::Cluster;
 
 impl Cluster {
@@ -34,6 +36,25 @@ impl Cluster {
                 .mark(self.now, host, "is replaced by a copy with --force-new-cluster", [0; 4]);
             self.impostor = Some(host);
             self.cut_off(&[host]);
+        }
+    }
+
+    /// Some members find that `host` refuses connections, whether or not it is still running.
+    pub(super) fn refuse_connections(&mut self, host: usize) {
+        let members = self.places.iter().filter(|(_, at)| **at == host);
+        let members: Vec<MemberId> = members.map(|(id, _)| MemberId(*id)).collect();
+        if self.options.policies.fast_failover == FastFailover::None {
+            return;
+        }
+        for other in (0..self.hosts.len()).filter(|other| *other != host) {
+            let life = self.hosts[other].life.as_ref().map(|life| life.number);
+            let Some(life) = life.filter(|_| !self.chance.one_in(5)) else {
+                continue;
+            };
+            let after = 2 * self.latency();
+            for member in &members {
+                self.plan(after, Event::Work(other, life, Work::Step(Input::PeerGone(*member))));
+            }
         }
     }
 

@@ -42,11 +42,13 @@ pub enum Planted {
     RetentionShort,
     DefragStopsEarly,
     AnswerBeforeApplied,
+    RetryWithoutFence,
+    RetryAcrossSnapshot,
 }
 
 impl Planted {
     /// With the names that the command line takes, and what each is.
-    pub const ALL: [(&str, Planted, &str); 26] = [
+    pub const ALL: [(&str, Planted, &str); 28] = [
         (
             "ack",
             Planted::AckBeforeSync,
@@ -164,6 +166,16 @@ impl Planted {
             "order",
             Planted::AnswerBeforeApplied,
             "callers are answered before Raft learns what was applied",
+        ),
+        (
+            "unfenced-retry",
+            Planted::RetryWithoutFence,
+            "a write is retried although members accept and forward its first attempt in any term",
+        ),
+        (
+            "snapshot-retry",
+            Planted::RetryAcrossSnapshot,
+            "a write is retried although a snapshot may contain it",
         ),
     ];
 

@@ -12,6 +12,15 @@ use member::maintenance::corruption::Kind;
 
 use super::chance::Chance;
 
+/// Which members run with the feature gate `FastFailover`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FastFailover {
+    All,
+    /// A member may change at each start. Without the gate, it ignores fenced proposals as etcd does.
+    Mixed,
+    None,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct Policies {
     pub request_timeout: Duration,
@@ -25,6 +34,7 @@ pub struct Policies {
     pub compaction: Option<Mode>,
     pub corruption_check: Option<Kind>,
     pub auto_defrag: bool,
+    pub fast_failover: FastFailover,
 }
 
 impl Policies {
@@ -39,6 +49,7 @@ impl Policies {
         compaction: None,
         corruption_check: None,
         auto_defrag: false,
+        fast_failover: FastFailover::All,
     };
 
     pub fn gate(&self, config: &Config) -> WriteGate {
@@ -67,6 +78,11 @@ impl Policies {
             compaction: c.pick(&[None, None, None, None, Some(Mode::Periodic(3 * second)), Some(by_revision)]),
             corruption_check: c.pick(&[None, None, Some(Kind::Full), Some(Kind::Compaction { forced: false })]),
             auto_defrag: c.one_in(3),
+            fast_failover: match c.below(10) {
+                0 => FastFailover::None,
+                1..=3 => FastFailover::Mixed,
+                _ => FastFailover::All,
+            },
         }
     }
 }

@@ -453,6 +453,7 @@ impl Cluster {
     }
 
     pub fn start_again(&mut self, host: usize) {
+        self.refuse_connections(host);
         let (least, most) = self.options.down;
         let after = self.chance.between(least, most);
         self.plan(after, Event::Start(host));

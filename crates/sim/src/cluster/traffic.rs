@@ -82,11 +82,13 @@ impl Cluster {
             self.plan(1_000, Event::Unreachable(host, life, peer));
         }
         if arrivals.is_empty() && is_proposal && self.chance.one_in(2) {
-            self.plan(1_000, Event::Unsent(host, life, Box::new(message.clone())));
+            let stall = self.network.stall(self.now, true, &mut self.chance);
+            self.plan(1_000 + stall, Event::Unsent(host, life, Box::new(message.clone())));
         }
+        let stall = self.network.stall(self.now, is_proposal, &mut self.chance);
         for at in arrivals {
             let copy = Box::new(message.clone());
-            self.plan(at - self.now, Event::Message(host, to, copy));
+            self.plan(at - self.now + stall, Event::Message(host, to, copy));
         }
     }
 

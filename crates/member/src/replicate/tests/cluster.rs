@@ -5,6 +5,7 @@ use raft::Storage;
 
 use super::*;
 
+mod failover;
 mod overload;
 mod parting;
 
@@ -25,6 +26,8 @@ struct Machines {
     /// Messages of this type to this member are lost.
     lost: Option<(usize, MessageType)>,
     sent: Vec<MessageType>,
+    wakes: Vec<Option<Duration>>,
+    elections: Vec<crate::replicate::Election>,
 }
 
 /// Member `id` of `count`, with nothing in its log.
@@ -59,6 +62,8 @@ impl Machines {
             turned_away: vec![Vec::new(); count],
             lost: None,
             sent: Vec::new(),
+            wakes: vec![None; count],
+            elections: Vec::new(),
         }
     }
 
@@ -126,6 +131,8 @@ impl Machines {
             }
             Effect::Refuse(id, _) => self.refused[at].push(id.0),
             Effect::RefuseReads(contexts) => self.turned_away[at].extend(contexts.into_iter().map(|context| context.0)),
+            Effect::WakeAfter(delay) => self.wakes[at] = Some(self.list[at].now + delay),
+            Effect::Elected(election) => self.elections.push(election),
             Effect::Stop(reason) => self.stopped[at] = Some(reason),
             _ => {}
         }

@@ -93,6 +93,10 @@ impl Host for MemberHost {
         self.node.raft().send(RaftCommand::Input(Input::PeerUnreachable(id)));
     }
 
+    fn report_gone(&self, id: MemberId) {
+        self.node.raft().send(RaftCommand::Input(Input::PeerGone(id)));
+    }
+
     fn unsent(&self, proposal: Message) {
         self.node.raft().send(RaftCommand::Input(Input::Unsent(Box::new(proposal))));
     }

@@ -76,6 +76,11 @@ impl Life {
             let sum =
                 |entry: &Committed| (entry.index.0, entry.term.0, crc32c::crc32c(&entry.data) ^ entry.kind as u32);
             out.committed.extend(entries.iter().map(sum));
+            out.requests
+                .extend(entries.iter().filter(|entry| entry.kind == EntryKind::Normal).filter_map(|entry| {
+                    let id = member::request::decode(entry.data.clone()).ok()?.id;
+                    (id != 0).then_some((id, entry.index.0, entry.term.0))
+                }));
             out.revoked.extend(entries.iter().filter_map(revoked));
         }
         self.apply.waiting.push_back(command);
@@ -138,7 +143,12 @@ impl Life {
             ApplyEffect::MemberChanged(id) => {
                 out.ousted.extend(Some(id).filter(|id| self.parts.cluster.is_removed(*id)))
             }
-            ApplyEffect::Restored => self.held = self.parts.backend.consistent_index().0,
+            ApplyEffect::Restored => {
+                self.held = self.parts.backend.consistent_index().0;
+                if self.planted == Some(Planted::RetryAcrossSnapshot) {
+                    self.retry_unanswered(out)?;
+                }
+            }
             ApplyEffect::Replicate(input) => {
                 if let Input::Applied(index, _) = &input {
                     self.reported = index.0;

@@ -20,6 +20,7 @@ use std::time::Duration;
 use api::MemberId;
 use api::pb::mvccpb;
 use api::pb::raftpb;
+use member::admission::Submission;
 use member::admission::gate::{PendingWrite, WriteGate};
 use member::apply::ApplyOutcome;
 use member::bootstrap::{self, Config, Opened};
@@ -31,14 +32,14 @@ use member::lessor::call;
 use member::maintenance::corruption::{self, Mismatch};
 use member::propose::Body;
 use member::removal::RemovalDetector;
-use member::replicate::{Effect, Effects, Input, ReplicationStatus, Replicator};
+use member::replicate::{Effect, Effects, ElectionCause, Input, ReplicationStatus, Replicator};
 use member::snapshot;
 use prost::Message;
 use world::DynDisk;
 
 use super::Micros;
 use super::planted::{self, Planted};
-use super::policies::Policies;
+use super::policies::{FastFailover, Policies};
 use super::requests::Reply;
 use apply::ApplyActor;
 use commit::CommitActor;
@@ -76,6 +77,8 @@ pub enum Work {
     Commit,
     Compact,
     Duty,
+    /// An input for the replicator.
+    Step(Input),
     Prepare(wal::PrepareJob),
     /// A lease call's wait, by its token, has ended.
     Lease(u64, call::Event),
@@ -106,6 +109,8 @@ pub struct Out {
     pub work: Vec<(Work, Actor)>,
     /// Index, term and checksum of entries handed to the applier.
     pub committed: Vec<(u64, u64, u32)>,
+    /// Request ID, index and term of those that are requests.
+    pub requests: Vec<(u64, u64, u64)>,
     /// Leases that are revoked by them.
     pub revoked: Vec<i64>,
     /// With index and term.
@@ -172,6 +177,10 @@ pub struct Life {
     pub(super) held: u64,
     /// [`Planted::LeaseOfTheDeposed`]: when each lease was to end, as this member last knew it as leader.
     ends: BTreeMap<i64, Duration>,
+    /// It has no fast failover, and ignores fenced proposals.
+    is_etcd: bool,
+    /// [`Planted::RetryAcrossSnapshot`]: the writes that were submitted.
+    submitted: Vec<Submission>,
     heard: bool,
     removed: bool,
 }
@@ -194,6 +203,14 @@ impl Life {
         // Simulated writes are small: only a small budget makes them queue.
         if (parts.member_id.0 ^ number).is_multiple_of(3) {
             replicator.set_write_budget(TIGHT_WRITE_BUDGET);
+        }
+        let is_etcd = match policies.fast_failover {
+            FastFailover::All => false,
+            FastFailover::Mixed => (parts.member_id.0 >> 8 ^ number).is_multiple_of(2),
+            FastFailover::None => true,
+        };
+        if is_etcd {
+            replicator.disable_fast_failover();
         }
         parts.lessor.set_checkpoint_interval(1);
         let unfinished = parts.unfinished_compaction.take();
@@ -231,6 +248,8 @@ impl Life {
             reported: 0,
             held,
             ends: BTreeMap::new(),
+            is_etcd,
+            submitted: Vec::new(),
             heard: false,
             removed: false,
         };
@@ -274,7 +293,11 @@ impl Life {
         self.replicator.set_time(self.now);
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
+            let retries = self.parts.progress.write_retries();
             self.replicator.step(input, &mut self.effects);
+            if self.parts.progress.write_retries() > retries {
+                out.reached.push("a lost write was retried");
+            }
             let effects: Vec<Effect> = self.effects.drain().collect();
             for effect in effects {
                 let (effect, command) = driver::route(effect, &self.parts.progress);
@@ -297,7 +320,18 @@ impl Life {
     }
 
     /// A message of another member.
-    pub fn hear(&mut self, message: raftpb::Message, out: &mut Out) -> Result<(), Stop> {
+    pub fn hear(&mut self, mut message: raftpb::Message, out: &mut Out) -> Result<(), Stop> {
+        if message.r#type() == raftpb::MessageType::MsgProp && message.term() != 0 {
+            if self.is_etcd {
+                return Ok(());
+            }
+            if message.term() < self.leader().0 {
+                out.reached.push("a fenced proposal arrived in a later term");
+            }
+            if self.planted == Some(Planted::RetryWithoutFence) {
+                message.term = None;
+            }
+        }
         if !std::mem::replace(&mut self.heard, true) {
             self.step(Input::PeerActive, out)?;
         }
@@ -315,6 +349,13 @@ impl Life {
             Effect::BadMessage(_, reason) => out.refused = reason.map(str::to_owned).or(out.refused.take()),
             Effect::LeaderChanged(leader, _) => self.fail_calls_of_other_leaders(leader, out),
             Effect::LogStalled | Effect::ReadLate(_) | Effect::BecameLeader(_) => {}
+            Effect::Elected(election) if election.cause == ElectionCause::LeaderDisconnected => {
+                out.reached.push("a leader was elected after a disconnect")
+            }
+            Effect::Elected(_) => {}
+            Effect::WakeAfter(delay) => out
+                .work
+                .push((Work::Step(Input::Wake), Actor::Other(delay.as_micros() as Micros + 1))),
             Effect::Send(messages) => out.sends.extend(messages),
             Effect::SendSnapshot(message) => self.commit.send_snapshot(message),
             Effect::Purge => {
@@ -348,6 +389,7 @@ impl Life {
                 self.compact(out)
             }
             Work::Duty => self.duty(out),
+            Work::Step(input) => self.step(input, out),
             Work::Lease(token, event) => self.resume_lease_call(token, event, out),
             Work::Forwarded(forward) => self.serve_forwarded(forward, out),
             Work::AutoCompact => self.auto_compact(out),

@@ -127,7 +127,18 @@ impl Life {
         }
         let write = self.gate.submission(self.now, origin, None, (header, body, raw.to_vec().into()));
         self.writes.insert(id, self.gate.wait(self.now, &self.handles));
-        self.step(Input::Submit(vec![write.map_err(stop)?]), out)
+        let write = write.map_err(stop)?;
+        if self.planted == Some(Planted::RetryAcrossSnapshot) {
+            self.submitted.push(write.clone());
+        }
+        self.step(Input::Submit(vec![write]), out)
+    }
+
+    /// [`Planted::RetryAcrossSnapshot`]: the writes that still wait after a snapshot count as lost.
+    pub(super) fn retry_unanswered(&mut self, out: &mut Out) -> Result<(), Stop> {
+        let mut writes = std::mem::take(&mut self.submitted);
+        writes.retain(|write| self.writes.contains_key(&write.id().0));
+        self.step(Input::Submit(writes), out)
     }
 
     /// Ends the waits that have timed out.

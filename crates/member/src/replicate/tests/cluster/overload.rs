@@ -34,7 +34,7 @@ fn cluster() -> (Machines, usize, usize) {
 }
 
 impl Machines {
-    fn ids(&self, at: usize) -> Vec<u64> {
+    pub(super) fn ids(&self, at: usize) -> Vec<u64> {
         self.applied[at]
             .iter()
             .map(|data| crate::request::summarize(data.clone()).unwrap().id)

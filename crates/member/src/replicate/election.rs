@@ -1,0 +1,257 @@
+//! When a follower starts an election, and the cause and duration of each election.
+//!
+//! Raft waits a random one to two election timeouts. With fast failover, a follower that has lost its leader starts a
+//! pre-vote at a time set by its rank instead. Invariants:
+//!
+//! - Only pre-votes start early. A member that still hears the leader ignores them, so a term ends only if a quorum has
+//!   lost the leader.
+//! - Everything here is a campaign or a dropped message, which Raft tolerates at any time. Clocks affect only speed.
+//! - Staggering ends with the term, or 1.5 election timeouts after the leader's last message. Raft's randomized timer
+//!   runs throughout, and handles all later rounds.
+
+use std::time::Duration;
+
+use api::pb::raftpb::{Message, MessageType};
+use api::{MemberId, Term};
+use raft::Role;
+
+use super::{Effect, Effects, Replicator};
+
+/// Consecutive ranks campaign one part in so many of a heartbeat interval apart.
+const RANKS_PER_TICK: u32 = 4;
+
+/// Why a member needed a new leader, as that member saw it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ElectionCause {
+    /// The member had known no leader since it started.
+    Startup,
+    /// The leader's stream ended, and it refused a new connection.
+    LeaderDisconnected,
+    /// The leader sent nothing for an election timeout.
+    LeaderTimeout,
+    LeaderTransfer,
+    /// The member led, and stepped down because no quorum responded.
+    QuorumLost,
+    /// Other members began a new term before this one noticed a failure.
+    HigherTerm,
+}
+
+impl ElectionCause {
+    pub const ALL: [ElectionCause; 6] = [
+        ElectionCause::Startup,
+        ElectionCause::LeaderDisconnected,
+        ElectionCause::LeaderTimeout,
+        ElectionCause::LeaderTransfer,
+        ElectionCause::QuorumLost,
+        ElectionCause::HigherTerm,
+    ];
+
+    /// The name in logs and metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            ElectionCause::Startup => "startup",
+            ElectionCause::LeaderDisconnected => "leader-disconnected",
+            ElectionCause::LeaderTimeout => "leader-timeout",
+            ElectionCause::LeaderTransfer => "leader-transfer",
+            ElectionCause::QuorumLost => "quorum-lost",
+            ElectionCause::HigherTerm => "higher-term",
+        }
+    }
+}
+
+/// A finished election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Election {
+    pub cause: ElectionCause,
+    pub leader: MemberId,
+    pub term: Term,
+    /// From when this member noticed the cause; after a timeout, from the old leader's last message.
+    pub took: Duration,
+}
+
+#[derive(Debug)]
+pub(super) struct Elections {
+    pre_vote: bool,
+    /// The newest leader that this member has known, or 0, and its term.
+    leader: u64,
+    term: u64,
+    heard_at: Duration,
+    /// Counted in ticks, so that a member that was paused does not blame its leader.
+    silent_ticks: u32,
+    /// Why and since when a new leader is needed.
+    pending: Option<(ElectionCause, Duration)>,
+    candidacy: Option<Candidacy>,
+}
+
+/// This member's part in a staggered election.
+#[derive(Debug)]
+struct Candidacy {
+    next_campaign: Duration,
+    round: Duration,
+    /// Once each, because a better candidate may be unable to win.
+    yielded_to: Vec<u64>,
+    /// The pre-votes for the latest campaign are not counted.
+    has_yielded: bool,
+}
+
+impl Elections {
+    pub fn new(pre_vote: bool, term: u64) -> Elections {
+        Elections {
+            pre_vote,
+            leader: 0,
+            term,
+            heard_at: Duration::ZERO,
+            silent_ticks: 0,
+            pending: Some((ElectionCause::Startup, Duration::ZERO)),
+            candidacy: None,
+        }
+    }
+
+    pub fn knows(&self, leader: u64, term: u64) -> bool {
+        (self.leader, self.term) == (leader, term)
+    }
+
+    /// The leader of this term is alive.
+    pub fn heard(&mut self, term: u64, now: Duration) {
+        (self.heard_at, self.silent_ticks, self.candidacy) = (now, 0, None);
+        if term == self.term {
+            self.pending = None;
+        }
+    }
+}
+
+impl Replicator {
+    /// Whether the leader was lost so recently that callers should wait for its successor.
+    pub(super) fn is_failing_over(&self) -> bool {
+        let elections = &self.elections;
+        let limit = self.every.election + self.every.election.div_ceil(2);
+        self.fast_failover && elections.leader != 0 && elections.silent_ticks < limit && !self.is_going()
+    }
+
+    fn may_stagger(&self) -> bool {
+        // Without a pre-vote, an early campaign would raise the term and depose a healthy leader.
+        self.elections.pre_vote && self.is_failing_over() && self.term() == self.elections.term
+    }
+
+    /// Runs before Raft's own tick, which may start a campaign.
+    pub(super) fn tick_elections(&mut self, effects: &mut Effects) {
+        if self.role == Role::Leader {
+            return self.elections.heard(self.term(), self.now);
+        }
+        self.elections.silent_ticks = self.elections.silent_ticks.saturating_add(1);
+        if self.elections.silent_ticks == self.every.election {
+            let heard_at = self.elections.heard_at;
+            self.elections.pending.get_or_insert((ElectionCause::LeaderTimeout, heard_at));
+            // The other followers tick at other moments, and ignore pre-votes until a full timeout has passed.
+            self.stagger(self.now.max(heard_at + self.every.tick * self.every.election), effects);
+        }
+    }
+
+    pub(super) fn peer_gone(&mut self, peer: MemberId, effects: &mut Effects) {
+        if peer.0 != self.elections.leader || peer == self.member {
+            return;
+        }
+        self.elections.pending.get_or_insert((ElectionCause::LeaderDisconnected, self.now));
+        if self.may_stagger() {
+            let _ = self.node.forget_leader();
+            self.stagger(self.now, effects);
+        }
+    }
+
+    /// Schedules this member's campaigns. The voter with the lowest ID goes first, at `start`.
+    fn stagger(&mut self, start: Duration, effects: &mut Effects) {
+        if !self.may_stagger() || self.elections.candidacy.is_some() {
+            return;
+        }
+        let mut voters = self.node.voters();
+        voters.retain(|id| *id != self.elections.leader);
+        let Some(rank) = voters.iter().position(|id| *id == self.member.0) else {
+            return;
+        };
+        let spacing = self.every.tick / RANKS_PER_TICK;
+        self.elections.candidacy = Some(Candidacy {
+            next_campaign: start + spacing * rank as u32,
+            round: spacing * RANKS_PER_TICK.max(voters.len() as u32),
+            yielded_to: Vec::new(),
+            has_yielded: false,
+        });
+        self.campaign_if_due(effects);
+    }
+
+    pub(super) fn campaign_if_due(&mut self, effects: &mut Effects) {
+        if !self.may_stagger() {
+            self.elections.candidacy = None;
+        }
+        if self.elections.candidacy.as_ref().is_some_and(|own| own.next_campaign <= self.now) {
+            self.campaign();
+        }
+        let next = self.elections.candidacy.as_ref().map(|own| own.next_campaign - self.now);
+        effects.extend(next.map(Effect::WakeAfter));
+    }
+
+    /// Starts a pre-vote. Returns false if Raft does not let this member campaign now.
+    fn campaign(&mut self) -> bool {
+        if let Some(own) = &mut self.elections.candidacy {
+            (own.next_campaign, own.has_yielded) = (self.now + own.round, false);
+        }
+        let _ = self.node.campaign();
+        self.node.basic_status().soft_state.role == Role::PreCandidate
+    }
+
+    /// Whether Raft gets this message of an election. Network delay may exceed the spacing of the ranks, so two
+    /// pre-candidates settle which of them continues: the one with the newer Raft log, else the one with the lower ID.
+    pub(super) fn admits_vote(&mut self, message: &Message, kind: MessageType) -> bool {
+        let is_transfer = kind == MessageType::MsgTimeoutNow || !message.context().is_empty();
+        if is_transfer && message.term() >= self.term() {
+            self.elections.pending.get_or_insert((ElectionCause::LeaderTransfer, self.now));
+        }
+        let is_this_election = self.may_stagger() && message.term() == self.term() + 1;
+        let Some(own) = self.elections.candidacy.as_mut().filter(|_| is_this_election) else {
+            return true;
+        };
+        let from = message.from();
+        let is_better = (message.log_term(), message.index(), self.member.0)
+            > (self.node.last_term(), self.node.last_index(), from);
+        match kind {
+            MessageType::MsgPreVoteResp => message.reject() || !own.has_yielded,
+            MessageType::MsgPreVote if is_better && !own.yielded_to.contains(&from) => {
+                own.yielded_to.push(from);
+                own.has_yielded = true;
+                own.next_campaign = own.next_campaign.max(self.now + own.round + self.every.tick / RANKS_PER_TICK);
+                true
+            }
+            // The sender has lost the leader too, so it would vote for this member now.
+            MessageType::MsgPreVote if !is_better && !own.has_yielded => !self.campaign(),
+            _ => true,
+        }
+    }
+
+    /// Raft has no leader any more. `self.role` is still the role from before.
+    pub(super) fn leader_lost(&mut self) {
+        if self.role == Role::Leader && self.term() == self.elections.term {
+            // It has waited for an election timeout already, and is probably partitioned.
+            self.elections.silent_ticks = u32::MAX;
+            self.elections.pending = Some((ElectionCause::QuorumLost, self.now));
+        }
+        self.elections.pending.get_or_insert((ElectionCause::HigherTerm, self.now));
+    }
+
+    /// Reports an election once its winner is known.
+    pub(super) fn finish_election(&mut self, effects: &mut Effects) {
+        let term = self.term();
+        if self.leader == 0 || self.elections.knows(self.leader, term) {
+            return;
+        }
+        if term > self.elections.term {
+            let (cause, since) = self.elections.pending.unwrap_or((ElectionCause::HigherTerm, self.now));
+            effects.push(Effect::Elected(Election {
+                cause,
+                leader: MemberId(self.leader),
+                term: Term(term),
+                took: self.now.saturating_sub(since),
+            }));
+        }
+        (self.elections.leader, self.elections.term) = (self.leader, term);
+        self.elections.heard(term, self.now);
+    }
+}
