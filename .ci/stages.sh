@@ -51,7 +51,7 @@ job_cargo_deny() {
 
 start_background_jobs() {
   if will_run interop || will_run mixed || will_run clients || will_run migrate || will_run faults-mixed; then start_job etcd35; fi
-  if will_run mixed || will_run faults-mixed; then start_job etcd37; fi
+  if will_run mixed || will_run faults-mixed || will_run failover; then start_job etcd37; fi
   if will_run clients; then start_job rust-client; fi
   if will_run vet; then start_job vet; fi
   if will_run deny; then start_job cargo-deny; fi
@@ -252,6 +252,17 @@ stage_faults_mixed() {
     # In three rounds, each member leads once.
     target/debug/faults --etcd "$bin/etcd" --go "$reference/etcd" --tls --members ours,go,ours --faults kill-either --rotate-leader --rounds 3
   done
+}
+
+stage failover "failover with etcd's Go client, also in a mixed cluster" "" "$rust go openssl"
+stage_failover() {
+  once build_release
+  await_job etcd37
+  go -C tests/failover build -o "$work/failover"
+  local ours=$bin/etcd,$bin/etcd,$bin/etcd
+  timeout 200 "$work/failover" -members "$ours" -tls -faults kill,freeze -rounds 2 -strict gap
+  timeout 200 "$work/failover" -members "$ours" -rounds 12 stable
+  timeout 200 "$work/failover" -members "$bin/etcd,$bin/etcd,$go37/etcd" -faults kill,freeze,partition -rounds 6 once
 }
 
 stage bench "the benchmark's production profile" "" "$rust"

@@ -27,6 +27,7 @@ pub(crate) use self::queue::FairQueue;
 pub(crate) use self::window::Window;
 use crate::propose::{Body, wrap, wrapped_len};
 use crate::replicate::{EntryKind, Proposal, ProposalId};
+use crate::request::summarize;
 
 /// Memory that a write takes in addition to its payload.
 const OVERHEAD_BYTES: u64 = 256;
@@ -77,6 +78,16 @@ impl Submission {
                 proposal.data.len()
             }
         })
+    }
+
+    pub(crate) fn is_exempt(&self) -> bool {
+        let body = match &self.content {
+            Content::Request(_, body, _) => Some(*body),
+            Content::Forwarded(proposal) | Content::Fenced(proposal, _) | Content::Retry(proposal) => {
+                summarize(proposal.data.clone()).and_then(|summary| summary.body)
+            }
+        };
+        body.is_some_and(|body| is_exempt(body, self.cost()))
     }
 
     pub fn into_proposal(self) -> Proposal {

@@ -31,7 +31,7 @@ impl Replicator {
                 self.refuse_one(write.id(), Refusal::Stopped, effects);
             } else if write.deadline <= self.now {
                 // The caller's own timer reports it.
-            } else if matches!(&write.content, Content::Request(_, body, _) if is_exempt(*body, write.cost())) {
+            } else if write.is_exempt() {
                 exempt.push(self.track(write));
             } else if is_open && self.queue.bytes() == 0 && self.fits(write.cost()) {
                 admitted.push(self.admit(write));
@@ -118,7 +118,10 @@ impl Replicator {
     }
 
     fn admit(&mut self, write: Submission) -> Proposal {
-        self.backlog.window.admit(write.id(), write.cost(), self.now);
+        // An exempt write is queued only during a leadership transfer, and its apply would not release it.
+        if !write.is_exempt() {
+            self.backlog.window.admit(write.id(), write.cost(), self.now);
+        }
         self.track(write)
     }
 

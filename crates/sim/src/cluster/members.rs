@@ -93,7 +93,8 @@ impl Cluster {
             self.hosts[host].config.peer_urls = vec![if is_moved { own } else { other }];
             return Some(Change::Move(member, host));
         }
-        (voters.len() > least).then_some(Change::Remove(member))
+        // A forced cluster lists its former members until it has applied their removal.
+        (voters.len() > least && self.places.len() > 1).then_some(Change::Remove(member))
     }
 
     fn leads(&self, member: MemberId) -> bool {

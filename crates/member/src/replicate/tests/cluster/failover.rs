@@ -10,6 +10,10 @@ use crate::replicate::ElectionCause;
 const MS: Duration = Duration::from_millis(1);
 
 fn write(id: u64) -> Input {
+    request(id, Body::Put)
+}
+
+fn request(id: u64, body: Body) -> Input {
     let header = RequestHeader {
         id,
         ..RequestHeader::default()
@@ -17,7 +21,7 @@ fn write(id: u64) -> Input {
     Input::Submit(vec![Submission {
         origin: Origin::default(),
         deadline: Duration::from_secs(60),
-        content: Content::Request(header, Body::Put, Bytes::new()),
+        content: Content::Request(header, body, Bytes::new()),
     }])
 }
 
@@ -288,4 +292,17 @@ fn a_fenced_write_survives_a_leadership_transfer_whether_or_not_that_succeeds() 
         machines.pass(1200 * MS);
         assert_eq!((machines.ids(1), machines.leaders()[0]), (vec![7], if succeeds { 2 } else { 3 }));
     }
+}
+
+#[test]
+fn requests_that_skip_admission_leave_nothing_in_the_window() {
+    let mut machines = cluster(3, |_| ());
+    machines.lost = Some((0, MessageType::MsgTimeoutNow));
+    machines.step(2, Input::TransferLeader(MemberId(1)));
+    machines.step(1, request(7, Body::Compaction));
+    machines.pass(1200 * MS);
+    step(&mut machines.list[1], request(8, Body::Compaction));
+    machines.kill_leader();
+    assert_eq!(machines.ids(1), [7, 8]);
+    assert!(machines.list.iter().all(|machine| machine.backlog.window.writes() == 0));
 }
