@@ -46,6 +46,11 @@ impl ElectionCause {
         ElectionCause::HigherTerm,
     ];
 
+    /// Whether the member saw the election begin, so that its duration is meaningful.
+    pub fn has_known_start(self) -> bool {
+        self != ElectionCause::HigherTerm
+    }
+
     /// The name in logs and metrics.
     pub fn name(self) -> &'static str {
         match self {

@@ -23,6 +23,9 @@ pub fn register(metrics: &Metrics, node: &Arc<Node>, gates: &FeatureGates) {
     // A series that appears with its first increment would hide that increment from `increase()`.
     for cause in ElectionCause::ALL {
         metrics.elections_total.with(&[cause.name()]);
+        if cause.has_known_start() {
+            metrics.election_duration_seconds.with(&[cause.name()]);
+        }
     }
     metrics.server_id.with(&[&node.member_id().to_string()]).set(1);
     metrics.server_version.with(&[api::SERVER_VERSION]).set(1);

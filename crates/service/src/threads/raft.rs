@@ -151,17 +151,17 @@ impl RaftMachine {
 fn report_election(node: &Node, election: Election) {
     let (metrics, cause) = (node.metrics(), election.cause.name());
     metrics.elections_total.with(&[cause]).inc();
-    metrics.election_duration_seconds.with(&[cause]).observe_duration(election.took);
-    log::info(
-        "leader election finished",
-        &[
-            field("local-member-id", node.member_id().to_string()),
-            field("leader-member-id", election.leader.to_string()),
-            field("term", election.term.0),
-            field("cause", cause),
-            field("took", election.took),
-        ],
-    );
+    let mut fields = vec![
+        field("local-member-id", node.member_id().to_string()),
+        field("leader-member-id", election.leader.to_string()),
+        field("term", election.term.0),
+        field("cause", cause),
+    ];
+    if election.cause.has_known_start() {
+        metrics.election_duration_seconds.with(&[cause]).observe_duration(election.took);
+        fields.push(field("took", election.took));
+    }
+    log::info("leader election finished", &fields);
 }
 
 /// In the words of Go's raft, whose lines people look for.
