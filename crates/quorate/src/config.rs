@@ -86,6 +86,16 @@ impl Config {
     }
 
     pub(crate) fn prepare(&self) -> Result<::config::startup::Prepared, Error> {
+        if self.get("config-file").is_some() && self.flags.len() > 1 {
+            let reason = "config-file overrides all other flags, including free_ports() and temp_dir(): use it alone";
+            return Err(Error::Config(reason.to_owned()));
+        }
+        if self
+            .get("advertise-client-urls")
+            .is_some_and(|urls| urls.split(',').any(|url| url.ends_with(":0")))
+        {
+            return Err(Error::Config("clients cannot connect to port 0: use free_ports()".to_owned()));
+        }
         let mut flags = self.flags.clone();
         // etcd derives the initial cluster from the advertised peer URLs only for a member with a name.
         let is_described = |(name, _): &(String, String)| {

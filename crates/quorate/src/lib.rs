@@ -19,9 +19,9 @@
 //!
 //! # The process can exit
 //!
-//! **A failed write or fsync of the WAL or the database exits the process with status 1.** The content of the file is
-//! unknown from then on, so the member must not acknowledge anything else. A member that finds its data inconsistent
-//! exits too, and a panic in one of its threads aborts the process.
+//! **A failed write or fsync of the WAL, the database or a snapshot exits the process with status 1.** The content of
+//! the file is unknown from then on, so the member must not acknowledge anything else. A member that finds its data
+//! inconsistent exits too, and a panic in one of its threads aborts the process.
 
 mod config;
 mod server;

@@ -32,7 +32,7 @@ pub struct Server {
     /// The member stops when this is dropped.
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<Result<(), Vec<String>>>>,
-    _resources: Option<(Config, LogUser)>,
+    resources: Option<(Config, LogUser)>,
 }
 
 impl Server {
@@ -42,9 +42,11 @@ impl Server {
     /// The configuration is invalid, or an address cannot be bound.
     pub fn start(config: Config) -> Result<Server, Error> {
         let log = LogUser::new();
-        let mut server =
-            Server::start_prepared(config.prepare()?).map_err(|error| Error::Startup(error.to_string()))?;
-        server._resources = Some((config, log));
+        let logger = telemetry::log::current();
+        let start = |prepared| Server::start_prepared(prepared).map_err(|error| Error::Startup(error.to_string()));
+        // Preparing installs this member's logger, which must not stay with the other members if this one fails.
+        let mut server = config.prepare().and_then(start).inspect_err(|_| telemetry::log::install(logger))?;
+        server.resources = Some((config, log));
         Ok(server)
     }
 
@@ -75,7 +77,7 @@ impl Server {
             failure,
             stop: Some(stop),
             thread: Some(std::thread::Builder::new().name("member".to_owned()).spawn(run)?),
-            _resources: None,
+            resources: None,
         };
         match is_listening.recv() {
             Ok(()) => Ok(server),
@@ -105,14 +107,15 @@ impl Server {
     }
 
     /// Stops the member gracefully, as SIGTERM stops `etcd`: it transfers leadership, drains its clients and closes its
-    /// data directory. Its threads and file descriptors are gone when this completes.
+    /// data directory. Its threads and file descriptors are gone when this completes. If this future is dropped
+    /// after its first poll, the shutdown continues in the background.
     ///
     /// # Errors
     /// The member had failed to start, or some of its threads do not exit.
     pub async fn shutdown(mut self) -> Result<(), Error> {
         self.stop = None;
         while self.phase.changed().await.is_ok() {}
-        self.join()?;
+        self.thread.take().map_or(Ok(()), join)?;
         self.startup_error().map_or(Ok(()), Err)
     }
 
@@ -135,18 +138,28 @@ impl Server {
     fn startup_error(&self) -> Option<Error> {
         self.failure.lock().as_ref().map(|error| Error::Startup(error.to_string()))
     }
+}
 
-    fn join(&mut self) -> Result<(), Error> {
-        self.stop = None;
-        let Some(thread) = self.thread.take() else { return Ok(()) };
-        thread.join().expect("a panic aborts").map_err(Error::ThreadsRunning)
-    }
+fn join(thread: JoinHandle<Result<(), Vec<String>>>) -> Result<(), Error> {
+    thread.join().expect("a panic aborts").map_err(Error::ThreadsRunning)
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        if let Err(error) = self.join() {
-            telemetry::log::warn("failed to shut down", &[telemetry::log::error_field(&error)]);
+        let was_cancelled = self.stop.take().is_none();
+        let Some(thread) = self.thread.take() else { return };
+        let resources = self.resources.take();
+        let finish = move || {
+            if let Err(error) = join(thread) {
+                telemetry::log::warn("failed to shut down", &[telemetry::log::error_field(&error)]);
+            }
+            drop(resources);
+        };
+        // A timeout around `shutdown` must not block its executor.
+        if was_cancelled {
+            drop(std::thread::spawn(finish))
+        } else {
+            finish()
         }
     }
 }

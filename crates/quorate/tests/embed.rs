@@ -1,6 +1,7 @@
 //! Embedded members release every thread and file descriptor. One test, because it counts them for the whole process.
 
 use std::collections::BTreeSet;
+use std::io::{Read, Write};
 use std::time::{Duration, Instant};
 
 use api::pb::etcdserverpb as pb;
@@ -64,12 +65,22 @@ async fn a_cluster_restarts_with_its_data() {
 
 async fn failures_are_errors() {
     let config = Config::new().free_ports().unwrap().temp_dir().unwrap();
-    for (flag, value) in [("no-such-flag", "1"), ("election-timeout", "1"), ("data-dir", "/dev/null")] {
+    for (flag, value) in [
+        ("no-such-flag", "1"),
+        ("election-timeout", "1"),
+        ("data-dir", "/dev/null"),
+        ("config-file", "/dev/null"),
+        ("advertise-client-urls", "http://127.0.0.1:0"),
+    ] {
         let error = Server::start(config.clone().flag(flag, value)).unwrap_err();
         assert!(matches!(error, Error::Config(_)), "{flag}: {error}");
     }
     let server = Server::start(config.clone()).unwrap();
-    let error = Server::start(config.clone().temp_dir().unwrap()).unwrap_err();
+    let error = Server::start(config.clone().temp_dir().unwrap().flag("log-level", "debug")).unwrap_err();
+    assert!(
+        !telemetry::log::is_on(telemetry::log::Level::Debug),
+        "the running member keeps its logger"
+    );
     assert!(error.to_string().contains("address already in use"), "{error}");
     server.ready().await.unwrap();
     drop(server);
@@ -88,6 +99,23 @@ async fn a_member_without_a_quorum_stops() {
     server.shutdown().await.unwrap();
 }
 
+async fn a_cancelled_shutdown_continues_in_the_background() {
+    let config = Config::new().free_ports().unwrap().temp_dir().unwrap();
+    let data = std::path::PathBuf::from(config.get("data-dir").unwrap());
+    let server = Server::start(config).unwrap();
+    server.ready().await.unwrap();
+    // The member waits for this client to close its connection.
+    let mut client = std::net::TcpStream::connect(server.client_urls()[0].trim_start_matches("http://")).unwrap();
+    client.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();
+    client.read_exact(&mut [0]).unwrap();
+    assert!(tokio::time::timeout(Duration::ZERO, server.shutdown()).await.is_err());
+    assert!(data.exists());
+    drop(client);
+    while data.exists() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
 #[test]
 fn members_leak_nothing() {
     // tokio opens a socket pair for the whole process with its first runtime.
@@ -95,6 +123,7 @@ fn members_leak_nothing() {
     let before = resources();
     block_on(a_cluster_restarts_with_its_data());
     block_on(failures_are_errors());
+    block_on(a_cancelled_shutdown_continues_in_the_background());
     block_on(a_member_without_a_quorum_stops());
     // The kernel lists a thread for a moment after it was joined.
     let deadline = Instant::now() + Duration::from_secs(10);
