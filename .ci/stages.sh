@@ -262,6 +262,8 @@ stage_failover() {
   local ours=$bin/etcd,$bin/etcd,$bin/etcd
   timeout 200 "$work/failover" -members "$ours" -tls -faults kill,freeze -rounds 2 -strict gap
   timeout 200 "$work/failover" -members "$ours" -rounds 12 stable
+  timeout 200 "$work/failover" -members "$ours" fence
+  timeout 200 "$work/failover" -members "$go37/etcd,$go37/etcd,$go37/etcd" fence
   timeout 200 "$work/failover" -members "$bin/etcd,$bin/etcd,$go37/etcd" -faults kill,freeze,partition -rounds 6 once
 }
 

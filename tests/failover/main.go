@@ -15,17 +15,17 @@ var (
 	rounds     = flag.Int("rounds", 10, "number of faults")
 	faultList  = flag.String("faults", "kill", "faults to inject in turn, comma-separated: kill, freeze, partition")
 	rtt        = flag.Duration("rtt", 2*time.Millisecond, "round-trip time between members")
-	useTLS     = flag.Bool("tls", false, "use mTLS between members and for clients; excludes partitions and the scenario stable")
+	useTLS     = flag.Bool("tls", false, "use mTLS between members and for clients; excludes partitions, stable and fence")
 	strict     = flag.Bool("strict", false, "fail if any request at a surviving member fails")
 	duration   = flag.Duration("duration", 0, "stable: keep the load running at least this long")
 	logDir     = flag.String("logs", "", "keep the members' logs in this directory")
 )
 
-var scenarios = map[string]func(*cluster){"gap": gap, "once": once, "stable": stable}
+var scenarios = map[string]func(*cluster){"gap": gap, "once": once, "stable": stable, "fence": fence}
 
 func main() {
 	flag.Usage = func() {
-		fmt.Fprintln(os.Stderr, "usage: failover -members ETCD,ETCD,ETCD [FLAG...] gap|once|stable")
+		fmt.Fprintln(os.Stderr, "usage: failover -members ETCD,ETCD,ETCD [FLAG...] gap|once|stable|fence")
 		flag.PrintDefaults()
 	}
 	flag.Parse()
