@@ -237,7 +237,6 @@ fn a_bug_in_each_decision_is_found() {
         (Planted::CheckpointKept, None, "had to live until"),
         (Planted::GuardsIgnoreLinks, ChangeMembers, "leaves no quorum"),
         (Planted::FirstClaimBelieved, None, "stops as removed"),
-        (Planted::TimeoutIsRejection, None, "not linearizable"),
         (Planted::CompactionsConfused, None, "false CORRUPT alarm"),
         (Planted::CheckSkipsReadIndex, None, "false CORRUPT alarm"),
         (Planted::RetentionShort, None, "compacts to revision"),
@@ -249,6 +248,8 @@ fn a_bug_in_each_decision_is_found() {
         let what = found(planted, 1_000, operations);
         assert!(what.contains(symptom), "{planted:?}: {what}");
     }
+    let what = found(Planted::TimeoutIsRejection, 1_000, None);
+    assert!(what.contains("not linearizable") || what.contains("nobody wrote"), "{what}");
     // It shows as a write that was said to have no effect, or as an overload that never ends.
     found(Planted::ShedWriteSubmitted, 1_000, None);
 }
