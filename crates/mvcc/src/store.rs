@@ -170,6 +170,12 @@ impl Store {
         self.inner.core.load().index.live_len()
     }
 
+    /// Whether no key exists at this revision. False for a compacted revision.
+    pub fn is_empty_at(&self, revision: i64) -> bool {
+        let core = self.inner.core.load();
+        core.index.count(crate::index::KeyRange::of(b"\0", b"\0"), revision) == 0 && core.compacted() <= revision
+    }
+
     /// The database below, which stays what it is: after a snapshot was installed, ask again.
     pub fn backend(&self) -> Backend {
         self.inner.core.load().backend.clone()

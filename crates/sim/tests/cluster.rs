@@ -276,6 +276,18 @@ fn a_cluster_that_grows_from_one_member_serves_no_stale_read() {
     }
 }
 
+/// The leader hashed a revision without keys, while a follower had the hash of a compaction to that revision.
+#[test]
+fn an_empty_store_raises_no_false_alarm() {
+    let settings = Settings {
+        seconds: Some(6),
+        long_delays: true,
+        without: vec!["held-back", "leases", "users", "haste", "downgrade", "upgrade"],
+        ..Settings::default()
+    };
+    hold(1_061_263..1_061_264, &settings);
+}
+
 /// A learner that had caught up and then failed was promoted.
 #[test]
 fn a_promotion_keeps_the_quorum() {

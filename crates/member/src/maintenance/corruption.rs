@@ -98,7 +98,7 @@ impl CorruptionCheck {
             Event::Hashed(hash) => match self.hashes.pop_front() {
                 None => {
                     self.hashes.push_back(hash);
-                    self.ask()
+                    self.ask(member)
                 }
                 Some(before) => Step::Done {
                     compared: Some(self.responses.iter().filter(|(_, hash)| hash.is_some()).count()),
@@ -111,7 +111,7 @@ impl CorruptionCheck {
                 Step::ReadIndex
             }
             Event::CaughtUp => Step::HashLocal,
-            Event::Responses(responses) => self.compare_compaction(member.member_id, &responses),
+            Event::Responses(responses) => self.compare_compaction(member, &responses),
         }
     }
 
@@ -127,10 +127,14 @@ impl CorruptionCheck {
             }
             _ => {}
         }
-        self.ask()
+        self.ask(member)
     }
 
-    fn ask(&self) -> Step {
+    fn ask(&mut self, member: &Handles) -> Step {
+        // With no key left at a revision, etcd's format hashes the compacted revisions too, except in the hash of a
+        // compaction to that very revision. Healthy members then differ.
+        let is_ambiguous = |hash: &mut HashKv| hash.compact_revision > 0 && member.store.is_empty_at(hash.revision);
+        while self.hashes.pop_front_if(is_ambiguous).is_some() {}
         self.hashes
             .front()
             .map_or_else(|| self.done(None), |hash| Step::AskPeers(hash.revision))
@@ -142,13 +146,13 @@ impl CorruptionCheck {
     }
 
     /// Goes back through the compactions until one gives a verdict.
-    fn compare_compaction(&mut self, local: MemberId, responses: &Responses) -> Step {
+    fn compare_compaction(&mut self, member: &Handles, responses: &Responses) -> Step {
         let Some(hash) = self.hashes.pop_front() else {
             return self.done(None);
         };
         self.compared += 1;
-        let Some(members) = dissenters(local, hash, responses) else {
-            return self.ask();
+        let Some(members) = dissenters(member.member_id, hash, responses) else {
+            return self.ask(member);
         };
         self.settled = hash.revision;
         let reason = "Detected compaction hash mismatch";
