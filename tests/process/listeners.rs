@@ -200,3 +200,24 @@ async fn one_port_speaks_both_and_http2_needs_no_grpc() {
     assert_eq!(refused.code.0, 12, "{refused}");
     assert!(member.terminate().success());
 }
+
+/// Repeated, because the exit raced with the deletion. An idle member exits soonest.
+#[test]
+fn an_idle_member_deletes_its_socket_files_before_it_exits() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let sockets = ["client", "peer"].map(|name| folder.path().join(name));
+    let mut plan = Plan::new(folder.path());
+    let client = format!("http://127.0.0.1:{}", plan.client_port);
+    plan.arguments = Some(vec![
+        format!("--data-dir={}", plan.data.display()),
+        format!("--listen-client-urls={client},unix://{}", sockets[0].display()),
+        format!("--advertise-client-urls={client}"),
+        format!("--listen-peer-urls=unix://{}", sockets[1].display()),
+    ]);
+    for _ in 0..10 {
+        let member = plan.start();
+        assert!(sockets.iter().all(|socket| socket.exists()));
+        member.terminate();
+        assert!(!sockets.iter().any(|socket| socket.exists()));
+    }
+}

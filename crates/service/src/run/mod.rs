@@ -8,6 +8,7 @@ mod work;
 
 use std::io;
 use std::pin::pin;
+use std::time::Duration;
 
 use config::discovery::DiscoveryError;
 use config::startup::{Prepared, Refusal};
@@ -18,6 +19,9 @@ use crate::peers::join;
 use doors::Doors;
 use open::Sockets;
 use work::Working;
+
+/// How long a stopping member waits for background work such as a hash of the database.
+const BLOCKING_TASK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a member did not start.
 #[derive(Debug, thiserror::Error)]
@@ -63,7 +67,8 @@ pub fn run_until(prepared: &Prepared, stop: impl Future<Output = ()>, mut report
     match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => {
             let result = runtime.block_on(live(prepared, stop, &mut report));
-            // Before the runtime is dropped, which waits for its blocking tasks.
+            // The process may exit on the report, and the listeners' tasks still have to delete their socket files.
+            runtime.shutdown_timeout(BLOCKING_TASK_TIMEOUT);
             report(Stage::Stopped(result));
         }
         Err(error) => report(Stage::Stopped(Err(error.into()))),
