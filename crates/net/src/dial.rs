@@ -13,6 +13,9 @@ use tokio::net::UnixStream;
 
 use crate::tls::{ClientTls, TlsError, TlsSettings, Trust};
 
+/// rustls alone reads 4 KiB per system call.
+const TLS_READ_BYTES: usize = 32 << 10;
+
 /// A connection, whatever lies under it.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -98,6 +101,7 @@ impl Dialler {
             name => name.to_owned(),
         };
         let name = ServerName::try_from(host).map_err(io::Error::other)?;
+        let socket = tokio::io::BufReader::with_capacity(TLS_READ_BYTES, socket);
         let stream = tokio_rustls::TlsConnector::from(tls.config()).connect(name, socket).await?;
         Ok(Box::new(stream))
     }

@@ -3,7 +3,6 @@
 //! Never follows a redirect and never sends twice what may have arrived: only a request that did not leave is tried on
 //! a new connection.
 
-use std::future::Future;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +12,6 @@ use client::http1::Pool;
 pub(crate) use client::http1::SendError as Unanswered;
 use http::{HeaderValue, Method, Request, StatusCode};
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
 
 use crate::body::Body;
 use crate::connect::Deadlines;
@@ -33,30 +30,19 @@ pub(crate) struct Patience {
     pub write: Option<Duration>,
 }
 
-type Wire = TokioIo<Deadlines<Box<dyn Io>>>;
-type Driver = http1::Connection<Wire, Body>;
-
-async fn dial(connector: &dyn Connect, url: &PeerUrl, patience: Patience) -> io::Result<Deadlines<Box<dyn Io>>> {
+pub(crate) async fn dial(
+    connector: &dyn Connect,
+    url: &PeerUrl,
+    patience: Patience,
+) -> io::Result<Deadlines<Box<dyn Io>>> {
     let dialled = tokio::time::timeout(patience.dial, connector.connect(url)).await;
     let stream = dialled
         .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, format!("dial {}: i/o timeout", url.address())))??;
     Ok(Deadlines::new(stream, patience.read, patience.write))
 }
 
-/// Connects for a Raft stream. The driver has to be polled for anything to happen.
-pub(crate) async fn open(
-    connector: &dyn Connect,
-    url: &PeerUrl,
-    patience: Patience,
-) -> io::Result<(SendRequest<Body>, Driver)> {
-    let stream = TokioIo::new(dial(connector, url, patience).await?);
-    let mut builder = http1::Builder::new();
-    builder.title_case_headers(true);
-    builder.handshake(stream).await.map_err(io::Error::other)
-}
-
 /// The next bytes of an answer.
-pub(crate) async fn next_chunk(body: &mut Incoming) -> Option<io::Result<Bytes>> {
+async fn next_chunk(body: &mut Incoming) -> Option<io::Result<Bytes>> {
     use http_body::Body as _;
     loop {
         let frame = std::future::poll_fn(|cx| std::pin::Pin::new(&mut *body).poll_frame(cx)).await?;
@@ -70,7 +56,7 @@ pub(crate) async fn next_chunk(body: &mut Incoming) -> Option<io::Result<Bytes>>
 }
 
 /// The whole of an answer, unless it is longer than `limit` bytes.
-pub(crate) async fn read_all(mut body: Incoming, limit: usize) -> io::Result<Bytes> {
+async fn read_all(mut body: Incoming, limit: usize) -> io::Result<Bytes> {
     let mut whole = BytesMut::new();
     while let Some(chunk) = next_chunk(&mut body).await {
         let chunk = chunk?;
@@ -82,10 +68,13 @@ pub(crate) async fn read_all(mut body: Incoming, limit: usize) -> io::Result<Byt
     Ok(whole.freeze())
 }
 
+pub(crate) fn host(url: &PeerUrl) -> HeaderValue {
+    HeaderValue::from_str(url.address()).unwrap_or(HeaderValue::from_static("peer"))
+}
+
 /// A request's outline for this URL.
 pub(crate) fn request(url: &PeerUrl, method: Method, path: &str) -> http::request::Builder {
-    let host = HeaderValue::from_str(url.address()).unwrap_or(HeaderValue::from_static("peer"));
-    Request::builder().method(method).uri(path).header("host", host)
+    Request::builder().method(method).uri(path).header("host", host(url))
 }
 
 /// Posts one request after another, keeping its connection between them.
@@ -118,17 +107,4 @@ impl Poster {
         let (head, body) = pool.send(request).await?.into_parts();
         Ok((head.status, read_all(body, ANSWER_LIMIT).await.map_err(Unanswered::Lost)?))
     }
-}
-
-/// Does `work` while driving its connection in the same task.
-pub(crate) async fn alongside<T>(work: impl Future<Output = io::Result<T>>, driver: Driver) -> io::Result<T> {
-    let mut work = std::pin::pin!(work);
-    let mut driver = std::pin::pin!(driver);
-    tokio::select! {
-        biased;
-        done = &mut work => return done,
-        // The end of the connection comes to the work as an error or as the end of its body.
-        _ = &mut driver => {}
-    }
-    work.await
 }

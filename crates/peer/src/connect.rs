@@ -12,25 +12,33 @@ use tokio::time::{Instant, Sleep};
 /// One direction's patience.
 struct Patience {
     limit: Option<Duration>,
-    waiting: Option<Pin<Box<Sleep>>>,
+    waiting_since: Option<Instant>,
+    /// Never later than the end of the wait. Moving it for every message would cost more than a few early wakeups.
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl Patience {
     /// Passes on what has happened; turns a wait that is too long into an error.
     fn judge<T>(&mut self, cx: &mut Context<'_>, happened: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         let Some(limit) = self.limit.filter(|_| happened.is_pending()) else {
-            self.waiting = None;
+            self.waiting_since = None;
             return happened;
         };
-        let waiting = self.waiting.get_or_insert_with(|| Box::pin(tokio::time::sleep(limit)));
-        ready!(waiting.as_mut().poll(cx));
-        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+        let deadline = *self.waiting_since.get_or_insert_with(Instant::now) + limit;
+        let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(deadline)));
+        loop {
+            ready!(timer.as_mut().poll(cx));
+            if timer.deadline() >= deadline {
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            }
+            timer.as_mut().reset(deadline);
+        }
     }
 
-    /// Begins a wait anew. The task stays registered with it: nobody may poll again before it is over.
+    /// Restarts a wait. The timer still wakes the task, which then sets it again.
     fn renew(&mut self) {
-        if let (Some(limit), Some(waiting)) = (self.limit, &mut self.waiting) {
-            waiting.as_mut().reset(Instant::now() + limit);
+        if let Some(since) = &mut self.waiting_since {
+            *since = Instant::now();
         }
     }
 }
@@ -45,7 +53,11 @@ pub(crate) struct Deadlines<S> {
 
 impl<S> Deadlines<S> {
     pub fn new(inner: S, read: Option<Duration>, write: Option<Duration>) -> Deadlines<S> {
-        let patience = |limit| Patience { limit, waiting: None };
+        let patience = |limit| Patience {
+            limit,
+            waiting_since: None,
+            timer: None,
+        };
         Deadlines {
             inner,
             read: patience(read),

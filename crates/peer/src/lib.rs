@@ -16,6 +16,7 @@ mod peers;
 mod pipeline;
 mod probe;
 mod reader;
+mod response;
 mod seam;
 mod serve;
 mod shared;

@@ -36,7 +36,7 @@ pub(crate) trait Direct: Send + Sync {
 
     /// Writes past the HTTP server, never waiting. If this is false, the connection's task has to be woken: it writes
     /// what is left, and finds out what is wrong.
-    fn write(&self, bytes: BytesMut) -> bool;
+    fn write(&self, bytes: &[u8]) -> bool;
 }
 
 pub(crate) fn share<S: Io + 'static>(stream: S) -> (Joint<S>, Outlet) {
@@ -58,12 +58,17 @@ impl<S: Io> Direct for Mutex<Way<S>> {
         self.try_lock().is_some_and(|way| way.free)
     }
 
-    fn write(&self, bytes: BytesMut) -> bool {
+    fn write(&self, bytes: &[u8]) -> bool {
         let mut way = self.lock();
-        way.rest = bytes;
         way.free = false;
-        // Nobody is woken by this one: the task asks again for itself.
-        matches!(way.poll_flush(&mut Context::from_waker(Waker::noop())), Poll::Ready(Ok(())))
+        // Nobody is woken by this one: the task asks again for itself, and then also meets any error.
+        let mut cx = Context::from_waker(Waker::noop());
+        let written = match Pin::new(&mut way.stream).poll_write(&mut cx, bytes) {
+            Poll::Ready(Ok(written)) => written,
+            _ => 0,
+        };
+        way.rest = BytesMut::from(&bytes[written..]);
+        matches!(way.poll_flush(&mut cx), Poll::Ready(Ok(())))
     }
 }
 
@@ -138,8 +143,8 @@ mod tests {
         server.write_all(b"head ").await.expect("room");
         server.flush().await.expect("flushed");
         assert!(outlet.is_free());
-        assert!(outlet.write(BytesMut::from("one")), "there is room for it");
-        assert!(!outlet.write(BytesMut::from(" and the rest")), "there is none");
+        assert!(outlet.write(b"one"), "there is room for it");
+        assert!(!outlet.write(b" and the rest"), "there is none");
         assert!(!outlet.is_free(), "something is left");
 
         let reader = tokio::spawn(async move {
@@ -162,7 +167,7 @@ mod tests {
         let (mut server, outlet) = share(near);
         server.flush().await.expect("flushed");
         drop(far);
-        assert!(!outlet.write(BytesMut::from("lost")));
+        assert!(!outlet.write(b"lost"));
         assert!(server.flush().await.is_err());
     }
 }

@@ -4,15 +4,16 @@ use std::io;
 use std::sync::Arc;
 
 use api::MemberId;
-use api::pb::raftpb::Message;
-use http::{HeaderValue, Method, StatusCode};
-use hyper::body::Incoming;
+use api::pb::raftpb::{Message, MessageType};
+use bytes::{Bytes, BytesMut};
+use http::{HeaderValue, StatusCode};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::body::Body;
-use crate::client::{self, Patience, next_chunk, read_all};
+use crate::client::{self, Patience};
 use crate::codec::{CodecError, Frame, MessageDecoder, MsgAppDecoder, message_len};
-use crate::seam::{Level, Reception, Refusal, Value};
+use crate::connect::Deadlines;
+use crate::response::StreamResponse;
+use crate::seam::{Io, Level, Reception, Refusal, Value};
 use crate::shared::{Shared, Undelivered};
 use crate::status::Status;
 use crate::url::{PeerUrl, Urls};
@@ -21,6 +22,11 @@ use crate::writer::StreamKind;
 
 /// The longest explanation of a refusal that is read, in bytes.
 const REASON_LIMIT: usize = 64 * 1024;
+
+/// Messages after which the other tasks run: one of them takes the messages from their bounded queue.
+const MESSAGES_PER_TURN: usize = 256;
+
+type Response = StreamResponse<Deadlines<Box<dyn Io>>>;
 
 pub(crate) struct Reader {
     pub shared: Arc<Shared>,
@@ -45,17 +51,6 @@ enum DialError {
     Precondition(String),
     #[error("unhandled http status {0}")]
     Status(u16),
-}
-
-/// Keeps the kind of a failure between request and response, by which [`DialError::is_refusal`] judges it.
-fn unanswered(error: hyper::Error) -> io::Error {
-    let cause = std::error::Error::source(&error).and_then(|cause| cause.downcast_ref::<io::Error>());
-    let kind = match cause {
-        Some(cause) => cause.kind(),
-        None if error.is_incomplete_message() || error.is_canceled() => io::ErrorKind::UnexpectedEof,
-        None => io::ErrorKind::Other,
-    };
-    io::Error::new(kind, error)
 }
 
 impl DialError {
@@ -118,47 +113,41 @@ impl Reader {
             read: Some(timing.silence),
             write: Some(timing.silence),
         };
-        let (mut sender, driver) = client::open(&*self.shared.connector, url, patience).await?;
-        let work = async {
-            let path = format!("/raft/stream/{}/{}", self.kind.path_name(), self.shared.id());
-            let mut request = client::request(url, Method::GET, &path)
-                .body(Body::Full(None))
-                .map_err(io::Error::other)?;
-            request.headers_mut().extend(self.shared.headers.clone());
-            let to = HeaderValue::from_str(&self.peer.to_string()).map_err(io::Error::other)?;
-            request.headers_mut().insert("x-raft-to", to);
-            let answer = timeout(timing.dial, sender.send_request(request)).await;
-            let answer = answer.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?.map_err(unanswered)?;
-            let checked = self.check(answer).await;
-            if let Some(reception) = checked.as_ref().map_or_else(DialError::reception, |_| Some(Reception::Welcome)) {
-                self.shared.host.received(self.peer, url, reception);
-            }
-            let stream = match checked {
-                Ok(stream) => stream,
-                Err(error) => return Ok(Err(error)),
-            };
-            self.stream(stream).await;
-            Ok(Ok(()))
-        };
-        client::alongside(work, driver).await?
+        let io = client::dial(&*self.shared.connector, url, patience).await?;
+        let path = format!("/raft/stream/{}/{}", self.kind.path_name(), self.shared.id());
+        let mut headers = self.shared.headers.clone();
+        headers.insert("host", client::host(url));
+        headers.insert(
+            "x-raft-to",
+            HeaderValue::from_str(&self.peer.to_string()).map_err(io::Error::other)?,
+        );
+        let response = timeout(timing.dial, StreamResponse::get(io, &path, &headers)).await;
+        let mut response = response.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+        let checked = self.check(&mut response).await;
+        if let Some(reception) = checked.as_ref().map_or_else(DialError::reception, |()| Some(Reception::Welcome)) {
+            self.shared.host.received(self.peer, url, reception);
+        }
+        checked?;
+        self.stream(response).await;
+        Ok(())
     }
 
     /// Reads an answer's status, which says a lot.
-    async fn check(&self, answer: http::Response<Incoming>) -> Result<Incoming, DialError> {
-        let stated = version::stated(answer.headers().get("x-server-version"));
+    async fn check(&self, response: &mut Response) -> Result<(), DialError> {
+        let stated = version::stated(response.server_version.as_ref());
         let own = self.shared.version;
         if stated.is_none_or(|remote| !version::streams_supported(remote, own)) {
             return Err(DialError::Unsupported);
         }
-        match answer.status() {
-            StatusCode::OK => Ok(answer.into_body()),
+        match response.status {
+            StatusCode::OK => Ok(()),
             StatusCode::GONE => Err(DialError::Removed),
             StatusCode::NOT_FOUND => Err(DialError::NotFound {
                 peer: self.peer,
                 local: self.shared.id(),
             }),
             StatusCode::PRECONDITION_FAILED => {
-                let body = timeout(self.shared.config.timing.dial, read_all(answer.into_body(), REASON_LIMIT)).await;
+                let body = timeout(self.shared.config.timing.dial, response.read_all(REASON_LIMIT)).await;
                 let body = body.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
                 Err(DialError::Precondition(explain_refusal(&self.shared, self.peer, &body)))
             }
@@ -166,7 +155,7 @@ impl Reader {
         }
     }
 
-    async fn stream(&self, body: Incoming) {
+    async fn stream(&self, body: Response) {
         self.status.activate();
         let fields = [
             ("stream-reader-type", Value::from(self.kind.log_name())),
@@ -187,17 +176,20 @@ impl Reader {
         }
     }
 
-    async fn decode(&self, mut body: Incoming) -> Result<(), StreamEnd> {
+    async fn decode(&self, mut body: Response) -> Result<(), StreamEnd> {
         let mut decoder = match self.kind {
             StreamKind::MsgApp => Decoder::MsgApp(MsgAppDecoder::new(self.peer.0, self.shared.id().0)),
             StreamKind::Message => Decoder::Message(MessageDecoder::default()),
         };
-        while let Some(chunk) = next_chunk(&mut body).await {
-            decoder.push(&chunk?);
+        let mut delivered = 0usize;
+        while let Some(bytes) = body.next().await? {
+            decoder.push(bytes);
             while let Some(frame) = decoder.frame()? {
-                match frame {
-                    Frame::LinkHeartbeat => {}
-                    Frame::Message(message) => self.deliver(message),
+                let Frame::Message(message) = frame else { continue };
+                self.deliver(message);
+                delivered += 1;
+                if delivered.is_multiple_of(MESSAGES_PER_TURN) {
+                    tokio::task::yield_now().await;
                 }
             }
         }
@@ -247,23 +239,37 @@ pub(crate) fn explain_refusal(shared: &Shared, peer: MemberId, body: &[u8]) -> S
     }
 }
 
+/// An entry stays in the Raft log. Among heartbeats and responses, a small one would keep a whole read buffer of them.
+fn unshare_entries(mut frame: Frame) -> Frame {
+    const MAX_COPIED_BYTES: usize = 16 << 10;
+    if let Frame::Message(message) = &mut frame
+        && matches!(message.r#type(), MessageType::MsgProp | MessageType::MsgApp)
+    {
+        let payloads = message.entries.iter_mut().filter_map(|entry| entry.data.as_mut());
+        for data in payloads.filter(|data| data.len() <= MAX_COPIED_BYTES) {
+            *data = Bytes::copy_from_slice(data);
+        }
+    }
+    frame
+}
+
 enum Decoder {
     MsgApp(MsgAppDecoder),
     Message(MessageDecoder),
 }
 
 impl Decoder {
-    fn push(&mut self, bytes: &[u8]) {
+    fn push(&mut self, bytes: BytesMut) {
         match self {
-            Decoder::MsgApp(decoder) => decoder.push(bytes),
-            Decoder::Message(decoder) => decoder.push(bytes),
+            Decoder::MsgApp(decoder) => decoder.push_owned(bytes),
+            Decoder::Message(decoder) => decoder.push_owned(bytes),
         }
     }
 
     fn frame(&mut self) -> Result<Option<Frame>, CodecError> {
         match self {
             Decoder::MsgApp(decoder) => decoder.frame(),
-            Decoder::Message(decoder) => decoder.frame(),
+            Decoder::Message(decoder) => Ok(decoder.frame()?.map(unshare_entries)),
         }
     }
 

@@ -65,6 +65,8 @@ struct Line {
     task: Option<Waker>,
     /// The way past the task.
     outlet: Option<Outlet>,
+    /// Reused for what takes that way.
+    chunk: BytesMut,
     /// When somebody last had messages.
     pushed: Instant,
 }
@@ -142,16 +144,25 @@ impl Slot {
         }
         let now = Instant::now();
         let rests = now - std::mem::replace(&mut line.pushed, now) > REST && line.task.is_some();
-        // Nobody repeats a proposal that is written to a peer who has gone. The task looks at that first.
-        let rests = rests && line.queued.iter().all(|message| message.r#type() != MessageType::MsgProp);
+        // Only a fenced proposal is retried if it is written to a peer that has gone. The task checks for that first.
+        let is_unfenced = |message: &Message| message.r#type() == MessageType::MsgProp && message.term() == 0;
+        let rests = rests && !line.queued.iter().any(is_unfenced);
         if let Some(outlet) = line.outlet.clone().filter(|outlet| rests && outlet.is_free()) {
-            let mut chunk = BytesMut::from(&CHUNK_HEAD[..]);
-            connection.encoder.lock().put(&mut line.queued, &mut chunk);
+            let Line { queued, chunk, .. } = &mut *line;
+            chunk.extend_from_slice(CHUNK_HEAD);
+            connection.encoder.lock().put(queued, chunk);
             let length = chunk.len() - CHUNK_HEAD.len();
-            chunk[..CHUNK_HEAD.len() - 2].copy_from_slice(format!("{length:08x}").as_bytes());
+            for (place, digit) in chunk[..CHUNK_HEAD.len() - 2].iter_mut().rev().enumerate() {
+                *digit = b"0123456789abcdef"[length >> (4 * place) & 15];
+            }
             chunk.extend_from_slice(b"\r\n");
             shared.metrics.sent_bytes(peer, length as u64);
-            if outlet.write(chunk) && line.queued.is_empty() {
+            let is_written = outlet.write(chunk);
+            chunk.clear();
+            if chunk.capacity() > CHUNK_BYTES {
+                *chunk = BytesMut::new();
+            }
+            if is_written && queued.is_empty() {
                 return;
             }
         }
@@ -191,6 +202,7 @@ impl Slot {
             closed: false,
             task: None,
             outlet: outlet.clone(),
+            chunk: BytesMut::new(),
             pushed: Instant::now(),
         };
         let encoder = Encoder {

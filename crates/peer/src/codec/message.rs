@@ -54,6 +54,11 @@ impl MessageDecoder {
         self.buffer.extend_from_slice(bytes);
     }
 
+    /// As [`Self::push`], but copies only to complete a frame.
+    pub(crate) fn push_owned(&mut self, bytes: BytesMut) {
+        self.buffer.unsplit(bytes);
+    }
+
     /// The next frame, if all of it has arrived.
     ///
     /// # Errors

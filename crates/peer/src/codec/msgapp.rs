@@ -121,6 +121,11 @@ impl MsgAppDecoder {
         self.buffer.extend_from_slice(bytes);
     }
 
+    /// As [`Self::push`], but copies only to complete a frame.
+    pub(crate) fn push_owned(&mut self, bytes: BytesMut) {
+        self.buffer.unsplit(bytes);
+    }
+
     /// Bytes that have arrived and belong to no frame yet.
     pub fn unread(&self) -> usize {
         let inside = match &self.stage {

@@ -3,7 +3,6 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Instant;
 
 use api::MemberId;
@@ -19,9 +18,6 @@ use world::DynDisk;
 use crate::node::Node;
 use crate::peers::removal::{Noted, RemovalMonitor};
 use crate::threads::{RaftCommand, apply_at_once};
-
-/// Turns that the readers of streams get at most before what they have brought is looked at.
-const READING_TURNS: usize = 32;
 
 /// What the transport is given of the member.
 pub struct MemberHost {
@@ -48,31 +44,9 @@ impl MemberHost {
     pub(super) async fn attend(self: Arc<Self>) {
         loop {
             self.arrived.notified().await;
-            // A reader gets one chunk a turn, however many have arrived.
-            for _ in 0..READING_TURNS {
-                let before = self.node.raft().waiting();
-                after_the_others().await;
-                if self.node.raft().waiting() <= before {
-                    break;
-                }
-            }
             apply_at_once(&self.node, || self.node.raft().flush());
         }
     }
-}
-
-/// Lets the tasks that are ready on this thread run before it goes on.
-async fn after_the_others() {
-    let mut waited = false;
-    std::future::poll_fn(|cx| {
-        if std::mem::replace(&mut waited, true) {
-            return Poll::Ready(());
-        }
-        // Not `yield_now` of tokio, which asks the kernel for events before it goes on.
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
 }
 
 impl Host for MemberHost {
