@@ -126,7 +126,8 @@ impl<T> Wire<T> {
     /// Frames as much of `payload` as the windows and the output allow. `end_stream` goes on the last frame.
     pub(crate) fn data(&mut self, slot: u32, payload: &mut Payload, end_stream: bool) -> Sent {
         self.sent_since_ping = true;
-        self.probe.sending(payload.len(), self.now, &mut self.out);
+        self.probe
+            .sending(payload.len(), self.peer_window as usize, self.now, &mut self.out);
         loop {
             let left = payload.len();
             if left == 0 && !end_stream {
