@@ -9,7 +9,7 @@ use tokio_rustls::rustls;
 
 pub use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::aws_lc_rs;
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 
@@ -58,7 +58,15 @@ impl Files {
     /// # Errors
     /// `FileError`.
     pub fn config(&self) -> Result<ClientConfig, FileError> {
-        let provider = Arc::new(aws_lc_rs::default_provider());
+        self.config_with(aws_lc_rs::default_provider())
+    }
+
+    /// As [`Files::config`], with other cryptography.
+    ///
+    /// # Errors
+    /// `FileError`.
+    pub fn config_with(&self, provider: CryptoProvider) -> Result<ClientConfig, FileError> {
+        let (keys, provider) = (provider.key_provider, Arc::new(provider));
         let algorithms = provider.signature_verification_algorithms;
         let verifier: Arc<dyn ServerCertVerifier> = match self.trust_anybody {
             true => Arc::new(AnyServer::new(algorithms)),
@@ -72,7 +80,7 @@ impl Files {
         if self.cert.is_empty() && self.key.is_empty() {
             return Ok(builder.with_no_client_auth());
         }
-        let pair = read_pair(&self.cert, &self.key)?;
+        let pair = pair::read_pair_with(&self.cert, &self.key, keys)?;
         Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair))))
     }
 }

@@ -13,6 +13,7 @@ mod check;
 mod cluster;
 mod commands;
 mod concurrency;
+mod crypto;
 mod dial;
 mod endpoint;
 mod exit;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio_rustls::rustls;
 
 use rustls::SignatureAlgorithm;
-use rustls::crypto::aws_lc_rs::sign::any_supported_type;
+use rustls::crypto::{KeyProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
 use x509::pem::{self, Block};
@@ -18,8 +18,16 @@ use super::{FileError, read};
 /// # Errors
 /// `FileError`, in Go's words and with the file's name; also when the two don't belong together.
 pub fn read_pair(cert_file: &str, key_file: &str) -> Result<CertifiedKey, FileError> {
+    read_pair_with(cert_file, key_file, aws_lc_rs::default_provider().key_provider)
+}
+
+pub(super) fn read_pair_with(
+    cert_file: &str,
+    key_file: &str,
+    keys: &dyn KeyProvider,
+) -> Result<CertifiedKey, FileError> {
     let (cert, key) = (read(cert_file)?, read(key_file)?);
-    pair(&cert, &key).map_err(|fault| {
+    pair(&cert, &key, keys).map_err(|fault| {
         let text = fault.text;
         FileError::Content(match fault.place {
             Place::Certificate => format!("{text} ({cert_file})"),
@@ -50,14 +58,14 @@ impl Place {
     }
 }
 
-fn pair(cert: &[u8], key: &[u8]) -> Result<CertifiedKey, Fault> {
+fn pair(cert: &[u8], key: &[u8], keys: &dyn KeyProvider) -> Result<CertifiedKey, Fault> {
     let chain = chain(cert)?;
     let block = key_block(key)?;
     let certificate = Certificate::read(&chain[0]).map_err(|refusal| Fault {
         place: Place::Certificate,
         text: refusal.to_string(),
     })?;
-    let key = private_key(&block, &certificate)?;
+    let key = private_key(&block, &certificate, keys)?;
     let fits = match (certificate.key_kind(), key.algorithm()) {
         (KeyKind::Rsa(_), SignatureAlgorithm::RSA)
         | (KeyKind::Ecdsa(_), SignatureAlgorithm::ECDSA)
@@ -140,14 +148,14 @@ fn strange_start(file: &[u8]) -> Option<&'static str> {
 }
 
 /// Tools disagree on labels, so each form is tried whatever the label says.
-fn private_key(block: &Block, certificate: &Certificate) -> Result<Arc<dyn SigningKey>, Fault> {
+fn private_key(block: &Block, certificate: &Certificate, keys: &dyn KeyProvider) -> Result<Arc<dyn SigningKey>, Fault> {
     let der = || block.content.clone();
     let forms = [
         PrivateKeyDer::Pkcs1(der().into()),
         PrivateKeyDer::Pkcs8(der().into()),
         PrivateKeyDer::Sec1(der().into()),
     ];
-    let found = forms.iter().find_map(|form| any_supported_type(form).ok());
+    let found = forms.into_iter().find_map(|form| keys.load_private_key(form).ok());
     found.ok_or_else(|| {
         Place::Key.fault(match certificate.key_kind() {
             _ if block.is_encrypted() => "failed to parse private key: it is encrypted".to_owned(),
@@ -176,10 +184,14 @@ mod tests {
         let mut wrong = Vec::new();
         for one in pairs {
             let bytes = |name: &str| STANDARD.decode(one[name].as_str().unwrap()).unwrap();
-            let ours = pair(&bytes("certificate"), &bytes("key"))
-                .map_err(|fault| fault.text)
-                .err()
-                .unwrap_or_default();
+            let ours = pair(
+                &bytes("certificate"),
+                &bytes("key"),
+                super::aws_lc_rs::default_provider().key_provider,
+            )
+            .map_err(|fault| fault.text)
+            .err()
+            .unwrap_or_default();
             let theirs = one["refusal"].as_str().unwrap();
             if ours.is_empty() != theirs.is_empty() || !ours.starts_with(theirs) {
                 wrong.push(format!("{}: Go {theirs:?}, ours {ours:?}", one["name"]));

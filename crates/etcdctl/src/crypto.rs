@@ -1,0 +1,47 @@
+//! The cryptography of etcdctl's TLS connections.
+//!
+//! aws-lc seeds its random number generator from CPU jitter, which takes about 50 ms per process. Only a variable in the
+//! build's environment turns that off, and `cargo install --git` does not take one from the repository. So everything
+//! that needs randomness comes from ring, which asks the kernel. aws-lc remains for what ring lacks.
+
+use std::sync::Arc;
+
+use rustls::crypto::{CryptoProvider, KeyProvider, aws_lc_rs, ring};
+use rustls::pki_types::PrivateKeyDer;
+use rustls::sign::SigningKey;
+
+pub fn provider() -> CryptoProvider {
+    let (mut provider, seeded_by_kernel) = (aws_lc_rs::default_provider(), ring::default_provider());
+    for group in &mut provider.kx_groups {
+        let same = seeded_by_kernel.kx_groups.iter().find(|other| other.name() == group.name());
+        *group = same.copied().unwrap_or(*group);
+    }
+    CryptoProvider {
+        secure_random: seeded_by_kernel.secure_random,
+        key_provider: &Keys,
+        ..provider
+    }
+}
+
+#[derive(Debug)]
+struct Keys;
+
+impl KeyProvider for Keys {
+    fn load_private_key(&self, key: PrivateKeyDer<'static>) -> Result<Arc<dyn SigningKey>, rustls::Error> {
+        // ring has neither P-521 nor RSA beyond 4096 bits.
+        ring::sign::any_supported_type(&key).or_else(|_| aws_lc_rs::sign::any_supported_type(&key))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_key_share_is_rings_and_no_group_is_lost() {
+        let (ours, usual) = (provider(), aws_lc_rs::default_provider());
+        let names = |provider: &CryptoProvider| provider.kx_groups.iter().map(|group| group.name()).collect::<Vec<_>>();
+        assert_eq!(names(&ours), names(&usual));
+        assert!(std::ptr::addr_eq(ours.kx_groups[0], ring::kx_group::X25519));
+    }
+}
