@@ -55,7 +55,7 @@ pub(crate) struct SmallOp {
     pub value: Option<Bytes>,
 }
 
-/// The changes of one entry of the raft log (or of one slice of a compaction). They reach the file in one transaction.
+/// The changes of consecutive entries of the Raft log (or of one slice of a compaction). They reach the file in one transaction.
 #[derive(Debug, Default)]
 pub struct Batch {
     pub(crate) puts: Vec<RevisionPut>,

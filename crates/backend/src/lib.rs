@@ -1,6 +1,6 @@
 //! etcd's buckets on bolt: batched commits, lock-free read views, the consistent index, hashes.
 //!
-//! Apply hands over a [`Batch`] for each log entry with [`Backend::append`], which never touches the disk; a
+//! Apply hands over a [`Batch`] of whole log entries with [`Backend::append`], which never touches the disk; a
 //! [`Committer`], on a thread of its own, writes whole batches to the file in one transaction. A [`ReadView`] shows the
 //! file as of the last commit plus the batches not yet in it, so a reader never waits for either. Never decides when to
 //! commit (the shell does), never interprets a key-value pair (mvcc does), and never goes on after a failed commit.
@@ -137,6 +137,28 @@ impl Backend {
     /// What the database holds now. Free of locks.
     pub fn view(&self) -> ReadView {
         ReadView::new(self.slot.load().state.load_full())
+    }
+
+    /// Visits all entries of bucket `key` in order, at startup. `view` is a current view of this database.
+    ///
+    /// # Errors
+    /// The file is corrupt.
+    ///
+    /// # Panics
+    /// As [`KeyReader::entries`].
+    pub fn read_keys<'v>(
+        &self,
+        view: &'v ReadView,
+        visit: &mut dyn FnMut(&'v [u8], &'v [u8]),
+    ) -> Result<(), BackendError> {
+        let entries = view.keys()?.entries()?;
+        if !self.slot.load().db.finish_walk(view.base(), visit)? {
+            for entry in entries {
+                let (key, value) = entry?;
+                visit(key, value);
+            }
+        }
+        Ok(())
     }
 
     /// Bytes up to the file's high-water mark as of the last commit ("db size", the quota's measure).

@@ -21,6 +21,8 @@ pub struct Options {
     pub verify: bool,
     /// See [`bolt::Options::settled`].
     pub settled: bool,
+    /// The caller runs [`crate::Backend::read_keys`] before the first commit, which then also finds the free pages.
+    pub reads_keys: bool,
 }
 
 impl Default for Options {
@@ -32,6 +34,7 @@ impl Default for Options {
             page_size: None,
             verify: false,
             settled: false,
+            reads_keys: false,
         }
     }
 }
@@ -43,7 +46,11 @@ pub(crate) fn open(disk: &world::DynDisk, path: &Path, options: Options) -> Resu
         // Go etcd writes its files without the list of free pages, and so do we: it is found again at open.
         freelist_sync: false,
         initial_map: options.initial_map,
-        verify: if options.verify { Verify::Always } else { Verify::AsNeeded },
+        verify: match (options.verify, options.reads_keys) {
+            (true, _) => Verify::Always,
+            (false, true) => Verify::Deferring(Bucket::Key.name()),
+            (false, false) => Verify::AsNeeded,
+        },
         settled: options.settled,
     };
     let db = Db::open(disk, path, bolt_options)?;
@@ -51,7 +58,12 @@ pub(crate) fn open(disk: &world::DynDisk, path: &Path, options: Options) -> Resu
         create_buckets(&db)?;
     }
     let base = db.begin_read();
-    let newest = newest_revision(&base)?;
+    let newest = newest_revision(&base);
+    if newest.is_err() {
+        // Its report of the corruption is the more complete one.
+        db.finish_walk(&base, &mut |_, _| {})?;
+    }
+    let newest = newest?;
     let applied = schema::read_applied(&base)?;
     drop(base);
     Ok(Shared::new(db, newest, applied, options.batch_limit.max(1)))
@@ -66,10 +78,11 @@ fn create_buckets(db: &Db) -> Result<(), BackendError> {
             missing.push(bucket);
         }
     }
-    drop(base);
     if missing.is_empty() {
         return Ok(());
     }
+    db.finish_walk(&base, &mut |_, _| {})?;
+    drop(base);
     let mut tx = db.begin_write();
     for bucket in missing {
         tx.create_bucket(&[bucket.name()])?;

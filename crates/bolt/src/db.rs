@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 
 use crate::freelist::Freelist;
 use crate::join::Joining;
+use crate::open::Deferred;
 use crate::reclaim::Plan;
 use crate::version::{FileHandle, Version};
 use crate::{CommitError, ReadTx, WriteTx};
@@ -46,6 +47,9 @@ impl Default for Options {
 pub enum Verify {
     /// Only if the list of free pages is needed and not stored in the file.
     AsNeeded,
+    /// As `AsNeeded`, but this top-level bucket is walked by [`Db::finish_walk`], which must precede the first write
+    /// transaction. A caller that reads the whole bucket anyway then reads the file once.
+    Deferring(&'static [u8]),
     /// Never. Where the free pages are not stored, none is used again until the file is opened anew: for a few changes
     /// to a file that was just copied, and whose bytes are known to be right.
     Never,
@@ -81,6 +85,7 @@ pub(crate) struct Writer {
     pub out: Vec<u8>,
     pub joining: Joining,
     pub plan: Option<Plan>,
+    pub deferred: Option<Deferred>,
 }
 
 impl Db {
@@ -108,6 +113,7 @@ impl Db {
                 out: Vec::new(),
                 joining: Joining::default(),
                 plan: None,
+                deferred: None,
             }),
             options,
         }
@@ -125,6 +131,7 @@ impl Db {
     pub fn begin_write(&self) -> WriteTx<'_> {
         assert!(!self.options.read_only, "a write to a database opened for reading");
         let mut writer = self.writer.lock();
+        assert!(writer.deferred.is_none(), "a write before the free pages are known");
         let base = self.current();
         writer.release_pages(base.meta.txid);
         self.note_free_pages(&writer);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::page::{MAX_DEPTH, NodeRef, PageId};
 use crate::reclaim::PATH_PAGES;
-use crate::spill::split;
+use crate::split::split;
 use crate::tree::{Body, Child, Tree};
 use crate::{Bucket, PageError, PageFault, ReadTx, TxError, WriteTx};
 

@@ -39,6 +39,7 @@ mod page;
 mod read;
 mod reclaim;
 mod spill;
+mod split;
 mod stats;
 mod tree;
 mod version;

@@ -13,8 +13,8 @@ use crate::freelist::{Freelist, Run, stored};
 use crate::meta::{META_BYTES, Meta, MetaFault, NO_FREELIST};
 use crate::page::{FREELIST, Header, LEAF, MAX_PAGE_SIZE, MIN_PAGE_SIZE};
 use crate::version::{FileHandle, Version};
-use crate::walk::{Keep, PageSet, Walk};
-use crate::{OpenError, PageFault};
+use crate::walk::{Keep, PageSet, Visit, Walk};
+use crate::{OpenError, PageFault, ReadTx};
 
 /// Go reads this much to look for a meta; a shorter file has none for it.
 pub(crate) const PROBE_BYTES: u64 = 4096;
@@ -70,20 +70,56 @@ impl Db {
             page_size: meta.page_size as usize,
         });
         let version = Arc::new(Version { meta, map, handle });
-        let is_needed = match options.verify {
-            Verify::Always => true,
-            Verify::AsNeeded => meta.freelist == NO_FREELIST && !options.read_only,
-            Verify::Never => false,
+        let older = found.older.filter(|older| older.bytes() <= len);
+        let older_mark = found.older.map_or(meta.mark, |older| older.mark);
+        let lacks_freelist = meta.freelist == NO_FREELIST && !options.read_only;
+        let walked = match options.verify {
+            Verify::Always => Some(walk_tree(&version, None)?),
+            Verify::AsNeeded if lacks_freelist => Some(walk_tree(&version, None)?),
+            Verify::Deferring(bucket) if lacks_freelist => {
+                let reached = walk_tree(&version, Some(bucket))?;
+                let db = Db::assemble(version, Freelist::default(), options, len, older_mark);
+                db.writer.lock().deferred = Some(Deferred { bucket, reached, older });
+                return Ok(db);
+            }
+            _ => None,
         };
-        let walked = if is_needed { Some(walk(&version)?) } else { None };
         let freelist = if options.read_only {
             Freelist::default()
         } else {
-            load_freelist(&version, walked, found.older.filter(|older| older.bytes() <= len))?
+            load_freelist(&version, walked, older)?
         };
-        let older_mark = found.older.map_or(meta.mark, |older| older.mark);
         Ok(Db::assemble(version, freelist, options, len, older_mark))
     }
+
+    /// Walks the bucket that [`Verify::Deferring`] left out, and passes its entries to `visit` in key order. Returns
+    /// false, and visits nothing, if no walk was deferred.
+    ///
+    /// # Errors
+    /// The file is corrupt. Entries that were visited may be, too, and the database must be dropped.
+    pub fn finish_walk<'t>(&self, tx: &'t ReadTx, visit: Visit<'_, 't>) -> Result<bool, OpenError> {
+        let mut writer = self.writer.lock();
+        let Some(Deferred { bucket, reached, older }) = writer.deferred.take() else {
+            return Ok(false);
+        };
+        let version = &tx.version;
+        assert!(Arc::ptr_eq(version, &self.current()), "a transaction of another database");
+        let reached = match tx.bucket(bucket)? {
+            Some(bucket) => checked_walk(version, |walk| walk.resume(reached, bucket.root, visit))?,
+            None => reached,
+        };
+        writer.freelist = load_freelist(version, Some(reached), older)?;
+        writer.freelist.release(version.meta.txid, Vec::new());
+        self.note_free_pages(&writer);
+        Ok(true)
+    }
+}
+
+/// The rest of the walk that finds the free pages.
+pub(crate) struct Deferred {
+    bucket: &'static [u8],
+    reached: PageSet,
+    older: Option<Meta>,
 }
 
 fn at(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> OpenError {
@@ -228,18 +264,28 @@ fn read_meta(path: &Path, file: &dyn DiskFile, offset: u64) -> Result<Result<Met
     Ok(Meta::decode(&bytes))
 }
 
-/// Walks the whole tree and refuses the file at any fault, as Go does when it has no stored list. Returns the pages
-/// reached.
-fn walk(version: &Version) -> Result<PageSet, OpenError> {
+fn walk_tree(version: &Version, left_out: Option<&'static [u8]>) -> Result<PageSet, OpenError> {
+    checked_walk(version, |walk| {
+        if version.meta.freelist != NO_FREELIST {
+            walk.mark_freelist(version.meta.freelist);
+        }
+        walk.leave_out(left_out);
+        walk.tree();
+    })
+}
+
+/// Refuses the file at any fault, as Go does when it has no stored list. Returns the pages reached.
+fn checked_walk<'v: 'w, 'w>(
+    version: &'v Version,
+    run: impl FnOnce(&mut Walk<'v, 'w, &mut dyn FnMut(Fault) -> Keep>),
+) -> Result<PageSet, OpenError> {
     let mut faults: Vec<Fault> = Vec::new();
-    let mut walk = Walk::new(version, None, |fault| {
+    let mut report = |fault| {
         faults.push(fault);
         if faults.len() < 100 { Keep::Going } else { Keep::Stop }
-    });
-    if version.meta.freelist != NO_FREELIST {
-        walk.mark_freelist(version.meta.freelist);
-    }
-    walk.tree();
+    };
+    let mut walk = Walk::new(version, None, &mut report as &mut dyn FnMut(Fault) -> Keep);
+    run(&mut walk);
     let (reached, ..) = walk.finish();
     match faults.first() {
         None => Ok(reached),

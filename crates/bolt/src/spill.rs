@@ -1,6 +1,6 @@
 //! From changed nodes to page images: small nodes are merged, big ones split, pages allocated, bytes laid out.
 //!
-//! Thresholds are bbolt's. Goes from the leaves up, so that a parent knows its children's pages; all new pages of one
+//! Thresholds are bbolt's, except for large values. Goes from the leaves up, so that a parent knows its children's pages; all new pages of one
 //! parent's children are allocated together and laid out in key order, which makes runs that one call writes. Nothing
 //! is written here.
 
@@ -8,10 +8,8 @@ use crate::PageError;
 use crate::PageFault;
 use crate::freelist::{Freelist, Run};
 use crate::page::{BRANCH, BucketHeader, ELEMENT, HEADER, Header, LEAF, MAX_DEPTH, PageId};
+use crate::split::{separate_large, split};
 use crate::tree::{Body, BranchEntry, Child, LeafEntry, NodeId, Tree};
-
-/// A page that is split keeps at least this many keys in each part.
-const MIN_KEYS: usize = 2;
 
 /// Page images that lie in `out` and belong to contiguous pages.
 #[derive(Clone, Copy, Debug)]
@@ -177,7 +175,8 @@ impl Tree {
         let mut index = 0;
         while let Some((child, siblings)) = self.child_at(id, index) {
             let too_small = |node: &crate::tree::Node| {
-                let least = if matches!(node.body, Body::Leaf(_)) { 1 } else { 2 };
+                // Unlike in bbolt, a large value stays alone in its leaf: a merge would rewrite the neighbor.
+                let least = if matches!(node.body, Body::Leaf(_)) { 0 } else { 2 };
                 node.shrunk && (node.body.len() <= least || node.body.size() <= threshold)
             };
             match child {
@@ -300,7 +299,8 @@ impl Tree {
         match self.discard(id) {
             Body::Leaf(entries) => {
                 let sizes = entries.iter().map(LeafEntry::bytes);
-                for (from, until, bytes) in split(sizes, entries.len(), to.page_size, fill) {
+                let leaves = split(sizes, entries.len(), to.page_size, fill);
+                for (from, until, bytes) in separate_large(leaves, |at| entries[at].bytes(), to.page_size) {
                     let (page, image) = to.place(bytes, want);
                     let overflow = image.len() / self.base.handle.page_size - 1;
                     self.lay_out_leaf(&entries[from..until], page, overflow, image);
@@ -378,77 +378,5 @@ fn header(id: PageId, flags: u16, count: usize, overflow: usize) -> Header {
         flags,
         count: u16::try_from(count).expect("a page of at most 65535 elements"),
         overflow: u32::try_from(overflow).expect("a page of at most 2^32 pages"),
-    }
-}
-
-/// Cuts the entries of a node into pages: ranges of entries with their size in bytes. bbolt's rule: while more than
-/// four are left and they do not fit one page, a page is filled up to `fill` with at least two, and at least two are
-/// left over.
-pub(crate) fn split(
-    data: impl Iterator<Item = usize> + Clone,
-    count: usize,
-    page_size: usize,
-    fill: f32,
-) -> Vec<(usize, usize, usize)> {
-    let threshold = (page_size as f32 * fill) as usize;
-    let mut sizes = data.clone().map(|bytes| ELEMENT + bytes);
-    let mut left: usize = HEADER + data.map(|bytes| ELEMENT + bytes).sum::<usize>();
-    let mut parts = Vec::with_capacity(left / threshold.max(1) + 1);
-    let mut from = 0;
-    while count - from > 2 * MIN_KEYS && left >= page_size {
-        let mut size = HEADER;
-        let mut taken = 0;
-        // The entry that no longer fits begins the next page, so sizes are looked at before they are taken.
-        let mut ahead = sizes.clone();
-        while taken + 1 < count - from - MIN_KEYS {
-            let next = ahead.next().expect("as many sizes as entries");
-            if taken >= MIN_KEYS && size + next > threshold {
-                break;
-            }
-            size += next;
-            taken += 1;
-        }
-        sizes.nth(taken - 1);
-        parts.push((from, from + taken, size));
-        from += taken;
-        left -= size - HEADER;
-    }
-    parts.push((from, count, left));
-    parts
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn few_entries_stay_together_however_big() {
-        assert_eq!(split([5000, 5000, 5000, 5000].into_iter(), 4, 4096, 0.5).len(), 1);
-        assert_eq!(split([].into_iter(), 0, 4096, 0.5), vec![(0, 0, 16)]);
-    }
-
-    #[test]
-    fn parts_follow_one_another_and_are_filled_as_told() {
-        let sizes = vec![529; 1000];
-        for (fill, per_page) in [(0.5, 3), (0.9, 6)] {
-            let parts = split(sizes.iter().copied(), sizes.len(), 4096, fill);
-            let mut at = 0;
-            for (index, (from, until, bytes)) in parts.iter().enumerate() {
-                assert_eq!(*from, at);
-                assert_eq!(*bytes, 16 + (until - from) * (16 + 529));
-                if index + 1 < parts.len() {
-                    assert_eq!(until - from, per_page);
-                }
-                at = *until;
-            }
-            assert_eq!(at, 1000);
-        }
-    }
-
-    #[test]
-    fn at_least_two_keys_a_page() {
-        for (from, until, _) in split(vec![3000; 9].into_iter(), 9, 4096, 0.5) {
-            assert!(until - from >= 2);
-        }
     }
 }

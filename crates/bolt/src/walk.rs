@@ -75,7 +75,7 @@ pub(crate) enum Keep {
 }
 
 /// One walk. Never enters a page twice, so it ends on any file.
-pub(crate) struct Walk<'v, F: FnMut(Fault) -> Keep> {
+pub(crate) struct Walk<'v, 'w, F: FnMut(Fault) -> Keep> {
     version: &'v Version,
     freed: Option<&'v PageSet>,
     report: F,
@@ -87,10 +87,17 @@ pub(crate) struct Walk<'v, F: FnMut(Fault) -> Keep> {
     stopped: bool,
     /// No pages are passed over: it pays to read ahead.
     whole: bool,
+    /// A bucket that is nested in the first one walked, and is not entered.
+    left_out: Option<&'static [u8]>,
+    /// Receives the entries of the first bucket walked.
+    visit: Option<Visit<'w, 'v>>,
 }
 
-impl<'v, F: FnMut(Fault) -> Keep> Walk<'v, F> {
-    pub fn new(version: &'v Version, freed: Option<&'v PageSet>, report: F) -> Walk<'v, F> {
+/// Called with a key and its value.
+pub type Visit<'w, 'v> = &'w mut dyn FnMut(&'v [u8], &'v [u8]);
+
+impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
+    pub fn new(version: &'v Version, freed: Option<&'v PageSet>, report: F) -> Self {
         let mut reached = PageSet::new(version.meta.mark.max(2));
         reached.insert(0);
         reached.insert(1);
@@ -104,6 +111,8 @@ impl<'v, F: FnMut(Fault) -> Keep> Walk<'v, F> {
             stack: Vec::new(),
             stopped: false,
             whole: true,
+            left_out: None,
+            visit: None,
         }
     }
 
@@ -126,9 +135,24 @@ impl<'v, F: FnMut(Fault) -> Keep> Walk<'v, F> {
         }
     }
 
+    /// Does not enter this top-level bucket.
+    pub fn leave_out(&mut self, bucket: Option<&'static [u8]>) {
+        self.left_out = bucket;
+    }
+
+    /// Continues an earlier walk with the bucket that it left out.
+    pub fn resume(&mut self, reached: PageSet, root: Root<'v>, visit: Visit<'w, 'v>) {
+        (self.reached, self.visit) = (reached, Some(visit));
+        self.buckets_from(root);
+    }
+
     /// Walks all buckets from the root down.
     pub fn tree(&mut self) {
-        self.buckets.push(Root::Page(self.version.meta.root));
+        self.buckets_from(Root::Page(self.version.meta.root));
+    }
+
+    fn buckets_from(&mut self, root: Root<'v>) {
+        self.buckets.push(root);
         while let Some(root) = self.buckets.pop() {
             match root {
                 Root::Page(id) => {
@@ -139,6 +163,7 @@ impl<'v, F: FnMut(Fault) -> Keep> Walk<'v, F> {
                     self.leaf(&node, None, None);
                 }
             }
+            (self.left_out, self.visit) = (None, None);
             if self.stopped {
                 return;
             }
@@ -269,9 +294,13 @@ impl<'v, F: FnMut(Fault) -> Keep> Walk<'v, F> {
             self.order(node.id, "leaf", index, leaf.key, previous, max);
             if leaf.flags & BUCKET_FLAG != 0 {
                 match self.version.bucket_root(node.id, leaf.value) {
+                    Ok(_) if self.left_out == Some(leaf.key) => {}
                     Ok((root, _)) => self.buckets.push(root),
                     Err(error) => self.fault(page_fault(&error, &self.stack)),
                 }
+            }
+            if let Some(visit) = &mut self.visit {
+                visit(leaf.key, leaf.value);
             }
             if self.stopped {
                 return None;

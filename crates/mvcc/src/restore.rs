@@ -17,6 +17,9 @@ use crate::store::{Core, NEVER};
 /// The revision of a store that nothing was ever written to.
 const FIRST_REVISION: i64 = 1;
 
+/// Entries that go into the index at a time, while their pages are still in the CPU's cache.
+const INDEX_BATCH: usize = 64;
+
 /// What a start finds.
 pub(crate) struct Restored {
     pub core: Arc<Core>,
@@ -38,7 +41,7 @@ pub(crate) fn restore(backend: Backend, attach: &mut dyn FnMut(LeaseId, Bytes)) 
     let scheduled = compact_revision(&view, schema::SCHEDULED_COMPACT)?;
     let finished = compact_revision(&view, schema::FINISHED_COMPACT)?;
     let index = KeyIndex::new();
-    let newest = Entries::new(&view)?.read_into(&index, attach)?;
+    let newest = Entries::default().read_into(&backend, &view, &index, attach)?;
 
     let previous = finished.unwrap_or(-1);
     let unfinished = scheduled.filter(|to| *to > previous).map(|to| Unfinished { to, previous });
@@ -78,29 +81,32 @@ fn compact_revision(view: &ReadView, name: &'static [u8]) -> Result<Option<i64>,
 }
 
 /// The entries of bucket `key` as the index wants them, taking note of the newest revision and of leases on the way.
+#[derive(Default)]
 struct Entries<'v> {
-    entries: backend::Entries<'v>,
     newest: Option<Revision>,
     /// The lease of each live key that has one. Most have none, so only those are kept.
     leases: HashMap<&'v [u8], i64>,
-    error: Option<MvccError>,
 }
 
 impl<'v> Entries<'v> {
-    fn new(view: &'v ReadView) -> Result<Entries<'v>, MvccError> {
-        Ok(Entries {
-            entries: view.keys()?.entries()?,
-            newest: None,
-            leases: HashMap::new(),
-            error: None,
-        })
-    }
-
-    fn read_into(mut self, index: &KeyIndex, attach: &mut dyn FnMut(LeaseId, Bytes)) -> Result<Option<i64>, MvccError> {
-        index.restore(&mut self);
-        if let Some(error) = self.error {
-            return Err(error);
-        }
+    fn read_into(
+        mut self,
+        backend: &Backend,
+        view: &'v ReadView,
+        index: &KeyIndex,
+        attach: &mut dyn FnMut(LeaseId, Bytes),
+    ) -> Result<Option<i64>, MvccError> {
+        let (mut batch, mut outcome) = (Vec::with_capacity(INDEX_BATCH), Ok(()));
+        backend.read_keys(view, &mut |key, value| {
+            if outcome.is_ok() {
+                outcome = self.entry(key, value).map(|entry| batch.push(entry));
+            }
+            if batch.len() == INDEX_BATCH {
+                index.restore(&mut batch.drain(..));
+            }
+        })?;
+        outcome?;
+        index.restore(&mut batch.into_iter());
         for (key, lease) in self.leases {
             attach(LeaseId(lease), Bytes::copy_from_slice(key));
         }
@@ -142,23 +148,4 @@ fn is_possible(revision: Revision) -> bool {
 /// A key was made at this revision or before, and has not changed more often than anything can.
 fn is_plausible(kv: &Kv<'_>, main: i64) -> bool {
     (0..=main).contains(&kv.create_revision) && (0..i64::MAX / 2).contains(&kv.version)
-}
-
-impl<'v> Iterator for Entries<'v> {
-    type Item = (&'v [u8], Revision, Stored);
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let read = match self.entries.next()? {
-            Ok((key, value)) => self.entry(key, value),
-            Err(error) => Err(error.into()),
-        };
-        match read {
-            Ok(entry) => Some(entry),
-            Err(error) => {
-                // The index gets what came before; the caller throws it away.
-                self.error = Some(error);
-                None
-            }
-        }
-    }
 }

@@ -3,6 +3,7 @@
 mod common;
 mod crash;
 mod damage;
+mod deferred;
 mod fixtures;
 mod model;
 mod readers;
