@@ -21,7 +21,7 @@ mod writer;
 pub use codec::kind;
 pub use error::{SnapError, WalError};
 pub use names::{SegmentName, exists, segments};
-pub use open::{Opened, Repair};
+pub use open::{Opened, Repair, Scanned};
 pub use purge::purge;
 pub use received::ReceivedDatabase;
 pub use records::{Record, Records};

@@ -112,7 +112,28 @@ impl Wal {
         start: &walpb::Snapshot,
         options: Options,
     ) -> Result<Opened, WalError> {
-        let names = choose(segments(disk, dir)?, start.index.unwrap_or(0), dir)?;
+        Scanned::read(disk, dir, start, false)?.open(options)
+    }
+}
+
+/// A WAL that is locked and was read from a snapshot on, but is not modified yet.
+pub struct Scanned {
+    disk: DynDisk,
+    dir: PathBuf,
+    start_index: u64,
+    records: Records,
+    replay: Replay,
+    torn: Option<String>,
+}
+
+impl Scanned {
+    /// Reads only the segments from `start` on. `is_settled`: the page cache is known to equal the disk, so it is kept
+    /// (see [`DiskFile::settle`]).
+    ///
+    /// # Errors
+    /// As [`Wal::open`].
+    pub fn read(disk: &DynDisk, dir: &Path, start: &walpb::Snapshot, is_settled: bool) -> Result<Scanned, WalError> {
+        let names = choose(segments(disk, dir)?, start.index(), dir)?;
         let mut files = Vec::with_capacity(names.len());
         for name in names {
             let path = dir.join(name.to_string());
@@ -125,9 +146,39 @@ impl Wal {
         disk.sync_dir(dir).at("sync", dir)?;
         disk.sync_name(dir).at("sync the name of", dir)?;
 
-        let mut records = Records::over(files)?;
+        let mut records = if is_settled {
+            Records::at_start(files)
+        } else {
+            Records::over(files)
+        }?;
         let mut replay = Replay::new(start);
         let torn = replay.run(&mut records)?;
+        Ok(Scanned {
+            disk: disk.clone(),
+            dir: dir.to_owned(),
+            start_index: start.index(),
+            records,
+            replay,
+            torn,
+        })
+    }
+
+    /// The newest snapshot that these segments record and their last hard state commits.
+    pub fn newest_snapshot(&self) -> Option<&walpb::Snapshot> {
+        let committed = |snapshot: &&walpb::Snapshot| snapshot.index() <= self.replay.hard_state.commit();
+        self.replay
+            .snapshots
+            .iter()
+            .filter(committed)
+            .max_by_key(|snapshot| snapshot.index())
+    }
+
+    /// Repairs a torn write, and opens the WAL for appending.
+    ///
+    /// # Errors
+    /// As [`Wal::open`].
+    pub fn open(self, options: Options) -> Result<Opened, WalError> {
+        let (disk, dir, records, mut replay, torn) = (&self.disk, &self.dir, self.records, self.replay, self.torn);
         let ((_, written_to), crc) = (records.position(), records.crc());
         // Every log begins with it: one that ends before is no log, and is left as it is.
         let metadata = replay.metadata.take().ok_or_else(|| records.no_metadata(torn.as_deref()))?;
@@ -143,7 +194,7 @@ impl Wal {
 
         let tail = Tail {
             hard_state: replay.hard_state,
-            last_index: replay.last_index.max(start.index.unwrap_or(0)),
+            last_index: replay.last_index.max(self.start_index),
             crc,
             written_to,
             filled_to: written_to,

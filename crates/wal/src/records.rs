@@ -91,7 +91,7 @@ impl Records {
         Records::at_start(files)
     }
 
-    fn at_start(files: Vec<Segment>) -> Result<Records, WalError> {
+    pub(crate) fn at_start(files: Vec<Segment>) -> Result<Records, WalError> {
         assert!(!files.is_empty(), "a log without a segment");
         let mut records = Records {
             files,

@@ -162,6 +162,7 @@ pub(crate) struct Replay {
     pub(crate) hard_state: HardState,
     pub(crate) entries: Vec<Entry>,
     pub(crate) start_found: bool,
+    pub(crate) snapshots: Vec<walpb::Snapshot>,
     /// The index of the last entry record, even one at or below the start.
     pub(crate) last_index: u64,
 }
@@ -175,6 +176,7 @@ impl Replay {
             hard_state: HardState::default(),
             entries: Vec::new(),
             start_found: false,
+            snapshots: Vec::new(),
             last_index: 0,
         }
     }
@@ -222,6 +224,7 @@ impl Replay {
                     }
                     self.start_found = true;
                 }
+                self.snapshots.push(snapshot);
             }
             kind => {
                 let (file, offset) = here();

@@ -1,7 +1,7 @@
 //! The next segment, made ready before it is needed, on another thread's time.
 //!
-//! It is filled with zeros and synced under the name `0.tmp` or `1.tmp`. Records then overwrite blocks that exist
-//! already, so that a sync has no metadata to write (measured: 106 to 139 us against 180 to 206).
+//! It is made under the name `0.tmp` or `1.tmp`. For small syncs it is filled with zeros: records then overwrite blocks
+//! that exist already, so that a sync has no metadata to write (measured: 106 to 139 us against 180 to 206).
 
 use std::path::{Path, PathBuf};
 
@@ -43,6 +43,7 @@ pub(crate) fn tmp_path(dir: &Path, number: u64) -> PathBuf {
 pub struct PrepareJob {
     pub(crate) path: PathBuf,
     pub(crate) bytes: u64,
+    pub(crate) zero_fill: bool,
 }
 
 /// A segment made ready, to be handed to `Wal::prepared`.
@@ -68,6 +69,9 @@ impl PrepareJob {
     }
 
     fn write(&self, disk: &DynDisk) -> Result<Prepared, WalError> {
+        if !self.zero_fill {
+            return prepare_sparse(disk, self.path.clone(), self.bytes);
+        }
         let file = open_empty(disk, &self.path)?;
         for from in (0..self.bytes).step_by(SYNC_BYTES as usize) {
             write_zeros(&*file, &self.path, from, self.bytes.min(from + SYNC_BYTES))?;
@@ -81,7 +85,7 @@ impl PrepareJob {
     }
 }
 
-/// A segment of the full length made on the spot: sparse, for there is no time to fill it.
+/// A segment of the full length without allocated blocks.
 pub(crate) fn prepare_sparse(disk: &DynDisk, path: PathBuf, bytes: u64) -> Result<Prepared, WalError> {
     let file = open_empty(disk, &path)?;
     file.set_len(bytes).at("extend", &path)?;

@@ -31,6 +31,15 @@ pub fn parse_name(name: &str) -> Option<(u64, u64)> {
     Some((parse_hex16(term)?, parse_hex16(index)?))
 }
 
+/// The term and index of the snapshot file with the highest index, from its name alone.
+///
+/// # Errors
+/// If the directory cannot be read.
+pub fn newest_name(disk: &DynDisk, dir: &Path) -> Result<Option<(u64, u64)>, SnapError> {
+    let names = names_ending(disk, dir, ".snap")?;
+    Ok(names.iter().filter_map(|name| parse_name(name)).max_by_key(|(_, index)| *index))
+}
+
 /// Encodes a snapshot file, every scalar written.
 pub fn encode(snapshot: &raftpb::Snapshot) -> Vec<u8> {
     let metadata = snapshot.metadata.clone().unwrap_or_default();

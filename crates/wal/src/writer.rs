@@ -21,6 +21,11 @@ use crate::{Options, WalError};
 /// How far ahead of the records a segment that was not filled by a [`PrepareJob`] is filled: few syncs then have
 /// metadata to write, and none has much to fill.
 const FILL_BYTES: u64 = 256 << 10;
+/// Zero-filling writes every byte twice, and saves each sync a journal commit of three blocks or more. It pays while
+/// the average sync is smaller than this.
+const SMALL_SYNC_BYTES: u64 = 8 << 10;
+/// About how many syncs that average covers.
+const AVERAGED_SYNCS: u64 = 64;
 
 /// What raft wants kept: entries first, then the hard state. An empty hard state is not written.
 #[derive(Clone, Copy, Debug, Default)]
@@ -61,6 +66,8 @@ pub struct Wal {
     written_to: u64,
     synced_to: u64,
     filled_to: u64,
+    is_allocated: bool,
+    average_sync_bytes: u64,
     needs_sync: bool,
     next: Next,
     tmp_count: u64,
@@ -100,6 +107,8 @@ impl Wal {
             written_to: tail.written_to,
             synced_to: tail.written_to,
             filled_to: tail.filled_to,
+            is_allocated: false,
+            average_sync_bytes: 0,
             needs_sync: false,
             next: Next::Idle,
             tmp_count: 0,
@@ -150,6 +159,11 @@ impl Wal {
     /// As [`Wal::append`].
     pub fn sync(&mut self) -> Result<(), WalError> {
         self.alive()?;
+        if self.written_to > self.synced_to {
+            // Capped, so that one large value among small ones does not end the zero-filling.
+            let bytes = (self.written_to - self.synced_to).min(8 * SMALL_SYNC_BYTES);
+            self.average_sync_bytes = (self.average_sync_bytes * (AVERAGED_SYNCS - 1) + bytes) / AVERAGED_SYNCS;
+        }
         self.guarded(Wal::sync_tail)
     }
 
@@ -186,6 +200,7 @@ impl Wal {
         Some(PrepareJob {
             path: self.next_tmp_path(),
             bytes: self.options.segment_bytes,
+            zero_fill: self.has_small_syncs(),
         })
     }
 
@@ -269,9 +284,21 @@ impl Wal {
         })
     }
 
-    /// Keeps zeros on the disk ahead of the records.
+    fn has_small_syncs(&self) -> bool {
+        self.average_sync_bytes < SMALL_SYNC_BYTES
+    }
+
+    /// Keeps zeros, or at least allocated blocks, on the disk ahead of the records.
     fn fill_ahead(&mut self) -> Result<(), WalError> {
         if self.written_to <= self.filled_to {
+            return Ok(());
+        }
+        if !self.has_small_syncs() {
+            // All at once: with few extents, a sync has only the inode to journal.
+            let rest = self.options.segment_bytes.saturating_sub(self.written_to);
+            if !std::mem::replace(&mut self.is_allocated, true) {
+                self.tail().file.allocate(self.written_to, rest);
+            }
             return Ok(());
         }
         let to = (self.written_to + FILL_BYTES).min(self.options.segment_bytes);
@@ -336,6 +363,7 @@ impl Wal {
         self.total_bytes += head.len() as u64;
         self.synced_to = self.written_to;
         self.filled_to = prepared.filled.max(self.written_to);
+        self.is_allocated = false;
         self.segments.push_back(Segment { name, file: prepared.file });
         Ok(())
     }

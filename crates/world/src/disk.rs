@@ -87,6 +87,14 @@ pub trait DiskFile: Send + Sync + 'static {
     fn settle(&self) -> io::Result<()>;
     /// Asks the system to begin writing a range out, so that a sync to come has less to do. Promises nothing.
     fn begin_sync(&self, _offset: u64, _len: u64) {}
+    /// Asks the file system to allocate blocks for a range inside the file, without writing them. Only advice: a lack
+    /// of space is reported by the write.
+    fn allocate(&self, _offset: u64, _len: u64) {}
+    /// Identifies the file and its last modification by any process. `None` if that is unknown, or if syncs prove
+    /// nothing.
+    fn stamp(&self) -> io::Result<Option<String>> {
+        Ok(None)
+    }
     /// Copies a range of another file to the same place in this one; a file system that can share blocks copies
     /// nothing.
     fn copy_from(&self, from: &dyn DiskFile, offset: u64, len: u64) -> io::Result<()> {

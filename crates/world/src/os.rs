@@ -174,6 +174,17 @@ impl DiskFile for OsFile {
         }
     }
 
+    fn allocate(&self, offset: u64, len: u64) {
+        let _ = rustix::fs::fallocate(&self.file, rustix::fs::FallocateFlags::KEEP_SIZE, offset, len);
+    }
+
+    fn stamp(&self) -> io::Result<Option<String>> {
+        let found = self.file.metadata()?;
+        // Unlike the modification time, the change time cannot be set back.
+        let (device, inode, seconds, nanos) = (found.dev(), found.ino(), found.ctime(), found.ctime_nsec());
+        Ok((!self.no_sync).then(|| format!("{device} {inode} {} {seconds}.{nanos:09}", found.len())))
+    }
+
     fn copy_from(&self, from: &dyn DiskFile, offset: u64, len: u64) -> io::Result<()> {
         let (mut read, mut written, end) = (offset, offset, offset + len);
         while written < end

@@ -33,6 +33,7 @@ ways! {
     FileShort: "bolt", "a database file that ends inside its last page is extended";
     FreePagesFound: "bolt", "the free pages are found again by a walk through the whole file";
     DatabaseReplaced: "backend", "a received database takes the place of the open one";
+    CleanStop: "member", "the last run stopped cleanly: the page cache is kept";
     FirstStartCutOff: "member", "the log has no entry yet: the first start was cut off, and is finished";
     DatabaseMissing: "member", "there is a log and no database: everything is applied again from the log";
     SwapFinished: "member", "an earlier run ended before a received database took its place: it does now";

@@ -115,3 +115,29 @@ fn a_segment_may_be_in_the_making_for_long() {
     let log = Wal::open_with(&disk, &dir, &walpb::Snapshot::default(), OPTIONS).unwrap();
     assert_eq!(log.entries.len() as u64, index);
 }
+
+#[test]
+fn only_small_syncs_have_the_next_segment_filled_with_zeros() {
+    use std::os::unix::fs::MetadataExt;
+    for (entries_per_sync, is_filled) in [(1, true), (10, false)] {
+        let temp = tempfile::tempdir().unwrap();
+        let disk: DynDisk = Arc::new(OsDisk::without_sync());
+        let options = Options { segment_bytes: 8 << 20 };
+        let mut log = Wal::create_with(&disk, temp.path(), b"metadata", options).unwrap();
+        let job = loop {
+            let entries: Vec<Entry> = (1..=entries_per_sync).map(|n| entry(log.last_index() + n)).collect();
+            log.append(&WalBatch {
+                entries: &entries,
+                hard_state: None,
+            })
+            .unwrap();
+            log.sync().unwrap();
+            if let Some(job) = log.segment_to_prepare() {
+                break job;
+            }
+        };
+        log.prepared(job.run(&disk));
+        let next = std::fs::metadata(temp.path().join("0.tmp")).unwrap();
+        assert_eq!((next.len(), next.blocks() * 512 >= next.len()), (options.segment_bytes, is_filled));
+    }
+}

@@ -74,6 +74,8 @@ struct FileState {
     unsynced: Vec<FileOp>,
     /// A sync failed: later ones do nothing, until the file is settled.
     broken: bool,
+    /// Counts modifications and failed syncs.
+    changes: u64,
     ofd: Option<u64>,
     flocks: BTreeMap<u64, bool>,
 }
@@ -90,6 +92,7 @@ impl FileNode {
                 high: 0,
                 unsynced: Vec::new(),
                 broken: false,
+                changes: 0,
                 ofd: None,
                 flocks: BTreeMap::new(),
             }),
@@ -151,7 +154,7 @@ impl FileNode {
         copy.bytes.copy(&self.bytes, used);
         {
             let mut copied = copy.state.lock();
-            copied.high = used;
+            (copied.high, copied.changes) = (used, state.changes);
             copy.undo(&mut copied, &state.unsynced);
         }
         Ok(copy)
@@ -242,6 +245,7 @@ impl FileNode {
             return;
         }
         let mut state = self.state.lock();
+        state.changes += 1;
         let (len, end) = (self.len(), offset + buf.len() as u64);
         if end > len {
             state.unsynced.push(FileOp::Grow { from: len, to: end });
@@ -263,6 +267,7 @@ impl FileNode {
 
     fn set_len(&self, to: u64) {
         let mut state = self.state.lock();
+        state.changes += 1;
         let from = self.len();
         let cut = self.peek(&state, to.min(from), from);
         self.resize(&mut state, to);
@@ -274,6 +279,12 @@ impl FileNode {
         if !state.broken {
             state.unsynced.clear();
         }
+    }
+
+    fn fail_sync(&self) {
+        let mut state = self.state.lock();
+        state.broken = true;
+        state.changes += 1;
     }
 
     /// Syncs; where that can't help any more, shows what is durable.
@@ -380,7 +391,7 @@ impl DiskFile for SimFile {
         let (_state, verdict) = self.disk.change()?;
         match verdict {
             Verdict::Go => self.node.sync(),
-            Verdict::Fail(_) => self.node.state.lock().broken = true,
+            Verdict::Fail(_) => self.node.fail_sync(),
             Verdict::Cut => {}
         }
         verdict.error()
@@ -394,10 +405,15 @@ impl DiskFile for SimFile {
                 self.node.settle();
                 state.used = (state.used + self.node.len()).saturating_sub(before);
             }
-            Verdict::Fail(_) => self.node.state.lock().broken = true,
+            Verdict::Fail(_) => self.node.fail_sync(),
             Verdict::Cut => {}
         }
         verdict.error()
+    }
+
+    fn stamp(&self) -> io::Result<Option<String>> {
+        let _state = self.disk.look()?;
+        Ok(Some(format!("{} {}", self.node.id, self.node.state.lock().changes)))
     }
 
     fn try_lock_ofd(&self) -> io::Result<bool> {
