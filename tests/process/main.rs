@@ -25,6 +25,7 @@ mod private;
 mod proxy;
 mod recovery;
 mod refusals;
+mod restarts;
 mod rights;
 mod slips;
 mod space;

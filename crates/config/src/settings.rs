@@ -387,7 +387,7 @@ impl Config {
         }
     }
 
-    /// Longest time before the database commits.
+    /// The time between two commits of the database. If the flag is not set, one with little to commit may be skipped.
     pub fn batch_interval(&self) -> Duration {
         if self.backend_batch_interval.nanos() == 0 {
             zero::BATCH_INTERVAL

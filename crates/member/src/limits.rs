@@ -24,20 +24,29 @@ pub const MAX_INFLIGHT_BYTES: u64 = 64 << 20;
 pub const MAX_APPLYING_BYTES: u64 = 64 * 1024 * 1024;
 /// After this time without an answer a read index is asked for again.
 pub const READ_RETRY: Duration = Duration::from_millis(500);
-/// After a snapshot was received by a member, entries behind it are kept in memory for this long, for it to catch up.
+/// A read index request overlaps earlier ones only if their round trip is at least this long.
+pub const READ_PIPELINE_MIN_ROUND_TRIP: Duration = Duration::from_millis(1);
+/// Read index requests per round trip at most, and the minimum time between two that overlap.
+pub const READS_PER_ROUND_TRIP: u32 = 16;
+/// See [`READS_PER_ROUND_TRIP`].
+pub const READ_PIPELINE_MIN_GAP: Duration = Duration::from_micros(250);
+/// After a member has received a snapshot, the Raft log is kept for this long, for it to catch up.
 pub const SNAPSHOT_GRACE: Duration = Duration::from_secs(30);
-/// Entries kept in memory behind a disk snapshot (`--snapshot-catchup-entries`).
+/// Consecutive purges that are skipped for that reason.
+pub const MAX_SKIPPED_PURGES: u32 = 20;
+/// Entries before a disk snapshot that a lagging follower can still be sent (`--snapshot-catchup-entries`).
 pub const CATCH_UP_ENTRIES: u64 = 5_000;
 /// Applied entries between two disk snapshots (`--snapshot-count`).
 pub const SNAPSHOT_COUNT: u64 = 10_000;
-/// Bytes of entries applied between two disk snapshots, and kept in memory behind one: large requests come to this long
-/// before they come to the two counts.
+/// Bytes of entries applied between two disk snapshots: large requests reach this long before the count.
 pub const SNAPSHOT_BYTES: u64 = 64 * 1024 * 1024;
-/// A leader keeps this many times [`SNAPSHOT_BYTES`] for a follower that lacks the entries.
+/// Applied entries stay in memory up to one part in this many of [`SNAPSHOT_BYTES`] (4 MiB).
+pub const MEMORY_SHARE: u64 = 16;
+#[deprecated(note = "lagging followers are served from the WAL")]
 pub const LAGGING_FACTOR: u64 = 4;
-/// Between two looks at what of the log may leave the memory before the counts say so.
+/// Between two checks for an early disk snapshot, which shortens the next startup.
 pub const SETTLED_INTERVAL: Duration = Duration::from_secs(15);
-/// Of [`SNAPSHOT_BYTES`], one part in so many (16 MiB) stays at least.
+/// It is taken after one part in this many of [`SNAPSHOT_BYTES`] (16 MiB).
 pub const SETTLED_SHARE: u64 = 4;
 /// Disk snapshots and log segments kept (`--max-snapshots`, `--max-wals`); 0 keeps all.
 pub const MAX_SNAPSHOTS: usize = 5;

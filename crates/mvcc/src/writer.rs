@@ -1,7 +1,7 @@
 //! Changes, in the order of the log.
 //!
-//! Between two calls of [`Writer::finish`] everything belongs to one log entry: its revisions are in the index already,
-//! where no reader looks for them yet, and its pairs in a batch. `finish` hands the batch over and only then shows the
+//! Between two calls of [`Writer::finish`] everything belongs to one batch of log entries: its revisions are in the
+//! index already, where no reader looks for them yet, and its pairs in the batch. `finish` hands the batch over and only then shows the
 //! new revision.
 
 use std::cell::Cell;
@@ -17,7 +17,7 @@ use api::pb::etcdserverpb::{
 use api::pb::mvccpb::KeyValue;
 use api::{LeaseId, RaftIndex, Revision, Term};
 use backend::{Backend, Batch, Bucket, ReadView, RevisionKey, schema};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use world::fail;
 
 use crate::MvccError;
@@ -30,6 +30,9 @@ use crate::store::{Core, Store};
 use crate::txn::{self, Turns, header, response};
 use crate::watch::{Event, EventKind, Previous, TxnEvents};
 use crate::work::{Doing, Work};
+
+/// Small, because an event that waits for a slow watcher keeps all of it.
+const SHARED_BUFFER_BYTES: usize = 8 << 10;
 
 /// What the writer needs of the lessor.
 pub trait LeaseSink {
@@ -67,6 +70,7 @@ pub struct Writer {
     /// Changes of the transaction under way: the next sub revision.
     changes: i64,
     batch: Batch,
+    buffer: BytesMut,
     /// Taken for the first value that the current entry reads.
     view: Option<ReadView>,
     events: Vec<TxnEvents>,
@@ -86,6 +90,7 @@ impl Writer {
             store,
             changes: 0,
             batch: Batch::new(),
+            buffer: BytesMut::new(),
             view: None,
             events: Vec::new(),
             compact_to: None,
@@ -197,8 +202,8 @@ impl Writer {
         self.revision
     }
 
-    /// Ends the entry: hands its batch with its consistent index to the backend, shows the new revision to readers, and
-    /// appends its events to the watch log. Called for every entry, also for one that changed nothing.
+    /// Ends the batch at this entry: hands it with its consistent index to the backend, shows the new revision to
+    /// readers, and appends its events to the watch log. Also called for entries that changed nothing.
     pub fn finish(&mut self, index: RaftIndex, term: Term) {
         assert!(self.changes == 0, "an entry ends between transactions");
         self.batch.set_consistent_index(index, term);
@@ -322,9 +327,9 @@ impl Writer {
             version: entered.version,
             value,
             lease: lease.0,
-        }
-        .encode();
-        // Batch and event share this one allocation.
+        };
+        // Batch and event share these bytes.
+        let stored = self.encode(&stored);
         let key = kv::key_of(&stored).expect("encoded a moment ago");
         self.batch.put_revision(RevisionKey::put(revision), stored.clone());
         let previous = match entered.previous {
@@ -391,6 +396,19 @@ impl Writer {
         self.batch.put_revision(RevisionKey::tombstone(revision), stored.clone());
         self.event(EventKind::Delete, key, stored, Previous::Lookup);
         Ok(())
+    }
+
+    /// Small pairs share an allocation: they are written together, and leave the memory together.
+    fn encode(&mut self, kv: &Kv<'_>) -> Bytes {
+        let len = kv.encoded_len();
+        if len > SHARED_BUFFER_BYTES / 8 {
+            return kv.encode();
+        }
+        if self.buffer.capacity() < len {
+            self.buffer = BytesMut::with_capacity(SHARED_BUFFER_BYTES);
+        }
+        kv.encode_into(&mut self.buffer);
+        self.buffer.split().freeze()
     }
 
     /// The next revision of the transaction under way.

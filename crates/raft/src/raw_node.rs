@@ -13,6 +13,8 @@ use crate::log::Storage;
 use crate::log::size::encoded_size;
 use crate::logger::fatal;
 use crate::message::{check, is_local, is_local_target, is_response, kind_of, last_index, message};
+use crate::progress::Progress;
+use crate::quorum::VoteResult;
 use crate::raft::Raft;
 use crate::status::{BasicStatus, Status};
 use crate::{Config, ConfigError, Ready, Role, SoftState, StepError};
@@ -272,9 +274,26 @@ impl<S: Storage> RawNode<S> {
         self.raft.is_only_voter()
     }
 
+    /// Whether this node and the other one are a quorum.
+    pub fn is_quorum_with(&self, other: u64) -> bool {
+        let is_either = |id| (id == self.raft.id || id == other).then_some(true);
+        self.raft.tracker.config.voters.vote_result(is_either) == VoteResult::Won
+    }
+
     /// Whether this node is the only voter, and has no learners.
     pub fn is_only_member(&self) -> bool {
         self.is_only_voter() && self.raft.tracker.config.learners.is_empty()
+    }
+
+    /// On a leader, the progress of every member. Unlike [`RawNode::status`], it does not allocate.
+    pub fn progress(&self) -> impl Iterator<Item = (u64, &Progress)> {
+        let progress = (self.raft.role == Role::Leader).then_some(&self.raft.tracker.progress);
+        progress.into_iter().flatten().map(|(id, progress)| (*id, progress))
+    }
+
+    /// On a leader, sends `id` the entries that it lacks, as far as flow control and the storage allow.
+    pub fn send_entries(&mut self, id: u64) {
+        while self.raft.role == Role::Leader && self.raft.try_send_append(id, false) {}
     }
 
     /// The last message to `id` could not be sent.

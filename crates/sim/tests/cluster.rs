@@ -124,6 +124,7 @@ fn rare_things_happen() {
         "the only voter skipped a read index",
         "a write was lost with its leader",
         "a lost write was retried",
+        "a follower was served from the WAL",
         "a fenced proposal arrived in a later term",
         "a leader was elected after a disconnect",
         "members' hashes were compared",

@@ -1,7 +1,7 @@
 //! Gives each committed entry its effect, in log order, exactly once.
 //!
 //! Entries at or below the database's consistent index change nothing; every other entry moves it, together with its
-//! effects, in one batch. Never decides by the clock, local configuration (but the two that etcd has), or who waits.
+//! effects, in one batch, which consecutive key-value requests share. Never decides by the clock, local configuration (but the two that etcd has), or who waits.
 
 mod alarm;
 mod data;
@@ -34,6 +34,9 @@ use crate::stats::Progress;
 pub use outcome::{Answer, Applied, ApplyError, ApplyOutcome, Fact, Observer, Response};
 pub use short::is_short;
 use space::Space;
+
+/// Entries that share a batch at most. Readers see none of them before the last one is applied.
+const MAX_BATCH_ENTRIES: usize = 64;
 
 /// What an applier works on and is told at its start.
 pub struct Parts {
@@ -70,6 +73,8 @@ pub struct Applier {
     parts: Parts,
     /// The last entry handed over.
     last: (RaftIndex, Term),
+    /// Entries up to that one whose effects are still in the writer's batch.
+    unpublished: usize,
     /// The index of the newest disk snapshot, made or asked for.
     snapshot_at: RaftIndex,
     /// Bytes of the entries applied since.
@@ -79,7 +84,7 @@ pub struct Applier {
     space: Space,
     /// When to look at the storage version next.
     version_look: Duration,
-    /// When to look next whether a disk snapshot would let go of much.
+    /// When to look next whether a disk snapshot would spare the next startup much of the WAL.
     settled_look: Duration,
     /// The newest entry that a lower storage version could not hold.
     newest_of_3_6: RaftIndex,
@@ -92,6 +97,7 @@ impl Applier {
         parts.progress.set_applied(index, term, parts.writer.revision());
         Applier {
             last: parts.snapshot,
+            unpublished: 0,
             snapshot_at: index,
             bytes_since: 0,
             snapshot_forced: false,
@@ -124,20 +130,20 @@ impl Applier {
                 EntryKind::Normal => "beforeApplyOneEntryNormal",
                 EntryKind::ConfChange => "beforeApplyOneConfChange",
             });
+            let mut shares_batch = false;
             if entry.index > self.parts.consistent_index {
-                self.apply_new(now, entry, done)?;
-                self.parts.writer.finish(entry.index, entry.term);
+                shares_batch = self.apply_new(now, entry, done)?;
                 self.parts.consistent_index = entry.index;
+                self.unpublished += 1;
             }
             self.last = (entry.index, entry.term);
             self.bytes_since += entry.data.len() as u64;
             done.applied = entry.index;
-            // Readers have to find the effects before they learn of the index, and the index before the answer is
-            // given.
-            self.parts
-                .progress
-                .set_applied(entry.index, entry.term, self.parts.writer.revision());
+            if !shares_batch || self.unpublished == MAX_BATCH_ENTRIES {
+                self.publish();
+            }
         }
+        self.publish();
         if self.version_look.is_zero() {
             self.look_at_version(now)?;
         }
@@ -145,26 +151,44 @@ impl Applier {
         Ok(())
     }
 
+    /// Readers have to find the effects before they learn of the index, and the index before the answer is given.
+    fn publish(&mut self) {
+        let (index, term) = self.last;
+        if std::mem::take(&mut self.unpublished) > 0 {
+            self.parts.writer.finish(index, term);
+        }
+        self.parts.progress.set_applied(index, term, self.parts.writer.revision());
+    }
+
     fn look_at_version(&mut self, now: Duration) -> Result<(), ApplyError> {
         self.version_look = now + VERSION_INTERVAL;
         self.follow_cluster_version()
     }
 
-    fn apply_new(&mut self, now: Duration, entry: &Committed, done: &mut ApplyOutcome) -> Result<(), ApplyError> {
+    /// Returns whether the next entry may join this one's batch. Any other entry changes state outside the store, which
+    /// must not get ahead of the keys.
+    fn apply_new(&mut self, now: Duration, entry: &Committed, done: &mut ApplyOutcome) -> Result<bool, ApplyError> {
         match entry.kind {
             // A leader's own entry, or a membership change that the leader had to drop.
-            EntryKind::Normal if entry.data.is_empty() => Ok(()),
+            EntryKind::Normal if entry.data.is_empty() => Ok(true),
             EntryKind::Normal => self.apply_request(now, entry, done),
-            EntryKind::ConfChange => self.apply_conf_change(entry, done),
+            EntryKind::ConfChange => {
+                self.publish();
+                self.apply_conf_change(entry, done).map(|()| false)
+            }
         }
     }
 
-    fn apply_request(&mut self, now: Duration, entry: &Committed, done: &mut ApplyOutcome) -> Result<(), ApplyError> {
+    fn apply_request(&mut self, now: Duration, entry: &Committed, done: &mut ApplyOutcome) -> Result<bool, ApplyError> {
         let decoded = request::decode(entry.data.clone()).map_err(|error| ApplyError::Entry {
             index: entry.index.0,
             problem: error.to_string(),
         })?;
         let (id, body) = (decoded.id, decoded.request.body());
+        let shares_batch = matches!(decoded.request, Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_));
+        if !shares_batch {
+            self.publish();
+        }
         let outcome = match self.refused(&decoded.asker, &decoded.request) {
             Some(error) => Outcome::of(id, Err(error.into())),
             None => self.execute(now, entry, id, decoded.request, done)?,
@@ -186,7 +210,7 @@ impl Applier {
         if let Some(held) = self.space.release(id) {
             done.answers.extend(held);
         }
-        Ok(())
+        Ok(shares_batch)
     }
 
     /// Why a request has no effect whatever it says: an alarm, or whose it is. All members find the same.

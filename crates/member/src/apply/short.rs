@@ -7,7 +7,7 @@ use crate::replicate::{Committed, EntryKind};
 use crate::request;
 
 /// Larger entries cost more to copy than a thread costs to wake.
-const MOST_BYTES: usize = 16 << 10;
+const MOST_BYTES: usize = 64 << 10;
 
 /// Whether applying an entry costs no more than a few keys do: puts, and transactions that name each of their keys.
 pub fn is_short(entry: &Committed) -> bool {

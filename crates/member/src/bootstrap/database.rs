@@ -3,13 +3,12 @@
 use std::path::Path;
 use std::time::Duration;
 
-use api::pb::walpb;
 use backend::{Backend, Batch, Bucket, Committer, Options, schema};
 use mvcc::{LeaseSink, Store, StoreOptions, Writer};
 use world::recovery::{Way, takes};
 use world::{DynDisk, OpenMode};
 
-use super::{Config, Note, OpenError, refuse};
+use super::{Config, Note, OpenError, log, refuse};
 use crate::alarms::Alarms;
 use crate::auth::Auth;
 use crate::cluster::{self, State, store as cluster_store};
@@ -33,24 +32,29 @@ pub(super) struct Database {
     pending: Batch,
 }
 
-/// Opens the database, after a received one has taken its place if the log says so. Gives the snapshot that the log
-/// begins behind, too.
+/// Opens the database, after a received one has taken its place if the log says so. Also reads the WAL.
+/// `is_settled`: the page cache is known to equal the disk.
 pub(super) fn open(
     disk: &DynDisk,
     config: &Config,
-    had_log: bool,
+    (had_log, is_settled): (bool, bool),
     notes: &mut Vec<Note>,
-) -> Result<(Database, walpb::Snapshot), OpenError> {
-    let file = file(disk, config);
+) -> Result<(Database, log::Found), OpenError> {
+    let mut file = file(disk, config);
+    file.options.settled = is_settled;
+    // A forced cluster writes to the WAL before the keys are read, so a corrupt database must be found earlier.
+    file.options.reads_keys = !config.force_new_cluster;
     let path = file.path();
     // Its lock comes first: while another process has it, the log is not read.
     let held = if holds_bytes(disk, &path)? { Some(open_file(&file)?) } else { None };
-    let snapshot = if had_log {
-        newest_snapshot(disk, config)?
+    let found = if had_log {
+        log::Found::read(disk, config, is_settled)?
     } else {
-        walpb::Snapshot::default()
+        log::Found::default()
     };
-    let wanted = snapshot.index.unwrap_or(0);
+    let wanted = found.snapshot.index();
+    // The proof covers no other file.
+    file.options.settled = false;
     let received = file.received(wanted);
     let mut opened = match held {
         Some(opened) => opened,
@@ -96,13 +100,7 @@ pub(super) fn open(
     let (backend, committer) = opened;
     let mut database = Database::of(backend, committer, &path)?;
     database.begin_auth()?;
-    Ok((database, snapshot))
-}
-
-/// The newest disk snapshot that the log records and its hard state commits; index 0 if there is none.
-fn newest_snapshot(disk: &DynDisk, config: &Config) -> Result<walpb::Snapshot, OpenError> {
-    let valid = wal::valid_snapshots(disk, &config.wal_dir())?;
-    Ok(valid.into_iter().max_by_key(|record| record.index.unwrap_or(0)).unwrap_or_default())
+    Ok((database, found))
 }
 
 fn missing_for_snapshot(db: &Path, received: &Path, index: u64) -> String {

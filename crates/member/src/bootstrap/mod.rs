@@ -4,11 +4,13 @@
 //! Where Go would start and lose acknowledged writes, or hang, this refuses with advice.
 
 pub mod at_rest;
+mod clean_stop;
 mod config;
 mod create;
 mod database;
 mod force;
 mod initial;
+mod log;
 mod replay;
 pub mod restore;
 mod v2;
@@ -38,6 +40,7 @@ use crate::stats::Progress;
 use database::Database;
 use world::recovery::{Way, takes};
 
+pub use clean_stop::CleanStop;
 pub use config::{Config, RaftLog};
 pub use initial::ExistingCluster;
 pub use replay::carry_on;
@@ -81,6 +84,8 @@ pub struct Opened {
 pub enum Note {
     /// A log was made: this member is new.
     Created,
+    /// The last run stopped cleanly.
+    CleanStop,
     /// The torn end of the log was cut off.
     LogRepaired(wal::Repair),
     /// A database received from a leader took the place of the old one.
@@ -102,6 +107,7 @@ impl std::fmt::Display for Note {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Note::Created => f.write_str("created a new WAL"),
+            Note::CleanStop => f.write_str("the last shutdown was clean: keeping the page cache"),
             Note::LogRepaired(repair) => write!(
                 f,
                 "repaired the WAL: truncated {} at byte {}; the {} bytes after it are kept in {} ({})",
@@ -178,14 +184,22 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
     let mut notes = Vec::new();
     prepare_folders(disk, config, &mut notes)?;
     let had_log = wal::exists(disk, &config.wal_dir())?;
-    let (mut database, snapshot) = database::open(disk, config, had_log, &mut notes)?;
+    let clean_stop = CleanStop::new(disk, &config.snap_dir(), &config.wal_dir());
+    let is_settled = had_log && clean_stop.is_proven();
+    let (mut database, found) = database::open(disk, config, (had_log, is_settled), &mut notes)?;
+    clean_stop.withdraw()?;
+    if is_settled {
+        takes(Way::CleanStop);
+        notes.push(Note::CleanStop);
+    }
     let mut initial_peers = Vec::new();
     if !had_log {
         sync_folders(disk, config)?;
         initial_peers = create::log(disk, config, &database)?;
         notes.push(Note::Created);
     }
-    let mut log = Wal::open_with(disk, &config.wal_dir(), &snapshot, config.wal_options)?;
+    let snapshot = found.snapshot.clone();
+    let mut log = found.open(disk, config)?;
     notes.extend(log.repaired.take().map(Note::LogRepaired));
     let metadata =
         Metadata::decode(log.metadata.clone()).map_err(|e| OpenError::Refused(format!("WAL metadata: {e}")))?;

@@ -22,6 +22,46 @@ pub const MIN_FREE_BYTES: u64 = 1 << 20;
 const MIN_FREE_SHARE: u64 = 4;
 const MIN_FREE_SHARE_NEAR_QUOTA: u64 = 64;
 
+/// Space that is left for steady churn is reclaimed after all if no compaction follows for this long, and for two of
+/// its cycles.
+const MIN_CHURN_EXPIRY: Duration = Duration::from_secs(60);
+
+/// How much the database grows between compactions. A steady workload allocates that much again after each one.
+#[derive(Debug, Default)]
+struct Churn {
+    compaction: Option<i64>,
+    live: Option<u64>,
+    /// Bytes in the current cycle, and in the two before it.
+    growth: [u64; 3],
+    cycle_began: Duration,
+    expires: Duration,
+}
+
+impl Churn {
+    fn observe(&mut self, now: Duration, compaction: Option<i64>, live: u64) {
+        let Some(before) = self.live.replace(live) else {
+            (self.compaction, self.cycle_began) = (compaction, now);
+            return;
+        };
+        self.growth[0] += live.saturating_sub(before);
+        if std::mem::replace(&mut self.compaction, compaction) != compaction {
+            self.growth = [0, self.growth[0], self.growth[1]];
+            self.expires = now + MIN_CHURN_EXPIRY.max(2 * (now - self.cycle_began));
+            self.cycle_began = now;
+        }
+    }
+
+    /// One cycle alone may be a bulk load, so it takes two to be steady.
+    fn expected(&self, now: Duration) -> u64 {
+        let steady = self.growth[1].min(self.growth[2]);
+        if now < self.expires {
+            steady.saturating_sub(self.growth[0])
+        } else {
+            0
+        }
+    }
+}
+
 /// The state of the database, as far as it can make another run worthwhile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trigger {
@@ -67,6 +107,7 @@ pub struct AutoDefrag {
     run: Option<Run>,
     /// The trigger of the last complete run.
     last: Option<Trigger>,
+    churn: Churn,
 }
 
 impl AutoDefrag {
@@ -77,11 +118,17 @@ impl AutoDefrag {
             due_at: Duration::ZERO,
             run: None,
             last: None,
+            churn: Churn::default(),
         }
     }
 
     pub fn due_at(&self) -> Duration {
         self.due_at
+    }
+
+    /// Call it after each commit, with [`backend::Backend::live_size`].
+    pub fn observe(&mut self, now: Duration, finished_compaction: Option<i64>, live_bytes: u64) {
+        self.churn.observe(now, finished_compaction, live_bytes);
     }
 
     pub fn poll(&mut self, now: Duration, trigger: Trigger, is_compacting: bool) -> Step {
@@ -108,9 +155,11 @@ impl AutoDefrag {
     }
 
     pub fn measured(&mut self, size: u64, free: u64) -> Step {
-        let min_free = self.min_free_bytes;
-        self.run
-            .take_if(|run| !is_worthwhile(size, free, min_free, run.trigger.is_near_quota));
+        self.run.take_if(|run| {
+            let is_near_quota = run.trigger.is_near_quota;
+            let reused = if is_near_quota { 0 } else { self.churn.expected(run.started) };
+            !is_worthwhile(size, free.saturating_sub(reused), self.min_free_bytes, is_near_quota)
+        });
         if self.run.is_some() { Step::Reclaim } else { Step::Idle }
     }
 
@@ -157,6 +206,48 @@ mod tests {
         assert!(!is_worthwhile(MB, MB / 2, MB, false));
         assert!(is_worthwhile(100 * MB, 5 * MB, MB, true), "the quota is near");
         assert!(!is_worthwhile(100 * MB, MB, MB, true));
+    }
+
+    /// 50 MB of live data, and a compaction after each of these amounts of writes, five minutes apart.
+    fn after_cycles(megabytes: &[u64]) -> (AutoDefrag, Duration) {
+        let (mut defrag, mut now) = (AutoDefrag::new(MB), Duration::ZERO);
+        defrag.observe(now, None, 50 * MB);
+        for (cycle, written) in (0..).zip(megabytes) {
+            now += Duration::from_secs(300);
+            defrag.observe(now, (cycle > 0).then_some(cycle), (50 + written) * MB);
+            defrag.observe(now, Some(cycle + 1), 50 * MB);
+        }
+        (defrag, now)
+    }
+
+    fn reclaims(defrag: &mut AutoDefrag, now: Duration, free: u64, is_near_quota: bool) -> bool {
+        let trigger = Trigger {
+            finished_compaction: Some(7),
+            is_near_quota,
+        };
+        assert_eq!(defrag.poll(now, trigger, false), Step::Measure);
+        defrag.measured((50 + free) * MB, free * MB) == Step::Reclaim
+    }
+
+    #[test]
+    fn space_that_the_next_cycle_needs_is_kept_until_the_churn_ends() {
+        let (mut defrag, now) = after_cycles(&[100, 90]);
+        assert!(!reclaims(&mut defrag, now, 100, false));
+        assert!(!reclaims(&mut defrag, now + Duration::from_secs(590), 100, false));
+        assert!(reclaims(&mut defrag, now + Duration::from_secs(600), 100, false));
+    }
+
+    #[test]
+    fn space_beyond_the_churn_is_reclaimed() {
+        for (cycles, free, is_near_quota) in [
+            (&[100][..], 100, false),
+            (&[10, 10, 500], 500, false),
+            (&[100, 100, 5], 100, false),
+            (&[100, 100], 100, true),
+        ] {
+            let (mut defrag, now) = after_cycles(cycles);
+            assert!(reclaims(&mut defrag, now, free, is_near_quota), "{cycles:?}");
+        }
     }
 
     #[test]

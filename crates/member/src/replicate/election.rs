@@ -116,6 +116,10 @@ impl Elections {
         (self.leader, self.term) == (leader, term)
     }
 
+    pub fn is_campaigning(&self) -> bool {
+        self.candidacy.is_some()
+    }
+
     /// The leader of this term is alive.
     pub fn heard(&mut self, term: u64, now: Duration) {
         (self.heard_at, self.silent_ticks, self.candidacy) = (now, 0, None);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use api::pb::raftpb::{self, ConfChangeType, Message, MessageType};
 use api::{LeaseId, MemberId, RaftIndex, Term};
-use raft::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, MemoryStorage, RawNode, Ready, Role};
+use raft::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, RawNode, Ready, Role};
 use world::recovery::{Way, takes};
 
 use super::backlog::Backlog;
@@ -18,8 +18,10 @@ use super::entries::{self, committed, entry_kind};
 use super::log::LogWrites;
 use super::parting::Parting;
 use super::reads::Reads;
+use super::retention::Retention;
 use super::retry::Attempts;
 use super::start::{Intervals, check, stored};
+use super::storage::LogStorage;
 use super::{Effect, Effects, Input, LogAck, Proposal, ReadContext, Refusal, ReplicationStatus, Start, StartError};
 use crate::admission::FairQueue;
 use crate::limits::{
@@ -31,7 +33,7 @@ use crate::stats::Progress;
 /// The machine. One thread owns it.
 pub struct Replicator {
     pub(super) member: MemberId,
-    pub(super) node: RawNode<MemoryStorage>,
+    pub(super) node: RawNode<LogStorage>,
     pub(super) log: LogWrites,
     reads: Reads,
     pub(super) queue: FairQueue,
@@ -75,16 +77,9 @@ pub struct Replicator {
     pub(super) told: Vec<&'static str>,
     /// A peer was heard of, or the wait for an election was cut short otherwise.
     hurried: bool,
-    /// Snapshots on their way to other members; while there are some, and a while after, the log in memory is kept for
-    /// what comes next.
-    pub(super) snapshots_sent: u32,
-    pub(super) keep_log_until: u64,
+    pub(super) retention: Retention,
     pub(super) ticks: u64,
     pub(super) every: Intervals,
-    pub(super) catch_up_entries: u64,
-    pub(super) catch_up_bytes: u64,
-    /// The disk snapshot that was the newest when this was looked at last.
-    pub(super) settled: u64,
     ids: Arc<RequestIds>,
     pub(super) progress: Arc<Progress>,
 }
@@ -155,13 +150,9 @@ impl Replicator {
             forgotten,
             told: Vec::new(),
             hurried: false,
-            snapshots_sent: 0,
-            keep_log_until: 0,
+            retention: Retention::new(start.catch_up_entries, start.catch_up_bytes),
             ticks: 0,
             every,
-            catch_up_entries: start.catch_up_entries,
-            catch_up_bytes: start.catch_up_bytes,
-            settled: snapshot_index.0,
             ids: start.ids,
             progress,
         })
@@ -199,6 +190,7 @@ impl Replicator {
             Input::Unsent(message) => self.unsent(*message),
             Input::SnapshotSent(member, received) => self.snapshot_sent(member, received),
             Input::SnapshotSaved(record) => self.snapshot_saved(record, effects),
+            Input::WalRead(read, entries) => self.wal_read(read, entries),
             Input::TransferLeader(member) => self.node.transfer_leader(member.0),
             Input::Leave => self.leave(effects),
         }
@@ -241,12 +233,7 @@ impl Replicator {
         }
         // Nobody waits for it: a commit index that no later batch carried along is written here.
         effects.extend(self.log.untold().map(Effect::Append));
-        if self.ticks.is_multiple_of(self.every.purge) {
-            effects.push(Effect::Purge);
-        }
-        if self.ticks.is_multiple_of(self.every.settled) {
-            self.let_settled_go();
-        }
+        self.tick_retention(effects);
     }
 
     /// Whether this member is none any more, or will soon be gone: others have to answer.
@@ -348,6 +335,7 @@ impl Replicator {
                 let _ = self.node.step(response);
             }
         }
+        self.evict_applied();
         if removed {
             self.removed = true;
             self.turn_away(effects);
@@ -381,25 +369,33 @@ impl Replicator {
     fn carry_on(&mut self, effects: &mut Effects) {
         loop {
             self.admit_queued(effects);
-            self.ask_for_reads();
+            self.ask_for_reads(effects);
             if !self.node.has_ready() {
                 break;
             }
             let ready = self.node.ready();
             self.take_ready(ready, effects);
         }
+        self.read_for_lagging(effects);
         self.part(effects);
         self.finish_election(effects);
         self.publish();
     }
 
-    fn ask_for_reads(&mut self) {
+    fn ask_for_reads(&mut self, effects: &mut Effects) {
         // Without a leader there is nobody to ask; a new one is asked at once. A leader that has not committed in its
         // term does not know what the terms before acknowledged: raft waits for that by itself, but not where one voter
         // decides alone.
-        if self.leader != 0 && self.knows_commits() && self.reads.is_due() {
-            let context = self.reads.ask(self.ids.next(), self.node.basic_status().hard_state.commit());
+        if self.leader == 0 || !self.knows_commits() {
+            return;
+        }
+        if self.reads.is_due(self.now) {
+            let committed = self.node.basic_status().hard_state.commit();
+            let context = self.reads.ask(self.ids.next(), committed, self.now);
             self.node.read_index(context);
+        } else if !self.elections.is_campaigning() {
+            // There is one timer, and an election needs it more.
+            effects.extend(self.reads.timer(self.now).map(Effect::WakeAfter));
         }
     }
 
@@ -419,7 +415,7 @@ impl Replicator {
                     }
                 }
                 _ if message.r#type == Some(MessageType::MsgSnap as i32) => {
-                    self.snapshots_sent += 1;
+                    self.retention.snapshots_in_flight += 1;
                     effects.push(Effect::SendSnapshot(message));
                 }
                 _ => effects.send(message),
@@ -436,7 +432,7 @@ impl Replicator {
             self.append(when_durable, effects);
         }
         for state in ready.read_states {
-            let confirmed = self.reads.answered(&state.request_ctx, state.index, self.term());
+            let confirmed = self.reads.answered(&state.request_ctx, state.index, self.term(), self.now);
             if !confirmed.is_empty() {
                 effects.read_at(RaftIndex(self.applied), confirmed);
             }

@@ -19,6 +19,8 @@ mod retention;
 mod retry;
 mod start;
 mod status;
+mod storage;
+mod wal_reader;
 
 use std::sync::Arc;
 
@@ -30,6 +32,7 @@ use bytes::Bytes;
 pub use election::{Election, ElectionCause};
 pub use machine::Replicator;
 pub use status::{PeerStatus, ReplicationStatus};
+pub use wal_reader::{WalRead, WalReader};
 
 use self::outgoing::Outgoing;
 use crate::admission::Submission;
@@ -160,6 +163,8 @@ pub enum Input {
     Applied(RaftIndex, Vec<raftpb::ConfChangeV2>),
     /// A linearizable read asks for its index.
     Read(ReadContext),
+    /// The result of an [`Effect::ReadWal`]; no entries if it failed.
+    WalRead(WalRead, Vec<raftpb::Entry>),
     /// A disk snapshot was written (database committed, `.snap` in place): the log has to record it.
     SnapshotSaved(walpb::Snapshot),
     /// The process is about to end: new proposals are refused.
@@ -173,6 +178,8 @@ pub enum Effect {
     Append(LogBatch),
     /// Record a disk snapshot in the log (after the batches before it, always synced), then let go of older segments.
     RecordSnapshot(walpb::Snapshot),
+    /// Read entries for a lagging follower with a [`WalReader`], and report them with [`Input::WalRead`].
+    ReadWal(WalRead),
     /// Hand over to the applier, in order.
     Apply(Vec<Committed>),
     /// These reads may be answered once this index is applied.
@@ -278,9 +285,9 @@ pub struct Start {
     pub election_ticks: u32,
     /// Ask before campaigning (`--pre-vote`).
     pub pre_vote: bool,
-    /// Entries kept in memory behind a disk snapshot for members that are slow (`--snapshot-catchup-entries`).
+    /// Entries before a disk snapshot that a lagging follower can still be sent (`--snapshot-catchup-entries`).
     pub catch_up_entries: u64,
-    /// The most bytes that they hold.
+    /// Applied entries stay in memory up to a share of this ([`crate::limits::MEMORY_SHARE`]).
     pub catch_up_bytes: u64,
     /// Ids of read requests, unique in the cluster.
     pub ids: Arc<RequestIds>,

@@ -1,13 +1,14 @@
 //! Linearizable reads on their way to a read index.
 //!
-//! One request is under way at a time; reads that come meanwhile share the next. A request that is not answered (its
-//! message was lost, its leader has gone) is made again under a new id, so that an answer to the old one can never
-//! serve a read that came after it was asked.
+//! A request serves only reads that came before it was made. Reads that come while requests are in flight share the next
+//! one, which follows after a fraction of the round trip; between close members, batching is cheaper, and it follows the
+//! response. A request that is not answered (its message was lost, its leader has gone) is covered by the response to a
+//! later one, or made again under a new id.
 //!
 //! Who may take itself for the leader, or for a member, and why no linearizable read sees the past through it:
 //!
 //! - A leader that was paused or cut off, or that handed over, and has not heard of the next one: it asks a quorum each
-//!   time, and that follows the next one.
+//!   time, and that follows the next one. A follower that completes the quorum drops its response instead.
 //! - A member that was removed: it turns all reads away. Before it has heard of it, a leader that still answers names
 //!   the index of now. A leader that was removed counts itself in no quorum: if one voter is left, it has to ask that
 //!   one.
@@ -20,10 +21,17 @@
 //! - One that leads the same term as another: who has heard of one leader of a term refuses the other.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::ReadContext;
+use crate::limits::{READ_PIPELINE_MIN_GAP, READ_PIPELINE_MIN_ROUND_TRIP, READS_PER_ROUND_TRIP};
+
+/// Leaves room for round trips that take longer than the minimum.
+const MAX_IN_FLIGHT: usize = 2 * READS_PER_ROUND_TRIP as usize;
+/// The estimate of the round trip grows by one part in this many per response, so that queueing hardly raises it.
+const ROUND_TRIP_INERTIA: u32 = 256;
 
 #[derive(Debug)]
 struct Asked {
@@ -31,6 +39,7 @@ struct Asked {
     contexts: Vec<ReadContext>,
     /// What this member knew to be committed: a leader knows no less.
     committed: u64,
+    at: Duration,
 }
 
 /// A request that was answered.
@@ -46,8 +55,12 @@ struct Known {
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     waiting: Vec<ReadContext>,
-    asked: Option<Asked>,
-    /// For how long a request is under way, or none can be made.
+    /// In flight, oldest first.
+    asked: VecDeque<Asked>,
+    /// Close to the minimum of the recent ones.
+    round_trip: Option<Duration>,
+    timer: Duration,
+    /// For how long reads have waited without any response.
     ticks: u32,
     known: VecDeque<Known>,
     /// Contexts that only need leadership confirmed.
@@ -56,7 +69,7 @@ pub(super) struct Reads {
 
 impl Reads {
     pub fn push(&mut self, context: ReadContext) {
-        if self.asked.is_none() && self.waiting.is_empty() {
+        if self.asked.is_empty() && self.waiting.is_empty() {
             self.ticks = 0;
         }
         self.waiting.push(context);
@@ -72,32 +85,56 @@ impl Reads {
         self.skipping_apply.clear();
     }
 
-    /// Whether a request is due.
-    pub fn is_due(&self) -> bool {
-        self.asked.is_none() && !self.waiting.is_empty()
+    /// When the next request may be made, unless a response comes first.
+    fn due_at(&self) -> Option<Duration> {
+        if self.waiting.is_empty() || self.asked.len() >= MAX_IN_FLIGHT {
+            return None;
+        }
+        let Some(last) = self.asked.back() else {
+            return Some(Duration::ZERO);
+        };
+        let round_trip = self.round_trip.filter(|time| *time >= READ_PIPELINE_MIN_ROUND_TRIP)?;
+        Some(last.at + (round_trip / READS_PER_ROUND_TRIP).max(READ_PIPELINE_MIN_GAP))
+    }
+
+    pub fn is_due(&self, now: Duration) -> bool {
+        self.due_at().is_some_and(|at| at <= now)
+    }
+
+    /// The delay until a request is due, the first time that it is known.
+    pub fn timer(&mut self, now: Duration) -> Option<Duration> {
+        self.timer = self.due_at().filter(|at| *at != self.timer)?;
+        self.timer.checked_sub(now)
     }
 
     /// Begins a request for all that wait, when the entries up to `committed` are known to be so; gives its context
     /// for raft: the id, big endian.
-    pub fn ask(&mut self, id: u64, committed: u64) -> Bytes {
-        assert!(self.asked.is_none(), "one request at a time");
-        self.asked = Some(Asked {
+    pub fn ask(&mut self, id: u64, committed: u64, now: Duration) -> Bytes {
+        if self.asked.is_empty() {
+            self.ticks = 0;
+        }
+        self.asked.push_back(Asked {
             id,
             contexts: std::mem::take(&mut self.waiting),
             committed,
+            at: now,
         });
-        self.ticks = 0;
         Bytes::copy_from_slice(&id.to_be_bytes())
     }
 
     /// Takes the answer of a term's leader to a request: its reads may see what is applied at `index` or later. One
     /// that nobody waits for any more is dropped, and so is one of a leader that has lost what it had committed.
     /// Returns the reads that need not wait for the apply.
-    pub fn answered(&mut self, context: &[u8], index: u64, term: u64) -> Vec<ReadContext> {
-        let fits = |asked: &mut Asked| asked.id.to_be_bytes() == context && asked.committed <= index;
-        let Some(Asked { mut contexts, .. }) = self.asked.take_if(fits) else {
+    pub fn answered(&mut self, context: &[u8], index: u64, term: u64, now: Duration) -> Vec<ReadContext> {
+        let fits = |asked: &Asked| asked.id.to_be_bytes() == context && asked.committed <= index;
+        let Some(position) = self.asked.iter().position(fits) else {
             return Vec::new();
         };
+        let took = now.saturating_sub(self.asked[position].at);
+        let ceiling = |known| known + known / ROUND_TRIP_INERTIA + Duration::from_micros(1);
+        self.round_trip = Some(self.round_trip.map_or(took, |known| took.min(ceiling(known))));
+        self.ticks = 0;
+        let mut contexts: Vec<_> = self.asked.drain(..=position).flat_map(|asked| asked.contexts).collect();
         let confirmed = contexts.extract_if(.., |context| self.skipping_apply.remove(&context.0)).collect();
         if !contexts.is_empty() {
             self.known.push_back(Known { index, term, contexts });
@@ -115,23 +152,21 @@ impl Reads {
     /// All reads that are not answered yet; none of them will be.
     pub fn give_up(&mut self) -> Vec<ReadContext> {
         let known = self.known.drain(..).flat_map(|known| known.contexts);
-        let asked = self.asked.take().into_iter().flat_map(|asked| asked.contexts);
+        let asked = self.asked.drain(..).flat_map(|asked| asked.contexts);
         known.chain(asked).chain(self.waiting.drain(..)).collect()
     }
 
-    /// Gives up the request under way: its reads wait for the next.
+    /// Gives up the requests in flight: their reads wait for the next.
     pub fn again(&mut self) {
-        if let Some(asked) = self.asked.take() {
-            // Those who came first stay first.
-            let later = std::mem::replace(&mut self.waiting, asked.contexts);
-            self.waiting.extend(later);
-        }
+        // Those who came first stay first.
+        self.waiting.splice(..0, self.asked.drain(..).flat_map(|asked| asked.contexts));
+        self.round_trip = None;
     }
 
     /// Counts a tick while somebody waits. `Some` after each `limit` of them: the request is given up; its id, if there
     /// was one.
     pub fn tick(&mut self, limit: u32) -> Option<Option<u64>> {
-        if self.asked.is_none() && self.waiting.is_empty() {
+        if self.asked.is_empty() && self.waiting.is_empty() {
             return None;
         }
         self.ticks += 1;
@@ -139,7 +174,7 @@ impl Reads {
             return None;
         }
         self.ticks = 0;
-        let late = self.asked.as_ref().map(|asked| asked.id);
+        let late = self.asked.front().map(|asked| asked.id);
         self.again();
         Some(late)
     }
@@ -149,19 +184,21 @@ impl Reads {
 mod tests {
     use super::*;
 
+    const NOW: Duration = Duration::ZERO;
+
     #[test]
     fn an_old_answer_serves_nobody() {
         let mut reads = Reads::default();
         reads.push(ReadContext(1));
-        let first = reads.ask(7, 0);
+        let first = reads.ask(7, 0, NOW);
         reads.push(ReadContext(2));
         reads.again();
-        assert!(reads.is_due());
-        let second = reads.ask(8, 0);
-        reads.answered(&first, 10, 1);
+        assert!(reads.is_due(NOW));
+        let second = reads.ask(8, 0, NOW);
+        reads.answered(&first, 10, 1, NOW);
         assert_eq!(reads.reached(10, 1).next(), None);
-        reads.answered(&second, 11, 1);
-        reads.answered(&second, 11, 1);
+        reads.answered(&second, 11, 1, NOW);
+        reads.answered(&second, 11, 1, NOW);
         assert_eq!(reads.reached(10, 1).next(), None, "not there yet");
         assert_eq!(
             reads.reached(11, 1).collect::<Vec<_>>(),
@@ -174,10 +211,10 @@ mod tests {
     fn a_leader_that_has_lost_entries_is_not_believed() {
         let mut reads = Reads::default();
         reads.push(ReadContext(1));
-        let context = reads.ask(7, 20);
-        reads.answered(&context, 19, 3);
+        let context = reads.ask(7, 20, NOW);
+        reads.answered(&context, 19, 3, NOW);
         assert_eq!(reads.reached(30, 3).next(), None, "20 was committed before");
-        reads.answered(&context, 21, 3);
+        reads.answered(&context, 21, 3, NOW);
         assert_eq!(
             reads.reached(30, 2).next(),
             None,
@@ -190,27 +227,79 @@ mod tests {
     fn who_goes_answers_nobody() {
         let mut reads = Reads::default();
         reads.push(ReadContext(1));
-        let context = reads.ask(7, 0);
-        reads.answered(&context, 5, 1);
+        let context = reads.ask(7, 0, NOW);
+        reads.answered(&context, 5, 1, NOW);
         reads.push(ReadContext(2));
-        reads.ask(8, 0);
+        reads.ask(8, 0, NOW);
         reads.push(ReadContext(3));
         assert_eq!(reads.give_up(), [ReadContext(1), ReadContext(2), ReadContext(3)]);
-        assert!(!reads.is_due() && reads.reached(9, 9).next().is_none());
+        assert!(!reads.is_due(NOW) && reads.reached(9, 9).next().is_none());
     }
 
     #[test]
     fn what_is_not_answered_is_asked_again() {
         let mut reads = Reads::default();
         reads.push(ReadContext(1));
-        reads.ask(7, 0);
+        reads.ask(7, 0, NOW);
         assert_eq!(reads.tick(2), None);
-        assert!(!reads.is_due());
+        assert!(!reads.is_due(NOW));
         assert_eq!(reads.tick(2), Some(Some(7)));
-        assert!(reads.is_due());
+        assert!(reads.is_due(NOW));
         // Nobody is there to be asked.
         assert_eq!([reads.tick(2), reads.tick(2)], [None, Some(None)]);
         reads.give_up();
         assert_eq!([reads.tick(1), reads.tick(1)], [None, None]);
+    }
+
+    /// Reads whose last request was answered after this many microseconds, and which have made the next one at 100 ms.
+    fn with_round_trip(micros: u64) -> (Reads, Bytes) {
+        let mut reads = Reads::default();
+        reads.push(ReadContext(0));
+        let context = reads.ask(1, 0, NOW);
+        reads.answered(&context, 1, 1, Duration::from_micros(micros));
+        assert_eq!(reads.reached(1, 1).count(), 1);
+        reads.push(ReadContext(1));
+        let context = reads.ask(2, 0, Duration::from_millis(100));
+        reads.push(ReadContext(2));
+        (reads, context)
+    }
+
+    #[test]
+    fn requests_overlap_only_between_distant_members() {
+        let ms = Duration::from_millis;
+        let (mut close, _) = with_round_trip(300);
+        assert!(!close.is_due(ms(200)) && close.timer(ms(100)).is_none());
+
+        let (mut distant, first) = with_round_trip(48_000);
+        assert_eq!([distant.timer(ms(101)), distant.timer(ms(102))], [Some(ms(2)), None]);
+        assert!(!distant.is_due(ms(102)) && distant.is_due(ms(103)));
+        distant.ask(3, 0, ms(103));
+        distant.answered(&first, 5, 1, ms(148));
+        let released: Vec<_> = distant.reached(9, 1).collect();
+        assert_eq!(released, [(5, vec![ReadContext(1)])], "the second read came after that request");
+    }
+
+    #[test]
+    fn a_later_response_covers_a_lost_one() {
+        let (mut reads, _) = with_round_trip(48_000);
+        let second = reads.ask(3, 0, Duration::from_millis(103));
+        reads.answered(&second, 5, 1, Duration::from_millis(151));
+        assert_eq!(reads.reached(9, 1).next(), Some((5, vec![ReadContext(1), ReadContext(2)])));
+        assert_eq!(reads.tick(1), None);
+    }
+
+    #[test]
+    fn requests_to_a_silent_leader_are_bounded() {
+        let (mut reads, _) = with_round_trip(48_000);
+        for id in 3..100 {
+            let now = Duration::from_secs(id);
+            reads.push(ReadContext(id));
+            if reads.is_due(now) {
+                reads.ask(id, 0, now);
+            }
+        }
+        assert_eq!(reads.asked.len(), MAX_IN_FLIGHT);
+        assert_eq!(reads.tick(1), Some(Some(2)));
+        assert_eq!(reads.give_up(), (1..100).map(ReadContext).collect::<Vec<_>>());
     }
 }

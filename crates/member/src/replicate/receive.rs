@@ -71,6 +71,9 @@ impl Replicator {
             }
             Some(MessageType::MsgApp) if self.is_backlog_full() => return,
             Some(MessageType::MsgReadIndex) if !self.may_answer_reads() => return,
+            Some(MessageType::MsgReadIndex) if self.is_confirmed_by(&message) => {
+                return effects.send(self.read_index_response(message));
+            }
             Some(kind @ (MsgPreVote | MsgPreVoteResp | MsgVote | MsgTimeoutNow))
                 if !self.admits_vote(&message, kind) =>
             {
@@ -114,6 +117,28 @@ impl Replicator {
     /// it answer at once: before its first commit it may not know of all that it has acknowledged in an earlier life.
     fn may_answer_reads(&self) -> bool {
         !self.is_going() && (self.knows_commits() || !self.node.is_only_voter())
+    }
+
+    /// Whether a follower's read index request needs no heartbeats, as in a cluster of three. The follower accepts the
+    /// response only if it has not reached a later term. So at some time after the read began, it and this leader were
+    /// each still in this term, which is all that heartbeats would show of a quorum.
+    fn is_confirmed_by(&self, request: &Message) -> bool {
+        let from = request.from();
+        let is_from_follower = request.term() == 0 && ![0, self.member.0].contains(&from);
+        self.role == Role::Leader && self.knows_commits() && is_from_follower && self.node.is_quorum_with(from)
+    }
+
+    fn read_index_response(&self, request: Message) -> Message {
+        let hard_state = self.node.basic_status().hard_state;
+        Message {
+            r#type: Some(MessageType::MsgReadIndexResp as i32),
+            to: request.from,
+            from: Some(self.member.0),
+            term: Some(hard_state.term()),
+            index: Some(hard_state.commit()),
+            entries: request.entries,
+            ..Message::default()
+        }
     }
 
     /// Whether, if this member leads, it knows all that the terms before have committed.

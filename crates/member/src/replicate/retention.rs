@@ -1,65 +1,118 @@
-//! Decides how much of the applied Raft log stays in memory for lagging followers.
+//! Decides how much of the applied Raft log stays in memory, and serves lagging followers from the WAL.
+//!
+//! Memory holds the newest entries, bounded by bytes. `--snapshot-catchup-entries` and the WAL's purging bound how far a
+//! follower may lag before it needs a snapshot.
+
+use std::collections::BTreeSet;
 
 use api::MemberId;
+use api::pb::raftpb::Entry;
 
-use super::{Effect, Effects, Replicator};
-use crate::limits::{LAGGING_FACTOR, SETTLED_SHARE};
+use super::{Effect, Effects, Replicator, WalRead};
+use crate::limits::{MAX_SKIPPED_PURGES, MEMORY_SHARE};
+
+pub(super) struct Retention {
+    catch_up_entries: u64,
+    memory_bytes: u64,
+    /// While snapshots are in flight, and for a while after, the Raft log is kept for their receivers to continue from.
+    pub snapshots_in_flight: u32,
+    keep_until_tick: u64,
+    skipped_purges: u32,
+    /// Peers for which the WAL is being read.
+    reading: BTreeSet<u64>,
+}
+
+impl Retention {
+    pub fn new(catch_up_entries: u64, catch_up_bytes: u64) -> Retention {
+        Retention {
+            catch_up_entries,
+            memory_bytes: catch_up_bytes / MEMORY_SHARE,
+            snapshots_in_flight: 0,
+            keep_until_tick: 0,
+            skipped_purges: 0,
+            reading: BTreeSet::new(),
+        }
+    }
+}
 
 impl Replicator {
-    /// What was behind a disk snapshot a while ago has reached all members that are well, and need not stay in memory
-    /// until enough entries come after it. A leader knows whom it has not reached.
-    pub(super) fn let_settled_go(&mut self) {
-        let settled = std::mem::replace(&mut self.settled, self.progress.snapshot_index());
-        if self.keeps_log() {
+    pub(super) fn evict_applied(&mut self) {
+        let applied = self.node.basic_status().applied;
+        self.node.storage_mut().evict(applied, self.retention.memory_bytes);
+    }
+
+    /// Requests the evicted entries that a follower could be sent now: one read per follower at a time.
+    pub(super) fn read_for_lagging(&mut self, effects: &mut Effects) {
+        let storage = self.node.storage();
+        for (peer, progress) in self.node.progress() {
+            let is_waiting = peer != self.member.0 && progress.recent_active && !progress.is_paused();
+            if is_waiting && storage.must_load(progress.next) && self.retention.reading.insert(peer) {
+                effects.push(Effect::ReadWal(WalRead {
+                    peer: MemberId(peer),
+                    from: progress.next,
+                    applied: storage.evicted(),
+                }));
+            }
+        }
+    }
+
+    pub(super) fn wal_read(&mut self, read: WalRead, entries: Vec<Entry>) {
+        let peer = read.peer.0;
+        self.retention.reading.remove(&peer);
+        let storage = self.node.storage_mut();
+        if !storage.load(peer, read.from, entries) {
+            storage.compact(read.from);
+        }
+        self.node.send_entries(peer);
+    }
+
+    pub(super) fn tick_retention(&mut self, effects: &mut Effects) {
+        let mut loaded = std::mem::take(&mut self.node.storage_mut().loaded);
+        loaded.retain(|peer, entries| {
+            let last = entries.last().map_or(0, Entry::index);
+            self.node.progress().any(|(id, progress)| id == *peer && progress.matched < last)
+        });
+        self.node.storage_mut().loaded = loaded;
+        if !self.ticks.is_multiple_of(self.every.purge) {
             return;
         }
-        let lacking = self.replicated();
-        let storage = self.node.storage_mut();
-        let kept = storage.back_from(settled, self.catch_up_bytes / SETTLED_SHARE);
-        // It may be gone already.
-        let _ = storage.compact(kept.min(lacking.unwrap_or(kept)));
+        // Bounded, so that a member that keeps failing its snapshots cannot fill the leader's disk.
+        if self.keeps_log() && self.retention.skipped_purges < MAX_SKIPPED_PURGES {
+            self.retention.skipped_purges += 1;
+        } else {
+            self.retention.skipped_purges = 0;
+            effects.push(Effect::Purge);
+        }
     }
 
     fn keeps_log(&self) -> bool {
-        self.snapshots_sent > 0 || self.ticks < self.keep_log_until
+        self.retention.snapshots_in_flight > 0 || self.ticks < self.retention.keep_until_tick
     }
 
     pub(super) fn snapshot_sent(&mut self, member: MemberId, received: bool) {
-        self.snapshots_sent = self.snapshots_sent.saturating_sub(1);
-        self.keep_log_until = self.ticks + self.every.snapshot_grace;
+        self.retention.snapshots_in_flight = self.retention.snapshots_in_flight.saturating_sub(1);
+        self.retention.keep_until_tick = self.ticks + self.every.snapshot_grace;
         self.node.report_snapshot(member.0, received);
     }
 
     /// The log's record counts only if its hard state commits the index (`docs/data-directory.md#reading-the-wal`).
     pub(super) fn snapshot_saved(&mut self, record: api::pb::walpb::Snapshot, effects: &mut Effects) {
-        let index = record.index.unwrap_or(0);
+        let index = record.index();
         assert!(
             index <= self.applied.max(self.commit),
             "a snapshot of entries that are not committed"
         );
-        let (keep, replicated) = (self.keeps_log(), self.replicated().unwrap_or(index));
-        let storage = self.node.storage_mut();
-        if storage
-            .create_snapshot(index, record.conf_state.clone(), bytes::Bytes::new())
-            .is_err()
-        {
+        if !self.node.storage_mut().note_snapshot(index, record.term()) {
             // Overtaken by one from the leader. Its record is in the log already, and Go starts from the last record
             // that it finds; between this index and that one, the log has no entries.
             return;
         }
-        if !keep {
-            let by_count = index.saturating_sub(self.catch_up_entries);
-            let usual = storage.back_from(index, self.catch_up_bytes);
-            let for_lagging = storage.back_from(index, self.catch_up_bytes.saturating_mul(LAGGING_FACTOR));
-            let _ = storage.compact(by_count.max(usual.min(replicated.max(for_lagging))));
+        if !self.keeps_log() {
+            let last_dropped = index.saturating_sub(self.retention.catch_up_entries);
+            self.node.storage_mut().compact(last_dropped);
         }
         effects.extend(self.log.untold().map(Effect::Append));
         self.progress.set_snapshot_index(index);
         effects.push(Effect::RecordSnapshot(record));
-    }
-
-    /// On a leader, the last index that every member has.
-    fn replicated(&self) -> Option<u64> {
-        self.status().peers.iter().map(|peer| peer.matched).min()
     }
 }

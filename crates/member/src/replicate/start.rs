@@ -1,11 +1,11 @@
 //! What a replicator starts from, and whether its parts belong together.
 
 use api::pb::raftpb;
-use raft::MemoryStorage;
 
 use super::entries::entry_kind;
+use super::storage::LogStorage;
 use super::{Start, StartError};
-use crate::limits::{PURGE_INTERVAL, READ_RETRY, REQUEST_TIMEOUT, SETTLED_INTERVAL, SNAPSHOT_GRACE};
+use crate::limits::{PURGE_INTERVAL, READ_RETRY, REQUEST_TIMEOUT, SNAPSHOT_GRACE};
 
 impl Start {
     pub(super) fn committed(&self) -> u64 {
@@ -19,7 +19,6 @@ pub(super) struct Intervals {
     pub(super) tick: std::time::Duration,
     pub(super) election: u32,
     pub(super) purge: u64,
-    pub(super) settled: u64,
     pub(super) read_retry: u32,
     pub(super) snapshot_grace: u64,
     pub(super) request: u64,
@@ -32,7 +31,6 @@ impl Intervals {
             tick: start.tick,
             election: start.election_ticks,
             purge: ticks(PURGE_INTERVAL),
-            settled: ticks(SETTLED_INTERVAL),
             read_retry: ticks(READ_RETRY) as u32,
             snapshot_grace: ticks(SNAPSHOT_GRACE),
             request: ticks(REQUEST_TIMEOUT) + 2 * u64::from(start.election_ticks),
@@ -61,8 +59,8 @@ pub(super) fn check(start: &Start) -> Result<(), StartError> {
 
 /// What raft finds as its log: the disk snapshot's place, with the membership as the database has it, and the entries
 /// behind it.
-pub(super) fn stored(start: &Start, hard_state: raftpb::HardState) -> Result<MemoryStorage, StartError> {
-    let mut storage = MemoryStorage::new();
+pub(super) fn stored(start: &Start, hard_state: raftpb::HardState) -> Result<LogStorage, StartError> {
+    let mut storage = LogStorage::new(hard_state);
     let (index, term) = start.snapshot;
     let failed = |error: raft::StorageError| StartError::Raft(error.to_string());
     let metadata = raftpb::SnapshotMetadata {
@@ -75,7 +73,6 @@ pub(super) fn stored(start: &Start, hard_state: raftpb::HardState) -> Result<Mem
         metadata: Some(metadata),
     };
     storage.apply_snapshot(snapshot).map_err(failed)?;
-    storage.set_hard_state(hard_state);
     storage.append(&start.entries).map_err(failed)?;
     Ok(storage)
 }

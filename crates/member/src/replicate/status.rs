@@ -1,7 +1,9 @@
 //! Where a member and its peers stand in the log.
 
 use api::{MemberId, RaftIndex, Term};
-use raft::{MemoryStorage, RawNode};
+use raft::RawNode;
+
+use super::storage::LogStorage;
 
 /// A member as the leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +28,7 @@ pub struct ReplicationStatus {
 }
 
 impl ReplicationStatus {
-    pub(super) fn of(node: &RawNode<MemoryStorage>) -> ReplicationStatus {
+    pub(super) fn of(node: &RawNode<LogStorage>) -> ReplicationStatus {
         let status = node.status();
         let peers = status.progress.iter().map(|(id, progress)| PeerStatus {
             id: MemberId(*id),

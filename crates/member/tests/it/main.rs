@@ -10,5 +10,6 @@ mod histories;
 mod json;
 mod lifecycle;
 mod node;
+mod restarts;
 mod sets;
 mod snapshots;

@@ -9,7 +9,7 @@ use api::{Status, Term};
 use member::apply::{Answer, ApplyOutcome, Response};
 use member::bootstrap::{self, Config, OpenError, Opened};
 use member::propose::{Body, wrap};
-use member::replicate::{Effect, Effects, EntryKind, Input, Proposal, ProposalId, Replicator};
+use member::replicate::{Effect, Effects, EntryKind, Input, Proposal, ProposalId, Replicator, WalReader};
 use member::snapshot::Incoming;
 use prost::Message;
 use world::DynDisk;
@@ -166,6 +166,10 @@ impl Node {
                 .map_err(stopped)?;
             }
             Effect::Send(messages) => self.sent.extend(messages),
+            Effect::ReadWal(request) => {
+                let entries = WalReader::new(&self.disk, &self.config.wal_dir()).read(request);
+                inputs.push_back(Input::WalRead(request, entries.unwrap_or_default()));
+            }
             Effect::ReadAt(..)
             | Effect::RefuseReads(_)
             | Effect::LogStalled

@@ -81,47 +81,56 @@ impl SharedEvent {
     }
 
     /// The encoded `mvccpb.Event` without `prev_kv`.
-    pub fn plain(&self) -> &Bytes {
-        self.plain.get_or_init(|| {
-            let mut out = BytesMut::with_capacity(self.event.kv.len() + 32);
-            match self.event.kind {
-                EventKind::Put => put_message(tag::EVENT_KV, &self.event.kv, &mut out),
-                EventKind::Delete => {
-                    out.put_slice(&[tag::EVENT_TYPE, 1]);
-                    let mut kv = BytesMut::with_capacity(self.event.key.len() + 24);
-                    if !self.event.key.is_empty() {
-                        put_message(tag::KV_KEY, &self.event.key, &mut kv);
-                    }
-                    kv.put_u8(tag::KV_MOD_REVISION);
-                    encode_varint(self.revision as u64, &mut kv);
-                    put_message(tag::EVENT_KV, &kv, &mut out);
-                }
-            }
-            out.freeze()
-        })
+    pub fn plain(&self) -> Bytes {
+        cached(&self.plain, || self.encode(None))
     }
 
     /// The same with `prev_kv`, if there was a value and it can still be had.
-    pub fn with_previous(&self, history: &dyn History) -> &Bytes {
-        self.with_previous.get_or_init(|| {
-            let looked_up;
+    pub fn with_previous(&self, history: &dyn History) -> Bytes {
+        cached(&self.with_previous, || {
             let previous = match &self.event.previous {
-                Previous::None => return self.plain().clone(),
-                Previous::Known(previous) => previous,
-                Previous::Lookup => match history.value_before(&self.event.key, self.revision) {
-                    None => return self.plain().clone(),
-                    Some(found) => {
-                        looked_up = found;
-                        &looked_up
-                    }
-                },
+                Previous::None => None,
+                Previous::Known(previous) => Some(previous.clone()),
+                Previous::Lookup => history.value_before(&self.event.key, self.revision),
             };
-            let plain = self.plain();
-            let mut out = BytesMut::with_capacity(plain.len() + previous.len() + 8);
-            out.put_slice(plain);
-            put_message(tag::EVENT_PREV_KV, previous, &mut out);
-            out.freeze()
+            previous.map_or_else(|| self.plain(), |previous| self.encode(Some(&previous)))
         })
+    }
+
+    fn encode(&self, previous: Option<&[u8]>) -> Bytes {
+        let mut out = BytesMut::with_capacity(self.event.kv.len() + previous.map_or(0, <[u8]>::len) + 40);
+        match self.event.kind {
+            EventKind::Put => put_message(tag::EVENT_KV, &self.event.kv, &mut out),
+            EventKind::Delete => {
+                out.put_slice(&[tag::EVENT_TYPE, 1]);
+                let mut kv = BytesMut::with_capacity(self.event.key.len() + 24);
+                if !self.event.key.is_empty() {
+                    put_message(tag::KV_KEY, &self.event.key, &mut kv);
+                }
+                kv.put_u8(tag::KV_MOD_REVISION);
+                encode_varint(self.revision as u64, &mut kv);
+                put_message(tag::EVENT_KV, &kv, &mut out);
+            }
+        }
+        if let Some(previous) = previous {
+            put_message(tag::EVENT_PREV_KV, previous, &mut out);
+        }
+        out.freeze()
+    }
+}
+
+/// Only a small encoding stays with its event. A large one would multiply the memory of the watch history; the watchers
+/// of one [`EventList`] still share it.
+fn cached(cache: &OnceLock<Bytes>, encode: impl FnOnce() -> Bytes) -> Bytes {
+    const MAX_CACHED_BYTES: usize = 1024;
+    if let Some(encoded) = cache.get() {
+        return encoded.clone();
+    }
+    let encoded = encode();
+    if encoded.len() > MAX_CACHED_BYTES {
+        encoded
+    } else {
+        cache.get_or_init(|| encoded).clone()
     }
 }
 
@@ -186,7 +195,7 @@ impl EventList {
 
     pub fn plain(&self) -> Arc<[Bytes]> {
         self.plain
-            .get_or_init(|| self.events.iter().map(|event| event.plain().clone()).collect())
+            .get_or_init(|| self.events.iter().map(|event| event.plain()).collect())
             .clone()
     }
 
@@ -194,9 +203,9 @@ impl EventList {
     pub fn with_previous(&self, history: &dyn History, compacted: i64) -> Arc<[Bytes]> {
         let encode = |event: &Arc<SharedEvent>| {
             if event.revision <= compacted {
-                event.plain().clone()
+                event.plain()
             } else {
-                event.with_previous(history).clone()
+                event.with_previous(history)
             }
         };
         self.with_previous.get_or_init(|| self.events.iter().map(encode).collect()).clone()

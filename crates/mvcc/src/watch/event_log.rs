@@ -9,6 +9,8 @@ use super::event::{SharedEvent, TxnEvents};
 const MOST_TXNS: usize = 8192;
 /// Most bytes of events kept (the newest transaction is kept whatever its size until it is routed).
 const MOST_BYTES: usize = 16 << 20;
+/// The same once they are routed. A watcher that lags further reads the database.
+const MOST_ROUTED_BYTES: usize = 4 << 20;
 
 /// The events of one transaction.
 #[derive(Debug)]
@@ -71,7 +73,7 @@ impl EventLog {
         let mut released = Vec::new();
         while let Some(txn) = self.txns.front()
             && txn.revision <= routed
-            && (self.size > MOST_BYTES || txn.revision < compacted)
+            && (self.size > MOST_ROUTED_BYTES || txn.revision < compacted)
         {
             released.extend(self.forget_oldest());
         }

@@ -28,6 +28,10 @@ impl MemoryStorage {
         self.offset + self.entries.len() as u64
     }
 
+    pub fn get(&self, index: u64) -> Option<&Entry> {
+        self.entries.get(usize::try_from(index.checked_sub(self.offset + 1)?).ok()?)
+    }
+
     pub fn hard_state(&self) -> &HardState {
         &self.hard_state
     }

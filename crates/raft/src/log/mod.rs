@@ -96,7 +96,7 @@ impl<S: Storage> RaftLog<S> {
 
     /// Where a leader's entries, which follow `prev`, differ from committed ones. They never do while disks keep what
     /// they have stored: every leader holds all that is committed (thesis 3.6.3). What is compacted here can't be
-    /// compared.
+    /// compared, and what is on disk only is compared by its term.
     pub fn contradiction(&self, prev: EntryId, entries: &[Entry]) -> Option<u64> {
         if prev.index > self.committed {
             return None;
@@ -110,15 +110,15 @@ impl<S: Storage> RaftLog<S> {
             return None;
         }
         let theirs = &entries[(lo - prev.index - 1) as usize..];
-        let ours = self.slice(lo, hi, u64::MAX).unwrap_or_default();
         // By their content too: of two leaders with forgotten votes between them, both may have been of the same term.
         let same = |a: &Entry, b: &Entry| {
             (a.term(), a.r#type.unwrap_or_default(), a.data()) == (b.term(), b.r#type.unwrap_or_default(), b.data())
         };
-        ours.iter()
-            .zip(theirs)
-            .find(|(ours, theirs)| !same(ours, theirs))
-            .map(|(ours, _)| ours.index())
+        let differs = |(index, theirs): &(u64, &Entry)| match self.slice(*index, index + 1, u64::MAX).as_deref() {
+            Ok([ours]) => !same(ours, theirs),
+            _ => self.term(*index).is_ok_and(|term| term != theirs.term()),
+        };
+        (lo..hi).zip(theirs).find(differs).map(|(index, _)| index)
     }
 
     /// Appends behind what is committed; uncommitted entries at the same positions give way. Returns the last index.
@@ -389,7 +389,7 @@ impl<S: Storage> RaftLog<S> {
         let cut = hi.min(offset);
         let mut entries = match self.storage.entries(lo, cut, max_size) {
             Ok(entries) => entries,
-            Err(StorageError::Compacted) => return Err(StorageError::Compacted),
+            Err(error @ (StorageError::Compacted | StorageError::EntriesTemporarilyUnavailable)) => return Err(error),
             Err(error) => fatal!(self.logger, "entries[{lo}:{cut}) is unavailable from storage: {error}"),
         };
         if hi <= offset || (entries.len() as u64) < cut - lo {

@@ -17,6 +17,10 @@ pub enum StorageError {
     /// A snapshot is being made; ask again later.
     #[error("snapshot is temporarily unavailable")]
     SnapshotTemporarilyUnavailable,
+    /// Applied entries are on disk only. The leader sends nothing in their place, until the application has loaded them
+    /// and calls [`crate::RawNode::send_entries`].
+    #[error("entries are temporarily unavailable")]
+    EntriesTemporarilyUnavailable,
 }
 
 /// What raft reads of the stored log. The answers are what has been handed to the storage, synced or not; they must not
@@ -31,7 +35,8 @@ pub trait Storage {
     /// The entries of `[lo, hi)`, as many as fit into `max_size` encoded bytes, but at least one.
     ///
     /// # Errors
-    /// `Compacted` if `lo` is before the first entry, `Unavailable` if the log does not reach `hi`.
+    /// `Compacted` if `lo` is before the first entry, `Unavailable` if the log does not reach `hi`, or
+    /// `EntriesTemporarilyUnavailable`.
     fn entries(&self, lo: u64, hi: u64, max_size: u64) -> Result<Vec<Entry>, StorageError>;
 
     /// The term of entry `index`, in `[first_index - 1, last_index]`.

@@ -5,7 +5,7 @@ use api::pb::raftpb::{Message, MessageType};
 use super::Raft;
 use crate::StepError;
 use crate::log::size::payload_size;
-use crate::log::{EntryId, Storage};
+use crate::log::{EntryId, Storage, StorageError};
 use crate::logger::{debug, error, info};
 use crate::message::message;
 use crate::progress::ProgressState;
@@ -18,7 +18,7 @@ impl<S: Storage> Raft<S> {
 
     /// Sends an append if the peer may be sent one; an empty one, which carries just the commit index, only if
     /// `if_empty`. True if something was sent.
-    pub(super) fn try_send_append(&mut self, to: u64, if_empty: bool) -> bool {
+    pub(crate) fn try_send_append(&mut self, to: u64, if_empty: bool) -> bool {
         let Some(progress) = self.tracker.progress.get(&to) else {
             return false;
         };
@@ -38,6 +38,7 @@ impl<S: Storage> Raft<S> {
         } else {
             match self.log.entries(prev + 1, self.config.max_size_per_msg) {
                 Ok(entries) => entries,
+                Err(StorageError::EntriesTemporarilyUnavailable) => return false,
                 Err(_) if if_empty => return self.try_send_snapshot(to),
                 Err(_) => return false,
             }

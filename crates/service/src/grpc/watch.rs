@@ -26,6 +26,9 @@ const MOST_WAITING: usize = 1024;
 /// for it.
 const PATIENCE: Duration = Duration::from_secs(5);
 
+/// Events of this average size go to the socket without another copy.
+const SHARED_EVENT_BYTES: usize = 4096;
+
 /// Runs a watch stream until the client is gone.
 pub async fn serve(node: Arc<Node>, caller: Caller, mut requests: Requests, answers: Answers) -> Result<(), Status> {
     let wake = Arc::new(Notify::new());
@@ -197,7 +200,17 @@ fn sent(metrics: &Metrics, answer: &WatchAnswer, begun: Instant) {
 }
 
 fn encode(answer: &WatchAnswer, header: &ResponseHeader) -> Encoded {
-    let mut out = Vec::with_capacity(answer.encoded_len(header));
-    answer.encode(header, &mut out);
-    Encoded::from(out)
+    let len = answer.encoded_len(header);
+    if len < SHARED_EVENT_BYTES * answer.events.len().max(1) {
+        let mut out = Vec::with_capacity(len);
+        answer.encode(header, &mut out);
+        return Encoded::from(out);
+    }
+    let mut out = Encoded::builder();
+    answer.encode_frame(header, out.buffer());
+    for event in answer.events.iter() {
+        WatchAnswer::event_prefix(event, out.buffer());
+        out.share(event);
+    }
+    out.finish()
 }

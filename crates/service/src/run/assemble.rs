@@ -151,6 +151,7 @@ fn settings(config: &Config, disk: DynDisk) -> Settings {
         backup: (!config.backup_to.is_empty()).then(Arc::default),
         tick: config.heartbeat(),
         batch_interval: config.batch_interval(),
+        paces_commits: config.backend_batch_interval.nanos() == 0,
         compaction_pause: config.compaction_sleep(),
         auto_defrag: config.auto_defrag,
     }

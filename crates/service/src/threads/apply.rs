@@ -21,7 +21,7 @@ use crate::queues::{CommitCommand, Machine, RaftCommand, Wakeups};
 use crate::report::facts;
 
 /// Entries that are applied in place; more of them are a load, and loads have a thread of their own.
-const SHORT_ENTRIES: usize = 4;
+const SHORT_ENTRIES: usize = 16;
 
 /// Whether these commands are over in no time.
 fn all_short(commands: &[ApplyCommand]) -> bool {

@@ -11,6 +11,7 @@ use api::pb::raftpb::Message;
 use bytes::Bytes;
 use compat::sizes;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
+use member::maintenance::commits::CommitPacer;
 use member::maintenance::defrag::AutoDefrag;
 use member::replicate::Input;
 use member::snapshot::{DiskSnapshot, Outgoing};
@@ -29,6 +30,8 @@ pub(super) struct CommitThread {
     pub(super) database: PathBuf,
     /// `None` with `--auto-defrag=false`.
     pub(super) auto_defrag: Option<AutoDefrag>,
+    /// `None` with `--backend-batch-interval`: every interval commits.
+    pub(super) pacer: Option<CommitPacer>,
 }
 
 /// Pages that one step of giving space back moves: some milliseconds of work between two commits.
@@ -82,7 +85,15 @@ impl CommitThread {
                     let _ = done.send(());
                     return;
                 }
-                Err(RecvTimeoutError::Timeout) if Instant::now() >= next => self.commit(),
+                Err(RecvTimeoutError::Timeout) if Instant::now() >= next => {
+                    if self
+                        .pacer
+                        .as_mut()
+                        .is_none_or(|pacer| pacer.is_due(self.node.now(), self.node.state()))
+                    {
+                        self.commit();
+                    }
+                }
                 // Woken for what follows.
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,

@@ -9,6 +9,9 @@ use super::fatal;
 impl CommitThread {
     pub(super) fn defragment_if_due(&mut self) {
         let now = self.node.now();
+        if let Some(defrag) = &mut self.auto_defrag {
+            defrag.observe(now, self.node.store().finished_compaction(), self.node.backend().live_size());
+        }
         let Some(mut defrag) = self.auto_defrag.take_if(|defrag| defrag.due_at() <= now) else {
             return;
         };

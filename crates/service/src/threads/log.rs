@@ -90,6 +90,8 @@ impl Machine for LogMachine {
         }
         match closed {
             Some(done) => {
+                self.sync(&mut wal);
+                // What can still fail is the removal of the next segment, which startup ignores.
                 let _ = wal.close();
                 let _ = done.send(());
             }

@@ -13,15 +13,18 @@ mod heartbeats;
 mod log;
 mod raft;
 mod times;
+mod wal_read;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::MemberId;
-use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
 use member::apply::{Applier, ApplyOutcome};
+use member::bootstrap::CleanStop;
 use member::driver::{ApplyCommand, DUTY_INTERVAL};
 use member::duties::Duties;
+use member::maintenance::commits::CommitPacer;
 use member::maintenance::defrag::{AutoDefrag, MIN_FREE_BYTES};
 use member::replicate::{Effects, Input, Replicator};
 use telemetry::log::field;
@@ -72,6 +75,8 @@ pub struct Settings {
     pub backup: Option<Arc<WalHold>>,
     pub tick: Duration,
     pub batch_interval: Duration,
+    /// An interval with little to commit may be skipped.
+    pub paces_commits: bool,
     pub compaction_pause: Duration,
     /// Give free space of the database back without being asked.
     pub auto_defrag: bool,
@@ -83,6 +88,7 @@ pub struct Threads {
     compactions: Arc<Upcoming>,
     applier_running: Receiver<()>,
     ready: tokio::sync::watch::Receiver<bool>,
+    clean_stop: CleanStop,
 }
 
 /// Ends the process: what was to be made durable may not be.
@@ -121,6 +127,7 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
         transport: node.transport(),
         chores: chore_sender.clone(),
         commit: commit.clone(),
+        wal_reads: wal_read::start(node.clone(), &settings),
         effects: Effects::new(),
         wakeups: Wakeups::default(),
         heartbeats: Heartbeats::new(settings.tick),
@@ -168,17 +175,20 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
         committer: machines.committer,
         database: settings.snap_dir.join("db"),
         auto_defrag: settings.auto_defrag.then(|| AutoDefrag::new(MIN_FREE_BYTES)),
+        pacer: settings.paces_commits.then(CommitPacer::default),
         settings: settings.clone(),
     };
     spawn("commit", move || commit_thread.run(&commit_receiver));
     let (compacting, upcoming, pause) = (node.clone(), compactions.clone(), settings.compaction_pause);
     spawn("compact", move || compact(&compacting, &upcoming, pause));
+    let clean_stop = CleanStop::new(&settings.disk, &settings.snap_dir, &settings.wal_dir);
     spawn("chores", move || chores(&chore_receiver, &queues.log, &settings));
     Threads {
         node,
         compactions,
         applier_running,
         ready,
+        clean_stop,
     }
 }
 
@@ -195,13 +205,20 @@ impl Threads {
         node.raft().execute(RaftCommand::Input(Input::Leave));
         let (done, closed) = bounded(1);
         node.log().send(LogCommand::Close(done));
-        let _ = closed.recv_timeout(STOP_TIMEOUT);
+        let is_wal_closed = closed.recv_timeout(STOP_TIMEOUT).is_ok();
         node.apply().close();
-        let _ = self.applier_running.recv_timeout(STOP_TIMEOUT);
+        let is_applier_gone = self.applier_running.recv_timeout(STOP_TIMEOUT) == Err(RecvTimeoutError::Disconnected);
         self.compactions.close();
         let (done, closed) = bounded(1);
-        if node.committer().send(CommitCommand::Close(done)).is_ok() {
-            let _ = closed.recv_timeout(STOP_TIMEOUT);
+        let is_committed =
+            node.committer().send(CommitCommand::Close(done)).is_ok() && closed.recv_timeout(STOP_TIMEOUT).is_ok();
+        if is_wal_closed
+            && is_applier_gone
+            && is_committed
+            && let Err(error) = self.clean_stop.record()
+        {
+            let message = "failed to record the clean shutdown; the next startup will read its files from the disk";
+            telemetry::log::warn(message, &[field("error", error.to_string())]);
         }
         node.raft().close();
         node.log().close();

@@ -10,7 +10,7 @@ use crossbeam_channel::Sender;
 use member::admission::Submission;
 use member::driver;
 use member::limits::READ_RETRY;
-use member::replicate::{Effect, Effects, Election, Input, Proposal, ProposalId, Replicator};
+use member::replicate::{Effect, Effects, Election, Input, Proposal, ProposalId, Replicator, WalRead};
 use telemetry::log::{self, field};
 
 use super::chores::Chore;
@@ -26,6 +26,7 @@ pub(crate) struct RaftMachine {
     pub(super) transport: Option<peer::Transport>,
     pub(super) chores: Sender<Chore>,
     pub(super) commit: Sender<CommitCommand>,
+    pub(super) wal_reads: Sender<WalRead>,
     pub(super) effects: Effects,
     pub(super) wakeups: Wakeups,
     pub(super) heartbeats: Heartbeats,
@@ -143,6 +144,7 @@ impl RaftMachine {
                 }
             }
             Effect::SendSnapshot(message) => drop(self.commit.send(CommitCommand::SendSnapshot(Box::new(message)))),
+            Effect::ReadWal(request) => drop(self.wal_reads.send(request)),
             Effect::Purge => drop(self.chores.send(Chore::Purge)),
         }
     }

@@ -17,7 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const PAUSE: u32 = 5;
 /// Looks after which memory that goes on growing is walked through all the same.
 const LONGEST_PAUSE: u32 = 30;
-/// Looks after a disk snapshot by which the log behind it has left the memory.
+/// Looks without a disk snapshot after which a burst of writes is over, or the WAL's replay at startup.
 const SETTLED: u64 = 2 * SETTLED_INTERVAL.as_secs() / INTERVAL.as_secs() + 3;
 /// About what an open watch stream, a watcher and a key take.
 const STREAM_BYTES: usize = 16 << 10;
@@ -53,7 +53,7 @@ pub async fn give_back(node: Arc<Node>) {
     }
 }
 
-/// The newest disk snapshot. What its log frees shows nowhere: the process is as large as before.
+/// The newest disk snapshot. What evicted entries free shows nowhere: the process is as large as before.
 #[derive(Default)]
 struct Snapshot {
     index: u64,

@@ -6,6 +6,7 @@ use raft::Storage;
 use super::*;
 
 mod failover;
+mod lagging;
 mod overload;
 mod parting;
 
@@ -26,6 +27,11 @@ struct Machines {
     /// Messages of this type to this member are lost.
     lost: Option<(usize, MessageType)>,
     sent: Vec<MessageType>,
+    /// The entries that each member has appended.
+    wals: Vec<Vec<raftpb::Entry>>,
+    wal_reads: Vec<crate::replicate::WalRead>,
+    snapshots_sent: usize,
+    purges: Vec<usize>,
     wakes: Vec<Option<Duration>>,
     elections: Vec<crate::replicate::Election>,
 }
@@ -62,6 +68,10 @@ impl Machines {
             turned_away: vec![Vec::new(); count],
             lost: None,
             sent: Vec::new(),
+            wals: vec![Vec::new(); count],
+            wal_reads: Vec::new(),
+            snapshots_sent: 0,
+            purges: vec![0; count],
             wakes: vec![None; count],
             elections: Vec::new(),
         }
@@ -97,7 +107,19 @@ impl Machines {
         }
     }
 
+    /// Responds to the leader's requests for WAL entries, a few entries at a time.
+    fn serve_wal_reads(&mut self, leader: usize) {
+        while let Some(read) = self.wal_reads.pop() {
+            assert!(self.wal_reads.is_empty(), "one read at a time");
+            let entries = self.wals[leader].iter().filter(|entry| entry.index() >= read.from).take(7);
+            self.step(leader, Input::WalRead(read, entries.cloned().collect()));
+        }
+    }
+
     fn carry_out(&mut self, at: usize, effect: Effect, inputs: &mut VecDeque<(usize, Input)>) {
+        if let Effect::Append(batch) = &effect {
+            self.wals[at].extend_from_slice(&batch.entries);
+        }
         match effect {
             Effect::Append(batch) if batch.must_sync && !self.stalled[at] => {
                 inputs.push_back((at, Input::LogSynced(batch.ack)))
@@ -133,6 +155,9 @@ impl Machines {
             Effect::RefuseReads(contexts) => self.turned_away[at].extend(contexts.into_iter().map(|context| context.0)),
             Effect::WakeAfter(delay) => self.wakes[at] = Some(self.list[at].now + delay),
             Effect::Elected(election) => self.elections.push(election),
+            Effect::ReadWal(read) => self.wal_reads.push(read),
+            Effect::SendSnapshot(_) => self.snapshots_sent += 1,
+            Effect::Purge => self.purges[at] += 1,
             Effect::Stop(reason) => self.stopped[at] = Some(reason),
             _ => {}
         }
@@ -228,6 +253,42 @@ fn a_follower_reads_what_was_committed_before_it_asked() {
     machines.step(follower, Input::Read(ReadContext(7)));
     assert_eq!(machines.reads[follower], [(committed, 7)]);
     assert!(!machines.list[leader].progress.reads_are_local(), "not alone");
+}
+
+#[test]
+fn a_follower_that_completes_the_quorum_reads_without_heartbeats() {
+    for (members, has_heartbeats) in [(2, false), (3, false), (4, true), (5, true)] {
+        let mut machines = Machines::new(members);
+        let follower = (machines.elect() + 1) % members as usize;
+        machines.sent.clear();
+        machines.step(follower, Input::Read(ReadContext(7)));
+        assert_eq!(machines.reads[follower].len(), 1);
+        assert_eq!(machines.sent.contains(&MessageType::MsgHeartbeat), has_heartbeats, "{members}");
+    }
+}
+
+#[test]
+fn a_follower_in_a_later_term_ignores_the_read_index_of_a_deposed_leader() {
+    let mut machines = Machines::new(3);
+    let old = machines.elect();
+    let follower = (old + 1) % 3;
+    let only_message = |effects: Vec<Effect>| match &effects[..] {
+        [Effect::Send(messages)] if messages.len() == 1 => Input::FromPeer(Box::new(messages[0].clone())),
+        other => panic!("{other:?}"),
+    };
+    let request = only_message(step(&mut machines.list[follower], Input::Read(ReadContext(7))));
+    let response = only_message(step(&mut machines.list[old], request));
+    machines.cut[old] = true;
+    let later = Message {
+        r#type: Some(MessageType::MsgAppResp as i32),
+        from: Some((old as u64 + 2) % 3 + 1),
+        to: Some(follower as u64 + 1),
+        term: Some(machines.list[old].term() + 1),
+        ..Message::default()
+    };
+    machines.step(follower, Input::FromPeer(Box::new(later)));
+    machines.step(follower, response);
+    assert!(machines.reads[follower].is_empty());
 }
 
 /// Two of three disks are put back, and the third member has entries that nobody else knows any more.

@@ -187,33 +187,6 @@ fn the_commit_index_follows_lazily_but_before_a_snapshot_record() {
     assert!(step(&mut machine, Input::Tick).is_empty(), "told already");
 }
 
-/// Ten thousand large entries once filled the memory of an idle member for as long as nobody wrote ten thousand more.
-#[test]
-fn an_old_log_leaves_the_memory_once_all_members_have_it() {
-    let large = |index| raftpb::Entry {
-        data: Some(Bytes::from(vec![0; 10_000])),
-        ..entry(index, 1)
-    };
-    for (learners, first) in [(vec![], 75), (vec![9], 1)] {
-        let mut begin = start((1..=100).map(large).collect(), 1, 100);
-        begin.conf_state.learners = learners;
-        let mut machine = Replicator::new(begin, Arc::default()).unwrap();
-        lead(&mut machine);
-        step(&mut machine, Input::Applied(RaftIndex(101), Vec::new()));
-        let record = api::pb::walpb::Snapshot {
-            index: Some(100),
-            term: Some(1),
-            conf_state: None,
-        };
-        step(&mut machine, Input::SnapshotSaved(record));
-        let ticks = 2 * machine.every.settled;
-        for _ in 0..ticks {
-            step(&mut machine, Input::Tick);
-        }
-        assert_eq!(raft::Storage::first_index(machine.node.storage()), Ok(first));
-    }
-}
-
 #[test]
 fn reads_are_batched_and_wait_for_the_first_commit() {
     let mut machine = Replicator::new(start(vec![entry(1, 1)], 1, 1), Arc::default()).unwrap();

@@ -1,6 +1,6 @@
 //! The transport's metrics, under etcd's names.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub(super) struct Numbers {
     node: Arc<Node>,
     /// The first peer in touch cuts the wait for an election short (`--initial-election-tick-advance`).
     hurry: bool,
-    peers: RwLock<HashMap<u64, Arc<PerPeer>>>,
+    peers: RwLock<BTreeMap<u64, Arc<PerPeer>>>,
 }
 
 impl Numbers {

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use api::MemberId;
 use api::pb::raftpb;
+use member::maintenance::commits::CommitPacer;
 use member::replicate::Input;
 use member::snapshot::{DiskSnapshot, Outgoing};
 
@@ -22,6 +23,7 @@ pub(super) struct CommitActor {
     to_save: VecDeque<DiskSnapshot>,
     to_send: VecDeque<raftpb::Message>,
     defragments: bool,
+    pacer: CommitPacer,
     /// [`Planted::PagesReused`]: a snapshot that is being read, and how many commits have come meanwhile.
     half_read: Option<(Image, u32)>,
 }
@@ -56,7 +58,10 @@ impl Life {
     }
 
     pub(super) fn commit(&mut self, out: &mut Out) -> Result<(), Stop> {
-        self.parts.committer.commit().map_err(stop)?;
+        let is_paced = (self.member.0 >> 16 ^ self.number).is_multiple_of(2);
+        if !is_paced || self.commit.pacer.is_due(self.now, &self.handles) {
+            self.parts.committer.commit().map_err(stop)?;
+        }
         while let Some(snapshot) = self.commit.to_save.pop_front() {
             self.parts.committer.commit().map_err(stop)?;
             snapshot

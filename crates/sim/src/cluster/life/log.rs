@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use api::pb::{raftpb, walpb};
-use member::replicate::{Input, LogAck, LogBatch};
+use member::replicate::{Input, LogAck, LogBatch, WalRead};
 use member::snapshot::Incoming;
 
 use super::super::planted::{self, Planted};
@@ -40,6 +40,19 @@ impl Life {
     ) -> Result<(), Stop> {
         self.log.waiting.push_back(command);
         self.write_log(inputs, out)
+    }
+
+    pub(super) fn read_wal(&mut self, request: WalRead, out: &mut Out) -> Result<(), Stop> {
+        let entries = self.wal_reader.read(request);
+        match &entries {
+            // Only an error may cost a follower a snapshot.
+            Ok(entries) if entries.is_empty() && self.held < request.from => {
+                out.violation = Some(format!("finds no entry {} in its WAL", request.from));
+            }
+            Ok(_) => out.reached.push("a follower was served from the WAL"),
+            Err(_) => {}
+        }
+        self.step(Input::WalRead(request, entries.unwrap_or_default()), out)
     }
 
     /// Writes all that waits; the sync comes when the log's time is over.

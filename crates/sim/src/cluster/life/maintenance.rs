@@ -78,11 +78,15 @@ impl Life {
             return Ok(());
         };
         let (member, committer) = (&self.handles, &mut self.parts.committer);
+        defrag.observe(self.now, member.store.finished_compaction(), member.backend.live_size());
         let mut step = defrag.poll(self.now, Trigger::of(member), !self.compact.is_idle());
         loop {
             step = match step {
                 defrag::Step::Idle => return Ok(()),
-                defrag::Step::Measure => defrag.measured(member.backend.size(), committer.free_bytes()),
+                defrag::Step::Measure => {
+                    committer.commit().map_err(stop)?;
+                    defrag.measured(member.backend.size(), committer.free_bytes())
+                }
                 defrag::Step::Reclaim => {
                     let mut result = committer.reclaim(RECLAIM_PAGES).map_err(stop)?;
                     result.done |= self.planted == Some(Planted::DefragStopsEarly);

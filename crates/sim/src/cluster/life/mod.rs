@@ -23,7 +23,7 @@ use api::pb::raftpb;
 use member::admission::Submission;
 use member::admission::gate::{PendingWrite, WriteGate};
 use member::apply::ApplyOutcome;
-use member::bootstrap::{self, Config, Opened};
+use member::bootstrap::{self, CleanStop, Config, Opened};
 use member::cluster::Version;
 use member::driver::{self, ApplyCommand};
 use member::duties::Agreement;
@@ -32,7 +32,7 @@ use member::lessor::call;
 use member::maintenance::corruption::{self, Mismatch};
 use member::propose::Body;
 use member::removal::RemovalDetector;
-use member::replicate::{Effect, Effects, ElectionCause, Input, ReplicationStatus, Replicator};
+use member::replicate::{Effect, Effects, ElectionCause, Input, ReplicationStatus, Replicator, WalRead, WalReader};
 use member::snapshot;
 use prost::Message;
 use world::DynDisk;
@@ -80,6 +80,7 @@ pub enum Work {
     /// An input for the replicator.
     Step(Input),
     Prepare(wal::PrepareJob),
+    ReadWal(WalRead),
     /// A lease call's wait, by its token, has ended.
     Lease(u64, call::Event),
     Forwarded(Forward),
@@ -152,6 +153,7 @@ pub struct Life {
     effects: Effects,
     outcome: ApplyOutcome,
     log: LogActor,
+    wal_reader: WalReader,
     apply: ApplyActor,
     commit: CommitActor,
     compact: CompactActor,
@@ -224,6 +226,7 @@ impl Life {
             parts,
             replicator,
             config: config.clone(),
+            wal_reader: WalReader::new(&disk, &config.wal_dir()),
             disk,
             planted,
             now: Duration::ZERO,
@@ -358,6 +361,7 @@ impl Life {
                 .push((Work::Step(Input::Wake), Actor::Other(delay.as_micros() as Micros + 1))),
             Effect::Send(messages) => out.sends.extend(messages),
             Effect::SendSnapshot(message) => self.commit.send_snapshot(message),
+            Effect::ReadWal(request) => out.work.push((Work::ReadWal(request), Actor::Log)),
             Effect::Purge => {
                 let (wal, snap) = (self.config.wal_dir(), self.config.snap_dir());
                 let purged = snapshot::purge(&self.disk, &wal, &snap, self.config.max_wals, self.config.max_snapshots);
@@ -394,6 +398,7 @@ impl Life {
             Work::Forwarded(forward) => self.serve_forwarded(forward, out),
             Work::AutoCompact => self.auto_compact(out),
             Work::Check(round, event) => self.check(round, event, out),
+            Work::ReadWal(request) => self.read_wal(request, out),
             Work::Prepare(job) => {
                 let prepared = job.run(&self.disk);
                 let mut inputs = VecDeque::new();
@@ -455,7 +460,9 @@ impl Life {
     pub fn leave(mut self, out: &mut Out) -> Result<(), Stop> {
         self.step(Input::Leave, out)?;
         self.parts.committer.commit().map_err(stop)?;
-        self.parts.wal.close().map_err(stop)
+        self.parts.wal.close().map_err(stop)?;
+        let clean_stop = CleanStop::new(&self.disk, &self.config.snap_dir(), &self.config.wal_dir());
+        clean_stop.record().map_err(stop)
     }
 }
 

@@ -101,7 +101,10 @@ fn a_follower_that_cannot_apply_holds_a_bounded_backlog_and_catches_up() {
     (1..=50).for_each(|id| machines.step(leader, Input::Submit(vec![large(id)])));
     assert!(machines.list[follower].backlog.bytes() < 2 * BUDGET);
     machines.resume_apply(follower);
-    (0..10).for_each(|_| machines.tick());
+    for _ in 0..10 {
+        machines.tick();
+        machines.serve_wal_reads(leader);
+    }
     assert_eq!(machines.ids(follower).last(), Some(&50));
 }
 

@@ -1,0 +1,64 @@
+//! Finds the disk snapshot that the WAL continues from, and opens the WAL there.
+
+use api::pb::walpb;
+use wal::{Scanned, WalError, snap};
+use world::DynDisk;
+
+use super::{Config, OpenError};
+
+/// A WAL that is not modified yet. The default is one that is still to be created.
+#[derive(Default)]
+pub(super) struct Found {
+    /// The newest disk snapshot that the WAL records and its hard state commits; index 0 if there is none.
+    pub snapshot: walpb::Snapshot,
+    scanned: Option<Scanned>,
+}
+
+impl Found {
+    /// The newest `.snap` file nearly always names that snapshot, and then the needed segments are read once. Otherwise,
+    /// as after a crash between the file and its WAL record, all segments are searched.
+    pub fn read(disk: &DynDisk, config: &Config, is_settled: bool) -> Result<Found, OpenError> {
+        // As in etcd, a missing segment fails the startup even if it is not needed. The search reports it.
+        let segments = wal::segments(disk, &config.wal_dir())?;
+        if segments
+            .windows(2)
+            .any(|pair| pair[0].sequence.checked_add(1) != Some(pair[1].sequence))
+        {
+            return Found::search(disk, config);
+        }
+        let (term, index) = snap::newest_name(disk, &config.snap_dir())?.unwrap_or_default();
+        let named = walpb::Snapshot {
+            index: Some(index),
+            term: Some(term),
+            conf_state: None,
+        };
+        match Scanned::read(disk, &config.wal_dir(), &named, is_settled) {
+            Ok(scanned) => {
+                let newest = scanned.newest_snapshot().filter(|newest| newest.index() == index);
+                if let Some(snapshot) = newest.cloned() {
+                    let scanned = Some(scanned);
+                    return Ok(Found { snapshot, scanned });
+                }
+            }
+            Err(error @ WalError::Disk { .. }) => return Err(error.into()),
+            // If the WAL is at fault and not the name, the search reports it.
+            Err(_) => {}
+        }
+        Found::search(disk, config)
+    }
+
+    fn search(disk: &DynDisk, config: &Config) -> Result<Found, OpenError> {
+        let valid = wal::valid_snapshots(disk, &config.wal_dir())?;
+        Ok(Found {
+            snapshot: valid.into_iter().max_by_key(walpb::Snapshot::index).unwrap_or_default(),
+            scanned: None,
+        })
+    }
+
+    pub fn open(self, disk: &DynDisk, config: &Config) -> Result<wal::Opened, WalError> {
+        match self.scanned {
+            Some(scanned) => scanned.open(config.wal_options),
+            None => wal::Wal::open_with(disk, &config.wal_dir(), &self.snapshot, config.wal_options),
+        }
+    }
+}

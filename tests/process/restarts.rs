@@ -1,0 +1,47 @@
+//! Members that come back: after a clean stop, and after missing more than the leader keeps in memory.
+
+use crate::cluster::Cluster;
+use crate::harness::Plan;
+
+const WARM: &str = "the last shutdown was clean";
+
+#[test]
+fn only_a_clean_stop_with_real_syncs_keeps_the_page_cache() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let start = |flags: &[&str]| {
+        let plan = Plan::new(folder.path()).with(flags);
+        let _ = std::fs::remove_file(&plan.log);
+        let member = plan.start();
+        let is_warm = member.log_text().contains(WARM);
+        (member, is_warm)
+    };
+    assert!(start(&[]).0.terminate().success());
+    let (member, is_warm) = start(&[]);
+    assert!(is_warm);
+    member.kill();
+    let (member, is_warm) = start(&["--unsafe-no-fsync"]);
+    assert!(!is_warm && member.terminate().success());
+    assert!(!start(&[]).1);
+}
+
+#[tokio::test]
+async fn a_follower_catches_up_from_the_wal_unless_that_is_gone() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut cluster = Cluster::start(folder.path(), None);
+    let leader = cluster.leader().await;
+    let follower = (leader + 1) % 3;
+    for is_wal_lost in [false, true] {
+        cluster.kill(follower);
+        for n in 0..12 {
+            cluster.put(leader, &format!("k{n}"), &"v".repeat(1_000_000)).await;
+        }
+        if is_wal_lost {
+            // The leader goes on writing through its descriptor.
+            let wal = cluster.plans[leader].data.join("member/wal");
+            std::fs::remove_file(wal.join("0000000000000000-0000000000000000.wal")).expect("the only segment");
+        }
+        cluster.restart(follower);
+        cluster.agree().await;
+        assert_eq!(cluster.log(follower).contains("applying snapshot"), is_wal_lost);
+    }
+}
