@@ -267,12 +267,15 @@ stage_failover() {
   timeout 200 "$work/failover" -members "$bin/etcd,$bin/etcd,$go37/etcd" -faults kill,freeze,partition -rounds 6 once
 }
 
-stage bench "the benchmark's production profile" "" "$rust"
+stage bench "the benchmarks' scenarios, briefly" "" "$rust go openssl"
 stage_bench() {
   once build_debug
   once build_release
   # Both sides are ours: this checks results and leases, and compares no time.
   target/debug/bench --go "$bin" --ours "$bin" --tls --rounds 1 --seconds 12 production
+  go -C bench/goclient build -o "$work/goclient"
+  timeout 200 "$work/goclient" -go "$bin" -ours "$bin" -production target/debug/production -rounds 1 \
+    kubernetes,production,rate=100,seconds=4 small,seconds=1 restart,megabytes=10 etcdctl,tls,calls=2
 }
 
 # Last, because its background job compiles the Kubernetes client libraries.

@@ -10,11 +10,15 @@ use tokio::signal::unix::{SignalKind, signal};
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [advertised, listening, program, flags @ ..] = &arguments[..] else {
-        bail!("usage: production ADVERTISED_PEER_ADDRESS LISTEN_PEER_ADDRESS ETCD [FLAG...]");
+    let (_proxy, program, flags) = match &arguments[..] {
+        [option, program, flags @ ..] if option == "--fsync-only" => (None, program, flags),
+        [advertised, listening, program, flags @ ..] => {
+            let proxy = delay::Proxy::start(advertised.parse()?, listening.parse()?, ROUND_TRIP)?;
+            (Some(proxy), program, flags)
+        }
+        _ => bail!("usage: production (ADVERTISED_PEER_ADDRESS LISTEN_PEER_ADDRESS | --fsync-only) ETCD [FLAG...]"),
     };
     let mut terminate = signal(SignalKind::terminate())?;
-    let _proxy = delay::Proxy::start(advertised.parse()?, listening.parse()?, ROUND_TRIP)?;
     let mut child = slow_fsync::spawn(Command::new(program).args(flags), FSYNC)?;
     let pid = Pid::from_child(&child);
     tokio::spawn(async move {
