@@ -181,6 +181,13 @@ groups:
           summary: "The leader {{ $labels.instance }} is sending heartbeats late, which can trigger elections"
           action: "Check the host's CPU usage, CPU throttling, steal time and swapping."
           runbook_url: "docs/runbooks.md#etcdheartbeatslate"
+      - alert: EtcdCertificateExpiring
+        expr: quorate_certificate_expiry_time_seconds - time() < 21 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate in --{{ $labels.flag }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          action: "Replace the file. New connections use it without a restart."
+          runbook_url: "docs/runbooks.md#etcdcertificateexpiring"
       - alert: EtcdFilesNearlyUsed
         expr: os_fd_used{job=~".*etcd.*"} / os_fd_limit > 0.8
         for: 10m

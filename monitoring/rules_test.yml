@@ -8,6 +8,7 @@ tests:
       - {series: 'up{job="etcd", instance="a"}', values: "1x240"}
       - {series: 'up{job="etcd", instance="b"}', values: "1x240"}
       - {series: 'up{job="etcd", instance="c"}', values: "1x240"}
+      - {series: 'quorate_certificate_expiry_time_seconds{job="etcd", instance="a", flag="cert-file"}', values: "2592000x240"}
       # Other jobs are ignored.
       - {series: 'up{job="web", instance="d"}', values: "0x240"}
       - {series: 'etcd_server_has_leader{job="etcd", instance="a"}', values: "1x240"}
@@ -81,6 +82,7 @@ tests:
       - {series: 'quorate_backup_behind_seconds{job="etcd", instance="a", target="s3://b"}', values: "0+60x240"}
       - {series: 'quorate_backup_snapshot_overdue_seconds{job="etcd", instance="a", target="s3://b"}', values: "0+60x240"}
       - {series: 'quorate_backup_failures_total{job="etcd", instance="a", target="s3://b"}', values: "0+1x240"}
+      - {series: 'quorate_certificate_expiry_time_seconds{job="etcd", instance="a", flag="cert-file"}', values: "864000x240"}
       - {series: 'os_fd_used{job="etcd", instance="a"}', values: "900x240"}
       - {series: 'os_fd_limit{job="etcd", instance="a"}', values: "1024x240"}
     promql_expr_test:
@@ -92,6 +94,7 @@ tests:
           - {labels: '{alertname="EtcdBackupBehind"}', value: 1}
           - {labels: '{alertname="EtcdBackupFailing"}', value: 1}
           - {labels: '{alertname="EtcdBackupSnapshotOverdue"}', value: 1}
+          - {labels: '{alertname="EtcdCertificateExpiring"}', value: 1}
           - {labels: '{alertname="EtcdCommitSlow"}', value: 1}
           - {labels: '{alertname="EtcdFilesNearlyUsed"}', value: 1}
           - {labels: '{alertname="EtcdHeartbeatsLate"}', value: 1}

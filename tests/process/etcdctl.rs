@@ -4,6 +4,8 @@
 //! This test is `etcdctl` itself when it is told so, since only the owner of a binary knows where it is. The recording
 //! is a part of what is played in full by `.ci/run`: what takes long or needs other processes beside is left out.
 
+#[path = "etcdctl_diagnose.rs"]
+mod diagnose;
 #[allow(dead_code)]
 #[path = "harness.rs"]
 mod harness;
@@ -61,6 +63,7 @@ fn main() {
     keys_alone_come_with_their_lease(member);
     imports_missing_keys_and_overwrites_only_when_asked();
     replaces_a_member();
+    diagnose::check();
     renews_at_the_next_endpoint_when_a_member_is_paused();
     println!("{played} steps played, {} differences", different.len());
     assert!(different.is_empty(), "{}", different.join("\n"));

@@ -6,6 +6,7 @@ mod authority;
 mod backup;
 mod cluster;
 mod counted;
+mod diagnostics;
 mod discovery;
 mod disk;
 mod dns;

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use prost::Message;
 
+const SERDE: &str = r#"#[derive(serde::Serialize, serde::Deserialize)] #[serde(default, rename_all = "camelCase")]"#;
+
 fn main() -> anyhow::Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
@@ -42,6 +44,10 @@ fn codegen(check: bool) -> anyhow::Result<()> {
     prost_build::Config::new()
         .bytes(["."])
         .enable_type_names()
+        // Support bundles, the console and `/diagnostics` hold these messages as JSON.
+        .type_attribute(".quorate.v1", SERDE)
+        .field_attribute(".quorate.v1.TrafficRequest.prefix", "#[serde(skip)]")
+        .field_attribute(".quorate.v1.SpaceRequest.prefix", "#[serde(skip)]")
         .out_dir(&out)
         .compile_fds(descriptors)?;
     nest(&out.join("etcdserverpb.rs"))?;

@@ -14,7 +14,7 @@ use prost_types::{FieldDescriptorProto, FileDescriptorSet};
 use crate::limits::MESSAGE_LEVELS;
 
 /// A field as it travels.
-pub(crate) struct Field<'a> {
+pub struct Field<'a> {
     pub tag: u32,
     pub wire_type: WireType,
     /// The value, if it has a length.
@@ -22,7 +22,7 @@ pub(crate) struct Field<'a> {
 }
 
 /// Takes the next field off the front of a message; nothing if it is malformed.
-pub(crate) fn take_field<'a>(message: &mut &'a [u8]) -> Option<Field<'a>> {
+pub fn take_field<'a>(message: &mut &'a [u8]) -> Option<Field<'a>> {
     let (tag, wire_type) = decode_key(message).ok()?;
     let mut bytes = None;
     match wire_type {

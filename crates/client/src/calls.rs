@@ -3,7 +3,8 @@
 use api::Status;
 use api::pb::etcdserverpb::*;
 use api::pb::health::{HealthCheckRequest, HealthCheckResponse};
-use api::pb::quorate::{BackupSnapshotRequest, BackupStatusRequest, BackupStatusResponse};
+use api::pb::quorate::*;
+use bytes::Bytes;
 
 use crate::{Client, Receiver, Repeat, Sender};
 
@@ -15,6 +16,18 @@ pub mod path {
     pub const LEASE_KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
     pub const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
     pub const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
+}
+
+/// The end of the range of all keys that begin so: a zero byte alone where there is no end.
+pub fn prefix_end(prefix: &[u8]) -> Bytes {
+    let mut end = prefix.to_vec();
+    while let Some(last) = end.pop() {
+        if last < 0xff {
+            end.push(last + 1);
+            return end.into();
+        }
+    }
+    Bytes::from_static(b"\0")
 }
 
 macro_rules! unary {
@@ -62,6 +75,9 @@ unary! {
 
     backup_status(BackupStatusRequest) -> BackupStatusResponse, "/quorate.v1.Backup/Status", Yes;
     backup_snapshot(BackupSnapshotRequest) -> BackupStatusResponse, "/quorate.v1.Backup/Snapshot", UnlessSent;
+    report(ReportRequest) -> ReportResponse, "/quorate.v1.Diagnostics/Report", Yes;
+    traffic(TrafficRequest) -> TrafficResponse, "/quorate.v1.Diagnostics/Traffic", Yes;
+    space(SpaceRequest) -> SpaceResponse, "/quorate.v1.Diagnostics/Space", Yes;
 
     auth_enable(AuthEnableRequest) -> AuthEnableResponse, "/etcdserverpb.Auth/AuthEnable", UnlessSent;
     auth_disable(AuthDisableRequest) -> AuthDisableResponse, "/etcdserverpb.Auth/AuthDisable", UnlessSent;

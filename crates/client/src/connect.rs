@@ -135,12 +135,33 @@ impl TlsConnector {
     /// # Errors
     /// Those of the handshake.
     pub async fn shake_hands(&self, endpoint: &Endpoint, io: Box<dyn Io>) -> io::Result<Box<dyn Io>> {
+        Ok(Box::new(self.handshake(endpoint, io).await?))
+    }
+
+    /// When the first certificate of the server's chain expires, in Unix time.
+    ///
+    /// # Errors
+    /// Those of the handshake.
+    pub async fn server_expiry(&self, endpoint: &Endpoint, io: Box<dyn Io>) -> io::Result<Option<i64>> {
+        let stream = self.handshake(endpoint, io).await?;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        Ok(chain
+            .iter()
+            .filter_map(|der| Some(x509::Certificate::read(der).ok()?.expiry()))
+            .min())
+    }
+
+    async fn handshake(
+        &self,
+        endpoint: &Endpoint,
+        io: Box<dyn Io>,
+    ) -> io::Result<tokio_rustls::client::TlsStream<Box<dyn Io>>> {
         use tokio_rustls::rustls::pki_types::ServerName;
         let name = match &self.server_name {
             Some(name) => name.clone(),
             None => ServerName::try_from(endpoint.server_name()).map_err(io::Error::other)?,
         };
-        Ok(Box::new(self.tls.connect(name, io).await?))
+        self.tls.connect(name, io).await
     }
 }
 

@@ -21,7 +21,7 @@ mod stream;
 pub mod tls;
 mod watch;
 
-pub use calls::path;
+pub use calls::{path, prefix_end};
 pub use channel::{Client, FailedTry, Observer, Options, Repeat};
 #[cfg(feature = "tls")]
 pub use connect::TlsConnector;

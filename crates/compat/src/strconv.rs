@@ -158,6 +158,32 @@ pub fn quote_bytes(bytes: &[u8]) -> String {
     out
 }
 
+/// As [`quote_bytes`], without the enclosing quotes.
+pub fn escape(bytes: &[u8]) -> String {
+    let quoted = quote_bytes(bytes);
+    quoted[1..quoted.len() - 1].to_owned()
+}
+
+/// The bytes that [`escape`] turned into this text. Text that is no valid escape, as users may type it, is taken literally.
+pub fn parse_escaped(text: &str) -> Vec<u8> {
+    let quoted = format!("\"{text}\"");
+    let parsed = unquote_prefix(quoted.as_bytes()).filter(|(_, rest)| rest.is_empty());
+    parsed.map_or_else(|| text.as_bytes().to_vec(), |(bytes, _)| bytes)
+}
+
+/// Text for a terminal: escapes only what is not printable, so that escaped text stays as it is.
+pub fn printable(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for c in text.chars() {
+        if c == '"' || c == '\\' {
+            out.push(c)
+        } else {
+            push_quoted(c, &mut out)
+        }
+    }
+    out
+}
+
 fn push_quoted(c: char, out: &mut String) {
     match c {
         '"' => out.push_str("\\\""),

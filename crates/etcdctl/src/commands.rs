@@ -1,6 +1,7 @@
 //! Every command and flag of `etcdctl`, as data: help, completion and parsing come from here.
 
 mod cluster;
+mod diagnose;
 mod keys;
 mod users;
 
@@ -129,6 +130,9 @@ pub static ROOT: Command<Run> = Command {
         DOWNGRADE,
         OPTIONS,
         BACKUP,
+        diagnose::DOCTOR,
+        diagnose::TOP,
+        diagnose::CONSOLE,
     ],
     ..Command::new("etcdctl", "Command-line client for an etcd cluster.")
 };

@@ -71,6 +71,18 @@ impl Dialler {
         }
     }
 
+    /// For commands that report unreachable endpoints themselves.
+    pub fn quiet(self) -> Dialler {
+        self.said.store(true, Ordering::Relaxed);
+        self
+    }
+
+    /// When the endpoint's certificate expires, in Unix time; `None` without TLS or a handshake.
+    pub async fn server_expiry(&self, endpoint: &Endpoint) -> Option<i64> {
+        let tls = self.tls.as_ref().filter(|_| endpoint.is_tls)?;
+        tls.server_expiry(endpoint, client::open(&endpoint.target).await.ok()?).await.ok()?
+    }
+
     fn say_that_it_takes_long(&self, endpoint: &Endpoint, why: &str) {
         if self.begun.elapsed() > SILENCE && io::stderr().is_terminal() && !self.said.swap(true, Ordering::Relaxed) {
             print::complain(&format!("{endpoint} can't be reached ({why}); still trying\n"));

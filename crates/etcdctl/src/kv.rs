@@ -7,6 +7,7 @@ use std::time::Duration;
 use api::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use api::pb::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse};
 use bytes::Bytes;
+pub use client::prefix_end;
 use compat::strconv::{parse_int, quote_bytes};
 
 use crate::exit::{ERROR, Exit, UNSUPPORTED};
@@ -29,18 +30,6 @@ impl Context {
         let no_text = || Exit::new(ERROR, format!("{} is not valid UTF-8", quote_bytes(argument.as_bytes())));
         argument.to_str().map(str::to_owned).ok_or_else(no_text)
     }
-}
-
-/// The end of the range of all keys that begin so: a zero byte alone where there is no end.
-pub fn prefix_end(prefix: &[u8]) -> Bytes {
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if last < 0xff {
-            end.push(last + 1);
-            return end.into();
-        }
-    }
-    Bytes::from_static(b"\0")
 }
 
 /// The range that one or two arguments mean under `--prefix` and `--from-key`.

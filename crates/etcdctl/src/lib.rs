@@ -14,6 +14,7 @@ mod cluster;
 mod commands;
 mod concurrency;
 mod crypto;
+mod diagnose;
 mod dial;
 mod endpoint;
 mod exit;

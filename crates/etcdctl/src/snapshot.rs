@@ -277,6 +277,14 @@ impl Part {
     }
 }
 
+/// Writes a private file, which is complete or absent.
+pub fn write_file(path: &Path, content: &[u8]) -> Result<(), Exit> {
+    let mut part = Part::create(path)?;
+    let written = part.file.as_mut().map_or(Ok(()), |file| file.write_all(content));
+    written.map_err(|error| failed(errno::at_path("write", &part.path, &error)))?;
+    part.finish()
+}
+
 /// Brings a file to the disk; a pipe has none.
 fn sync(file: &File) -> io::Result<()> {
     match file.sync_all() {

@@ -62,11 +62,22 @@ const MORE: &[&str] = &[
     "etcdctl backup",
     "etcdctl backup now",
     "etcdctl backup status",
+    "etcdctl console",
+    "etcdctl doctor",
     "etcdctl member replace",
     "etcdctl snapshot import",
     "etcdctl snapshot restore",
     "etcdctl snapshot status",
+    "etcdctl top",
 ];
+
+#[test]
+fn added_commands_take_no_abbreviation_away() {
+    for (word, path) in [("t", "etcdctl txn"), ("top", "etcdctl top")] {
+        assert_eq!(ROOT.call(&[word.into()]).ok().map(|call| call.path).as_deref(), Some(path));
+    }
+    assert!(ROOT.call(&["do".into(), "cancel".into()]).is_ok());
+}
 
 #[test]
 fn flags_are_the_contracts() {

@@ -130,6 +130,20 @@ pub static ETCDUTL: Command<Run> = Command {
                         "Verifies a snapshot file and prints its hash, revision, key count and size",
                     )
                 },
+                Command {
+                    arguments: Arguments::Exactly(1),
+                    flags: &[Flag::new(
+                        "prefix",
+                        Kind::Text,
+                        "",
+                        "Count only keys with this prefix; a Kubernetes resource is then split by namespace",
+                    )],
+                    run: Some(run_usage),
+                    ..Command::new(
+                        "usage <filename>",
+                        "Prints the live and history bytes of each prefix, largest first",
+                    )
+                },
             ],
             ..Command::new("snapshot <subcommand>", "Restores and inspects snapshot files")
         },
@@ -303,6 +317,15 @@ pub fn run_status(arguments: &[OsString], flags: &Values) -> Result<String, Fail
     let format = Format::parse(flags.text("write-out"))?;
     let status = status::status(&disk(), Path::new(file))?;
     Ok(print::status(&status, format))
+}
+
+fn run_usage(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
+    let format = Format::parse(flags.text("write-out"))?;
+    let keys = crate::keys::Keys::open(Path::new(&arguments[0]))?;
+    Ok(print::usage(
+        &keys.space(&compat::strconv::parse_escaped(flags.text("prefix"))),
+        format,
+    ))
 }
 
 fn wait_for_lock(database: &Path, flags: &Values) {

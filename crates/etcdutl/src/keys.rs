@@ -1,9 +1,10 @@
-//! The current keys of a snapshot file, for `etcdctl snapshot import`.
+//! The keys of a snapshot file, for `etcdctl snapshot import` and `etcdutl snapshot usage`.
 
 use std::path::Path;
 
 use api::pb::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, request_op, response_op};
 use api::pb::mvccpb::KeyValue;
+use api::pb::quorate::SpaceResponse;
 use backend::{Backend, Options};
 use mvcc::{Store, StoreOptions};
 use world::{DynDisk, OpenMode};
@@ -33,6 +34,11 @@ impl Keys {
         let (store, writer) = Store::open(backend, StoreOptions::default(), &mut |_, _| {}).map_err(failed)?;
         let _open = (writer, committer);
         Ok(Keys { store, _open })
+    }
+
+    /// The size of the data with this prefix, in the rows of `etcdctl top`.
+    pub fn space(&self, prefix: &[u8]) -> SpaceResponse {
+        self.store.space(prefix, compat::strconv::escape)
     }
 
     /// # Errors

@@ -1,7 +1,8 @@
 //! What is printed of an answer, in the format asked for.
 
+use api::pb::quorate::{SpaceResponse, SpaceRow};
 use compat::table::{self, Style};
-use compat::{fields, gojson};
+use compat::{fields, gojson, sizes};
 use mvcc::HashKv;
 
 use crate::Failure;
@@ -104,6 +105,41 @@ pub fn hashkv(hash: &HashKv, format: Format) -> String {
             fields::plain(out, "Compact revision", hash.compact_revision);
         },
     )
+}
+
+/// The output of `snapshot usage`.
+pub fn usage(space: &SpaceResponse, format: Format) -> String {
+    const HEADINGS: [&str; 4] = ["KEYS", "LIVE", "HISTORY", "PREFIX"];
+    let other = space.other.iter().filter(|other| other.live_bytes + other.history_bytes > 0);
+    let named = space
+        .rows
+        .iter()
+        .map(|row| (row, if row.name.is_empty() { "(no prefix)" } else { &row.name }));
+    let rows = named.chain(other.map(|other| (other, "(other)")));
+    let cells = |(row, name): (&SpaceRow, &str)| {
+        vec![
+            row.keys.to_string(),
+            sizes::text(row.live_bytes),
+            sizes::text(row.history_bytes),
+            name.to_owned(),
+        ]
+    };
+    let mut out = String::new();
+    match format {
+        Format::Json => out = gojson::encode(space) + "\n",
+        Format::Table => out = table::draw(&HEADINGS, &Vec::from_iter(rows.map(cells)), Style::from_env()),
+        Format::Simple => {
+            let lines = [HEADINGS.map(str::to_owned).to_vec()].into_iter().chain(rows.map(cells));
+            out.extend(lines.map(|row| format!("{:>10} {:>8} {:>8}  {}\n", row[0], row[1], row[2], row[3])));
+        }
+        Format::Fields => rows.for_each(|(row, name)| {
+            fields::plain(&mut out, "Prefix", format_args!("\"{name}\""));
+            fields::plain(&mut out, "Keys", row.keys);
+            fields::plain(&mut out, "Live bytes", row.live_bytes);
+            fields::plain(&mut out, "History bytes", row.history_bytes);
+        }),
+    }
+    out
 }
 
 /// A key for a terminal: as it is if that is unambiguous, otherwise quoted and escaped.

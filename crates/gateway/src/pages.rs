@@ -25,6 +25,13 @@ pub(super) fn version(http: &Http, request: &Request<()>) -> Response<Body> {
     answer::ok("application/json", Body::full(version_json(&http.pages.versions())))
 }
 
+pub(super) fn diagnostics(http: &Http, request: &Request<()>) -> Response<Body> {
+    answer::only_get(request).unwrap_or_else(|| match http.pages.diagnostics() {
+        Some(json) => answer::ok("application/json", chunked(json)),
+        None => answer::not_found(),
+    })
+}
+
 /// What `/version` says, to clients and to other members.
 pub fn version_json(versions: &Versions) -> String {
     format!(

@@ -132,6 +132,7 @@ async fn route(http: &Arc<Http>, doors: Doors, peer: &Peer, request: Request<Bod
     match path.as_str() {
         "/metrics" => pages::metrics(http, &request),
         "/health" => health::health(http, &request).await,
+        "/diagnostics" => pages::diagnostics(http, &request),
         "/version" if client => pages::version(http, &request),
         "/debug/vars" if client => pages::variables(http, &request),
         "/debug/requests" | "/debug/events" if client && http.options.trace_pages => pages::trace(&path),

@@ -114,6 +114,10 @@ pub trait Pages: Send + Sync + 'static {
     fn read(&self, serializable: bool) -> BoxFuture<Result<(), String>>;
     /// The value of `raft.status` in `/debug/vars`: a JSON object.
     fn raft_status(&self) -> String;
+    /// The JSON of `/diagnostics`, which anyone may read; `None` without a recorder.
+    fn diagnostics(&self) -> Option<Vec<u8>> {
+        None
+    }
     /// The command line, for `/debug/vars`. By default only the program's name: arguments may hold credentials.
     fn command_line(&self) -> Vec<String> {
         std::env::args().take(1).collect()

@@ -2,12 +2,14 @@
 
 mod sizing;
 pub mod threads;
+mod throttling;
 
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 pub use self::sizing::{lease_connections, memory_budget, memory_limit, processors, reserved_files, workers};
+pub use self::throttling::throttled_time;
 
 /// The minimum of [`reserved_files`]: for the WAL, the database and peers.
 pub const RESERVED_FILES: u64 = 150;

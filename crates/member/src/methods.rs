@@ -47,6 +47,9 @@ pub enum Method {
     Unlock,
     BackupStatus,
     BackupSnapshot,
+    Report,
+    Traffic,
+    Space,
 }
 
 /// Who sends how many messages.
@@ -130,6 +133,7 @@ const HEALTH: &str = "grpc.health.v1.Health";
 const ELECTION: &str = "v3electionpb.Election";
 const LOCK: &str = "v3lockpb.Lock";
 const BACKUP: &str = "quorate.v1.Backup";
+const DIAGNOSTICS: &str = "quorate.v1.Diagnostics";
 
 /// The list. A method's place in it is its number.
 pub const METHODS: &[Entry] = &[
@@ -188,6 +192,9 @@ pub const METHODS: &[Entry] = &[
     unary(LOCK, "Unlock", Method::Unlock),
     unary(BACKUP, "Status", Method::BackupStatus),
     unary(BACKUP, "Snapshot", Method::BackupSnapshot),
+    unary(DIAGNOSTICS, "Report", Method::Report),
+    unary(DIAGNOSTICS, "Traffic", Method::Traffic),
+    unary(DIAGNOSTICS, "Space", Method::Space),
 ];
 
 #[cfg(test)]

@@ -14,8 +14,10 @@ use world::fail;
 use crate::MvccError;
 use crate::hash::{HashKv, Hasher};
 use crate::index::{Compaction, KeepSet};
+use crate::kv::Kv;
 use crate::range::Cursors;
 use crate::store::{Core, Store};
+use crate::usage::Sizes;
 
 /// Keys of the index looked at under one hold of its lock: apply waits for no longer.
 const INDEX_SLICE_KEYS: usize = 500;
@@ -132,6 +134,10 @@ impl CompactJob {
             };
             if !keep.contains(at.revision) {
                 deletes.push(at);
+                // Startup has parsed every older record, and the writer has encoded the others.
+                if let Ok(kv) = Kv::parse(value) {
+                    self.core.usage.lock().add(kv.key, Sizes::of_compacted(kv.size()));
+                }
             }
             hasher.add(at, key, value);
             last = Some(at.revision);

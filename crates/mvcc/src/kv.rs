@@ -73,6 +73,11 @@ impl<'a> Kv<'a> {
         put_number(out, LEASE, self.lease);
     }
 
+    /// The length of the key plus the value, by which usage is counted.
+    pub(crate) fn size(&self) -> u32 {
+        u32::try_from(self.key.len() + self.value.len()).unwrap_or(u32::MAX)
+    }
+
     /// Length of the stored form.
     pub fn encoded_len(&self) -> usize {
         let bytes = [self.key, self.value].map(|b| if b.is_empty() { 0 } else { field_len(b.len()) });

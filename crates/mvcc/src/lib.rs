@@ -16,6 +16,7 @@
 //! | `work` | what is counted of it |
 //! | `compact` | deleting what nobody can see any more |
 //! | `restore` | start |
+//! | `usage` | the size of the data by prefix |
 //! | `watch` | events to those who wait for them |
 //! | `gosort` | the order in which Go leaves equal elements |
 
@@ -33,6 +34,7 @@ mod short;
 mod store;
 mod stream;
 mod txn;
+pub mod usage;
 pub mod watch;
 mod work;
 mod writer;

@@ -13,6 +13,7 @@ use crate::hash::Hashes;
 use crate::index::{KeyIndex, Stored};
 use crate::kv::Kv;
 use crate::store::{Core, NEVER};
+use crate::usage::Usage;
 
 /// The revision of a store that nothing was ever written to.
 const FIRST_REVISION: i64 = 1;
@@ -41,7 +42,8 @@ pub(crate) fn restore(backend: Backend, attach: &mut dyn FnMut(LeaseId, Bytes)) 
     let scheduled = compact_revision(&view, schema::SCHEDULED_COMPACT)?;
     let finished = compact_revision(&view, schema::FINISHED_COMPACT)?;
     let index = KeyIndex::new();
-    let newest = Entries::default().read_into(&backend, &view, &index, attach)?;
+    let mut usage = Usage::default();
+    let newest = Entries::default().read_into(&backend, &view, &index, &mut usage, attach)?;
 
     let previous = finished.unwrap_or(-1);
     let unfinished = scheduled.filter(|to| *to > previous).map(|to| Unfinished { to, previous });
@@ -57,6 +59,7 @@ pub(crate) fn restore(backend: Backend, attach: &mut dyn FnMut(LeaseId, Bytes)) 
         finished: AtomicI64::new(finished.unwrap_or(NEVER)),
         put_bytes: AtomicU64::new(0),
         hashes: Hashes::default(),
+        usage: usage.into(),
     };
     Ok(Restored {
         core: Arc::new(core),
@@ -94,6 +97,7 @@ impl<'v> Entries<'v> {
         backend: &Backend,
         view: &'v ReadView,
         index: &KeyIndex,
+        usage: &mut Usage,
         attach: &mut dyn FnMut(LeaseId, Bytes),
     ) -> Result<Option<i64>, MvccError> {
         let (mut batch, mut outcome) = (Vec::with_capacity(INDEX_BATCH), Ok(()));
@@ -102,18 +106,18 @@ impl<'v> Entries<'v> {
                 outcome = self.entry(key, value).map(|entry| batch.push(entry));
             }
             if batch.len() == INDEX_BATCH {
-                index.restore(&mut batch.drain(..));
+                index.restore_sized(batch.drain(..), |key, change| usage.add(key, change));
             }
         })?;
         outcome?;
-        index.restore(&mut batch.into_iter());
+        index.restore_sized(batch.into_iter(), |key, change| usage.add(key, change));
         for (key, lease) in self.leases {
             attach(LeaseId(lease), Bytes::copy_from_slice(key));
         }
         Ok(self.newest.map(|newest| newest.main))
     }
 
-    fn entry(&mut self, key: &'v [u8], value: &'v [u8]) -> Result<(&'v [u8], Revision, Stored), MvccError> {
+    fn entry(&mut self, key: &'v [u8], value: &'v [u8]) -> Result<(&'v [u8], Revision, Stored, u32), MvccError> {
         let at = RevisionKey::parse(key)
             .filter(|at| is_possible(at.revision) && self.newest.is_none_or(|newest| at.revision > newest))
             .ok_or_else(|| MvccError::NotARevision(key.to_vec()))?;
@@ -136,7 +140,7 @@ impl<'v> Entries<'v> {
                 leased: kv.lease != 0,
             }
         };
-        Ok((kv.key, at.revision, stored))
+        Ok((kv.key, at.revision, stored, kv.size()))
     }
 }
 

@@ -11,15 +11,18 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use api::pb::etcdserverpb::request_op::Request;
 use api::pb::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse};
+use api::pb::quorate::SpaceResponse;
 use api::{LeaseId, Revision};
 use arc_swap::ArcSwap;
 use backend::{Backend, Bucket, RevisionKey};
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::hash::Hashes;
 use crate::index::KeyIndex;
 use crate::range::{Cursors, Reader};
 use crate::stream::RangeStream;
+use crate::usage::Usage;
 use crate::watch::{History, HistoryError, WatchHub};
 use crate::{HashKv, MvccError, RangeAnswer, Writer, kv, restore, txn};
 
@@ -71,6 +74,7 @@ pub(crate) struct Core {
     /// Bytes of all keys and values put since the start.
     pub put_bytes: AtomicU64,
     pub hashes: Hashes,
+    pub usage: Mutex<Usage>,
 }
 
 impl Core {
@@ -168,6 +172,12 @@ impl Store {
     /// Keys that live at the newest revision.
     pub fn keys(&self) -> usize {
         self.inner.core.load().index.live_len()
+    }
+
+    /// The size of the data that starts with `filter`, by prefix. `escape` turns a prefix into a row's name.
+    pub fn space(&self, filter: &[u8], escape: fn(&[u8]) -> String) -> SpaceResponse {
+        let listing = self.inner.core.load().usage.lock().list(filter);
+        listing.report(escape)
     }
 
     /// Whether no key exists at this revision. False for a compacted revision.

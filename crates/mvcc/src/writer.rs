@@ -28,6 +28,7 @@ use crate::range::Reader;
 use crate::restore::{self, Restored};
 use crate::store::{Core, Store};
 use crate::txn::{self, Turns, header, response};
+use crate::usage::Sizes;
 use crate::watch::{Event, EventKind, Previous, TxnEvents};
 use crate::work::{Doing, Work};
 
@@ -318,8 +319,15 @@ impl Writer {
     /// Gives a new pair its revision and enters it everywhere.
     fn enter(&mut self, key: &[u8], value: &[u8], lease: LeaseId, leases: &mut dyn LeaseSink) {
         let revision = self.next_revision();
-        self.core.put_bytes.fetch_add((key.len() + value.len()) as u64, Ordering::Relaxed);
-        let entered = self.core.index.put(key, revision, lease != LeaseId(0));
+        let size = Kv {
+            key,
+            value,
+            ..Kv::default()
+        }
+        .size();
+        self.core.put_bytes.fetch_add(u64::from(size), Ordering::Relaxed);
+        let (entered, previous_size) = self.core.index.put_sized(key, revision, lease != LeaseId(0), size);
+        self.core.usage.lock().add(key, Sizes::of_record(size, false, previous_size));
         let stored = Kv {
             key,
             create_revision: entered.created,
@@ -388,10 +396,13 @@ impl Writer {
 
     fn tombstone(&mut self, key: &[u8]) -> Result<(), MvccError> {
         let revision = self.next_revision();
+        let tombstone = Kv { key, ..Kv::default() };
+        let change = Sizes::of_record(tombstone.size(), true, self.core.index.size(key));
+        self.core.usage.lock().add(key, change);
         // The caller has just seen it alive.
         let gone = self.core.index.tombstone(key, revision);
         assert!(gone.is_ok(), "deletes a key that does not exist");
-        let stored = Kv { key, ..Kv::default() }.encode();
+        let stored = tombstone.encode();
         let key = kv::key_of(&stored)?;
         self.batch.put_revision(RevisionKey::tombstone(revision), stored.clone());
         self.event(EventKind::Delete, key, stored, Previous::Lookup);

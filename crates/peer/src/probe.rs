@@ -49,6 +49,7 @@ pub(crate) async fn run(shared: Arc<Shared>, peer: MemberId, urls: Arc<Urls>) {
             Ok((status, _)) => Some(format!("unexpected http status {status}")),
             Err(error) => Some(error.to_string()),
         };
+        problem.iter().for_each(|problem| shared.metrics.probe_failed(peer, problem));
         // Told when it begins, not every time.
         if let Some(problem) = problem.as_ref().filter(|_| healthy) {
             let fields = [

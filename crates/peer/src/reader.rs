@@ -99,7 +99,9 @@ impl Reader {
             if let Err(error) = result {
                 self.urls.failed(&url);
                 if !matches!(error, DialError::Unsupported) {
-                    self.status.deactivate(self.kind.log_name(), "dial", &error.to_string());
+                    let reason = error.to_string();
+                    self.shared.metrics.dialled(self.peer, Some(&reason));
+                    self.status.deactivate(self.kind.log_name(), "dial", &reason);
                 }
             }
             sleep_until(next_dial).await;
@@ -156,6 +158,7 @@ impl Reader {
     }
 
     async fn stream(&self, body: Response) {
+        self.shared.metrics.dialled(self.peer, None);
         self.status.activate();
         let fields = [
             ("stream-reader-type", Value::from(self.kind.log_name())),

@@ -180,6 +180,9 @@ pub trait Metrics: Send + Sync + 'static {
     fn received_failure(&self, from: &str) {}
     /// `etcd_network_peer_round_trip_time_seconds{To}`.
     fn round_trip(&self, to: MemberId, time: Duration) {}
+    fn probe_failed(&self, to: MemberId, error: &str) {}
+    /// The result of an attempt to open a stream: no error if it succeeded.
+    fn dialled(&self, to: MemberId, error: Option<&str>) {}
     /// `etcd_network_active_peers{Local,Remote}` by one up or down; each down also counts in
     /// `etcd_network_disconnected_peers_total`.
     fn peer_active(&self, remote: MemberId, active: bool) {}

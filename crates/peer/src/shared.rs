@@ -68,7 +68,7 @@ impl Timing {
             link_heartbeat: silence / 3,
             post_answer: Duration::from_secs(30),
             snapshot_answer: Duration::from_secs(300),
-            probe: Duration::from_secs(4),
+            probe: Duration::from_secs(1),
         }
     }
 }

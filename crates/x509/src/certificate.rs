@@ -83,6 +83,11 @@ impl Certificate {
         })
     }
 
+    /// The end of its validity, in Unix time.
+    pub fn expiry(&self) -> i64 {
+        self.not_after
+    }
+
     /// The subject's common name; empty when there is none.
     pub fn common_name(&self) -> &str {
         &self.common_name

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod database;
+mod diagnostics;
 mod json;
 mod log;
 mod snapshot;
@@ -107,6 +108,11 @@ pub const ALL: &[Target] = &[
         name: "yaml",
         about: "configuration files",
         prepare: texts::yaml,
+    },
+    Target {
+        name: "doctor",
+        about: "support bundles and metrics pages",
+        prepare: diagnostics::bundles,
     },
 ];
 

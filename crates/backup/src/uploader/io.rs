@@ -175,6 +175,7 @@ pub struct Status {
     pub audited: Option<Duration>,
     /// The newest snapshot's time and revision.
     pub snapshot: Option<(Moment, i64)>,
+    pub oldest_snapshot: Option<(Moment, i64)>,
     pub snapshot_due_since: Option<Duration>,
     /// The WAL must keep the entries from this index on.
     pub needed_index: u64,

@@ -262,6 +262,7 @@ impl Uploader {
             Some(self.outage.as_ref().map_or(until, |outage| until.min(outage.since)))
         });
         let snapshot = tracked.and_then(|tracked| tracked.history.snapshots.last());
+        let oldest = tracked.and_then(|tracked| tracked.history.snapshots.first());
         Status {
             history: self.current,
             is_uploader: self.segments.is_active,
@@ -274,6 +275,7 @@ impl Uploader {
             complete_until,
             audited: tracked.map(|tracked| tracked.audited),
             snapshot: snapshot.map(|snapshot| (snapshot.taken, snapshot.revision)),
+            oldest_snapshot: oldest.map(|snapshot| (snapshot.taken, snapshot.revision)),
             snapshot_due_since: self.snapshots.due_since,
             needed_index: self.needed_index(),
             failures: self.failures,

@@ -67,7 +67,7 @@ fn next<R>(command: &'static Command<R>, word: &str, is_root: bool, whole: bool)
     let mut alike: Vec<Next<R>> = command
         .commands
         .iter()
-        .filter(|below| below.name().starts_with(word))
+        .filter(|below| !below.is_unabbreviated && below.name().starts_with(word))
         .map(Next::Command)
         .collect();
     if is_root && "help".starts_with(word) {

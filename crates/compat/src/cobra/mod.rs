@@ -40,6 +40,8 @@ pub struct Command<R: 'static> {
     pub hidden: bool,
     /// Of the root: commands can't be called by the beginnings of their names.
     pub whole_names: bool,
+    /// Is called only by its whole name, so that it makes no abbreviation of an older command ambiguous.
+    pub is_unabbreviated: bool,
     /// Flags of this command alone.
     pub flags: &'static [Flag],
     /// Flags of this command and of all below it.
@@ -92,6 +94,7 @@ impl<R: 'static> Command<R> {
             groups: &[],
             hidden: false,
             whole_names: false,
+            is_unabbreviated: false,
             flags: &[],
             persistent: &[],
             arguments: Arguments::Any,

@@ -37,7 +37,7 @@ fn collect(command: &Command<Run>, above: &str, usages: &mut BTreeSet<String>, f
 }
 
 /// What etcd does not have: commands, and flags of commands that it has.
-const OWN_COMMANDS: &[&str] = &["etcdutl backup", "etcdutl recover"];
+const OWN_COMMANDS: &[&str] = &["etcdutl backup", "etcdutl recover", "etcdutl snapshot usage"];
 const OWN_FLAGS: &[&str] = &["identity", "start-revision", "to-index", "to-revision", "to-time"];
 
 #[test]

@@ -82,6 +82,7 @@ impl WriteGate {
         Ok(Submission {
             origin,
             deadline: now + timeout.unwrap_or(Duration::MAX).min(self.request_timeout),
+            submitted: now,
             content: Content::Request(header, body, raw),
         })
     }

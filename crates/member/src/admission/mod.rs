@@ -48,6 +48,8 @@ pub struct Submission {
     pub origin: Origin,
     /// When the caller gives up, on the clock of [`crate::replicate::Replicator::set_time`].
     pub deadline: Duration,
+    /// When it began to wait, on the same clock.
+    pub submitted: Duration,
     pub content: Content,
 }
 

@@ -10,6 +10,7 @@ fn write(id: u64, identity: u64, connection: u64, len: usize) -> Submission {
     Submission {
         origin: Origin { identity, connection },
         deadline: Duration::MAX,
+        submitted: Duration::ZERO,
         content: Content::Request(header, Body::Put, vec![0; len].into()),
     }
 }

@@ -18,6 +18,11 @@ impl Replicator {
         self.now = now;
     }
 
+    /// The longest wait for admission among the writes admitted since the last call.
+    pub fn take_longest_wait(&mut self) -> Option<Duration> {
+        self.longest_wait.take()
+    }
+
     /// Replaces [`crate::limits::WRITE_BUDGET_BYTES`].
     pub fn set_write_budget(&mut self, bytes: u64) {
         self.write_budget = bytes;
@@ -85,6 +90,7 @@ impl Replicator {
                     connection: 0,
                 },
                 deadline: self.now + self.every.tick * self.every.request as u32,
+                submitted: self.now,
                 content: match fence {
                     0 => Content::Forwarded(proposal),
                     term => Content::Fenced(proposal, Term(term)),
@@ -118,6 +124,7 @@ impl Replicator {
     }
 
     fn admit(&mut self, write: Submission) -> Proposal {
+        self.longest_wait = self.longest_wait.max(Some(self.now.saturating_sub(write.submitted)));
         // An exempt write is queued only during a leadership transfer, and its apply would not release it.
         if !write.is_exempt() {
             self.backlog.window.admit(write.id(), write.cost(), self.now);

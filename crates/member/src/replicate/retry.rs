@@ -63,7 +63,7 @@ impl Attempts {
     }
 
     /// Takes every applied entry in order, as its ID and term. Returns the writes that can never commit.
-    fn applied(&mut self, entries: impl Iterator<Item = (ProposalId, u64)>) -> Vec<Submission> {
+    fn applied(&mut self, entries: impl Iterator<Item = (ProposalId, u64)>, now: Duration) -> Vec<Submission> {
         let before = self.applied_term;
         for (id, term) in entries {
             self.forget(id);
@@ -77,6 +77,7 @@ impl Attempts {
         lost.map(|(id, write)| Submission {
             origin: write.origin,
             deadline: write.deadline,
+            submitted: now,
             content: Content::Retry(Proposal {
                 id,
                 kind: EntryKind::Normal,
@@ -138,7 +139,7 @@ impl Replicator {
 
     /// Removes the entries up to this index from the backlog, and retries the writes that they prove to be lost.
     pub(super) fn settle_writes(&mut self, index: u64, effects: &mut Effects) {
-        let lost = self.attempts.applied(self.backlog.up_to(index));
+        let lost = self.attempts.applied(self.backlog.up_to(index), self.now);
         self.backlog.applied(index, self.now);
         if lost.is_empty() {
             return;

@@ -17,6 +17,8 @@ use std::ops::ControlFlow;
 use api::Revision;
 use parking_lot::RwLock;
 
+use crate::usage::Sizes;
+
 use recent::Recent;
 use tree::{Tree, Visit, Walk};
 use versions::Versions;
@@ -150,13 +152,23 @@ impl KeyIndex {
 
     /// Enters a put, with a lease or without. The revision must be above all that the key has seen.
     pub fn put(&self, key: &[u8], revision: Revision, leased: bool) -> Entered {
+        self.put_sized(key, revision, leased, 0).0
+    }
+
+    /// As [`KeyIndex::put`], with the length of the key plus its value. Also returns the previous length.
+    pub(crate) fn put_sized(&self, key: &[u8], revision: Revision, leased: bool, size: u32) -> (Entered, Option<u32>) {
         let mut state = self.state.write();
-        let entered = state.tree.put(key, revision, leased);
+        let (entered, previous_size) = state.tree.put(key, revision, leased, size);
         state.newest = state.newest.max(revision.main);
         if entered.previous.is_none() {
             state.recent.born(revision.main, key);
         }
-        entered
+        (entered, previous_size)
+    }
+
+    /// The length of the key plus its newest value, if the key exists.
+    pub(crate) fn size(&self, key: &[u8]) -> Option<u32> {
+        self.state.read().tree.get(key)?.live_size()
     }
 
     /// Enters a delete and gives the revision of the value deleted.
@@ -319,20 +331,33 @@ impl KeyIndex {
     /// Enters what a restart reads from the `key` bucket, in the order of the bucket, into an index that was empty.
     /// A tombstone of a key that is deleted already is ignored, as etcd does.
     pub fn restore(&self, entries: &mut dyn Iterator<Item = (&[u8], Revision, Stored)>) {
+        self.restore_sized(entries.map(|(key, revision, stored)| (key, revision, stored, 0)), |_, _| {});
+    }
+
+    /// As [`KeyIndex::restore`], with each record's size. `account` gets the change in usage that each record makes.
+    pub(crate) fn restore_sized<'k>(
+        &self,
+        entries: impl Iterator<Item = (&'k [u8], Revision, Stored, u32)>,
+        mut account: impl FnMut(&[u8], Sizes),
+    ) {
         let mut state = self.state.write();
-        for (key, revision, stored) in entries {
+        for (key, revision, stored, size) in entries {
             state.newest = state.newest.max(revision.main);
-            state.tree.change(key, &mut |versions| match (versions, stored) {
-                (Some(versions), Stored::Put { leased, .. }) => {
-                    versions.put(revision, leased);
-                    ((), None)
+            let previous = state.tree.change(key, &mut |versions| {
+                let Some(versions) = versions else {
+                    let mut versions = Versions::restored(revision, stored);
+                    versions.set_size(size);
+                    return (None, Some(versions));
+                };
+                let previous = versions.live_size();
+                versions.set_size(size);
+                match stored {
+                    Stored::Put { leased, .. } => _ = versions.put(revision, leased),
+                    Stored::Tombstone => _ = versions.tombstone(revision),
                 }
-                (Some(versions), Stored::Tombstone) => {
-                    let _ = versions.tombstone(revision);
-                    ((), None)
-                }
-                (None, stored) => ((), Some(Versions::restored(revision, stored))),
+                (previous, None)
             });
+            account(key, Sizes::of_record(size, matches!(stored, Stored::Tombstone), previous));
         }
         let newest = state.newest;
         state.recent.begin(newest);

@@ -107,17 +107,24 @@ impl Tree {
         }
     }
 
-    pub(super) fn put(&mut self, key: &[u8], revision: Revision, leased: bool) -> Entered {
+    /// Also returns the size that the key had.
+    pub(super) fn put(&mut self, key: &[u8], revision: Revision, leased: bool, size: u32) -> (Entered, Option<u32>) {
         self.change(key, &mut |versions| match versions {
-            Some(versions) => (versions.put(revision, leased), None),
-            None => (
-                Entered {
+            Some(versions) => {
+                let previous = versions.live_size();
+                versions.set_size(size);
+                ((versions.put(revision, leased), previous), None)
+            }
+            None => {
+                let mut versions = Versions::first(revision, leased);
+                versions.set_size(size);
+                let entered = Entered {
                     created: revision.main,
                     version: 1,
                     previous: None,
-                },
-                Some(Versions::first(revision, leased)),
-            ),
+                };
+                ((entered, None), Some(versions))
+            }
         })
     }
 

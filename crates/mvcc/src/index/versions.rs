@@ -1,7 +1,7 @@
 //! All that the index keeps about one key: its lives and their revisions.
 //!
 //! A life (etcd's "generation") begins with the put that creates the key and is closed by a tombstone. Most keys have
-//! one life with a few revisions between two compactions: those take 40 bytes and no allocation.
+//! one life with a few revisions between two compactions: those take 48 bytes and no allocation.
 
 use api::Revision;
 
@@ -79,9 +79,10 @@ pub(super) enum Versions {
         created_back: u32,
         newest: Packed,
         older: [Back; 2],
+        size: u32,
     },
     /// Anything; what is asked for most, the newest state, is at hand here too.
-    Many { head: Head, lives: Box<Lives> },
+    Many { head: Head, size: u32, lives: Box<Lives> },
 }
 
 /// The newest state of a key, as far as it fits.
@@ -103,6 +104,7 @@ impl Versions {
         created_back: 0,
         newest: Packed { high: 0, low: 0, sub: 0 },
         older: [Back { main: 0, sub: 0 }; 2],
+        size: 0,
     };
 
     /// A key's first put.
@@ -115,6 +117,7 @@ impl Versions {
             created_back: 0,
             newest,
             older: [Back::default(); 2],
+            size: 0,
         }
     }
 
@@ -133,6 +136,7 @@ impl Versions {
         let lives = Lives { lives: vec![life], closed };
         let mut versions = Versions::Many {
             head: lives.head(),
+            size: 0,
             lives: Box::new(lives),
         };
         versions.shrink();
@@ -144,6 +148,17 @@ impl Versions {
             Versions::Inline { closed, .. } => !closed,
             Versions::Many { head, .. } => !head.closed,
         }
+    }
+
+    /// The length of the key plus its value, if the key exists.
+    pub(super) fn live_size(&self) -> Option<u32> {
+        let (Versions::Inline { size, .. } | Versions::Many { size, .. }) = self;
+        self.live().then_some(*size)
+    }
+
+    pub(super) fn set_size(&mut self, new: u32) {
+        let (Versions::Inline { size, .. } | Versions::Many { size, .. }) = self;
+        *size = new;
     }
 
     pub(super) fn newest(&self) -> Revision {
@@ -163,6 +178,7 @@ impl Versions {
                 created_back,
                 newest,
                 older,
+                ..
             } => {
                 let main = newest.main();
                 let created = main - i64::from(*created_back);
@@ -173,7 +189,7 @@ impl Versions {
                 let (i, modified) = older.find(|(_, revision)| revision.main() <= at)?;
                 Some(modified.found(created, i64::from(*version) - 1 - i as i64))
             }
-            Versions::Many { head, lives } => {
+            Versions::Many { head, lives, .. } => {
                 let main = head.newest.main();
                 if main > at || (head.version == 0 && !head.closed) {
                     return lives.get(at);
@@ -338,6 +354,7 @@ impl Versions {
                 created_back,
                 newest,
                 older,
+                ..
             } => {
                 let mut revisions = vec![*newest];
                 revisions.extend(older[..usize::from(*count) - 1].iter().map(|back| back.from(*newest)));
@@ -369,14 +386,15 @@ impl Versions {
 
     /// Changes to the form without limits, and that form as told.
     fn widely<T>(&mut self, change: impl FnOnce(&mut Lives) -> T) -> T {
-        if let Versions::Inline { .. } = self {
+        if let Versions::Inline { size, .. } = *self {
             let lives = self.decoded();
             *self = Versions::Many {
                 head: lives.head(),
+                size,
                 lives: Box::new(lives),
             };
         }
-        let Versions::Many { head, lives } = self else {
+        let Versions::Many { head, lives, .. } = self else {
             unreachable!("widened above")
         };
         let result = change(lives);
@@ -388,7 +406,7 @@ impl Versions {
 
     /// Changes to the inline form if that can hold it.
     fn shrink(&mut self) {
-        let Versions::Many { lives, .. } = self else { return };
+        let Versions::Many { lives, size, .. } = self else { return };
         let ([life], closed) = (lives.lives.as_slice(), lives.closed) else {
             return;
         };
@@ -414,6 +432,7 @@ impl Versions {
             created_back,
             newest: *newest,
             older,
+            size: *size,
         };
     }
 }

@@ -176,6 +176,14 @@ impl Queue {
         events.sum()
     }
 
+    /// The watcher and first revision of the oldest waiting events.
+    pub fn oldest_events(&self) -> Option<(i64, i64)> {
+        self.state.lock().items.iter().find_map(|(item, _)| match item {
+            Item::Events(item) => Some((item.watch_id, item.list.first_revision())),
+            Item::Control(_) => None,
+        })
+    }
+
     pub fn len(&self) -> usize {
         self.state.lock().items.len()
     }

@@ -185,6 +185,23 @@ impl WatchStream {
         watched
     }
 
+    /// The key of the watcher that is furthest behind, and the number of revisions that it has yet to see.
+    pub fn lag(&self) -> Option<(Bytes, u64)> {
+        let state = self.hub.state.lock();
+        let ids = &state.streams.at(self.number).ids;
+        let queued = self
+            .queue
+            .oldest_events()
+            .and_then(|(id, revision)| Some((state.watchers.at(*ids.get(&id)?), revision)));
+        let behind = ids.values().map(|number| state.watchers.at(*number));
+        let behind = behind.filter(|watcher| matches!(watcher.place, Place::Behind(_)));
+        let (watcher, next) = behind
+            .map(|watcher| (watcher, watcher.next))
+            .chain(queued)
+            .min_by_key(|(_, next)| *next)?;
+        Some((watcher.target.key.clone(), u64::try_from(state.routed + 1 - next).ok()?))
+    }
+
     /// Ends a watcher that the client did not cancel, and says why. Events that are queued for it come out before that.
     pub fn revoke(&self, watch_id: i64, reason: &str) {
         self.end(watch_id, reason);

@@ -9,4 +9,5 @@ mod history;
 mod model;
 mod readers;
 mod units;
+mod usage;
 mod watch;

@@ -49,12 +49,8 @@ impl Caller {
     /// The account for fair queueing: the user, else the certificate's common name, else the IP address.
     pub(crate) fn origin(&self, user: &str) -> Origin {
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
-        let address = match self {
-            Caller::Gateway(metadata) => metadata.remote(),
-            _ => self.remote(),
-        };
         let identity = match (user, self.common_name().unwrap_or_default()) {
-            ("", "") => hasher.hash_one(address.map(|address| address.ip())),
+            ("", "") => hasher.hash_one(self.address().map(|address| address.ip())),
             ("", name) | (name, _) => hasher.hash_one(name),
         };
         Origin {
@@ -82,6 +78,14 @@ impl Caller {
 
     pub fn remote(&self) -> Option<SocketAddr> {
         self.peer().and_then(|peer| peer.address)
+    }
+
+    /// As [`Caller::remote`], also through the JSON gateway.
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        match self {
+            Caller::Gateway(metadata) => metadata.remote(),
+            _ => self.remote(),
+        }
     }
 
     /// The token, under etcd's own name or HTTP's.

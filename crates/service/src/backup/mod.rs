@@ -145,6 +145,7 @@ impl BackupControl for Handle {
     fn report(&self) -> BackupStatusResponse {
         let status = self.status.lock().clone();
         let (taken, snapshot_revision) = status.snapshot.unwrap_or_default();
+        let (oldest, oldest_snapshot_revision) = status.oldest_snapshot.unwrap_or_default();
         BackupStatusResponse {
             target: self.target.clone(),
             history: status.history.map(|name| name.to_string()).unwrap_or_default(),
@@ -154,6 +155,8 @@ impl BackupControl for Handle {
             snapshot_time_seconds: taken.seconds,
             snapshot_revision,
             error: status.error.unwrap_or_default(),
+            oldest_snapshot_time_seconds: oldest.seconds,
+            oldest_snapshot_revision,
         }
     }
 

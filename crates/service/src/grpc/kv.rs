@@ -12,6 +12,7 @@ use member::auth::{Asker, Auth};
 use member::propose::Body;
 use member::quota;
 use prost::encoding::{WireType, encode_key, encode_varint};
+use recorder::Counts;
 use telemetry::metrics::RequestType;
 
 use super::slow::Watched;
@@ -28,7 +29,7 @@ const WHOLE_BYTES: usize = 8 << 20;
 /// Larger ones are encoded in chunks of this size, as the client reads.
 const CHUNK_BYTES: usize = 1 << 20;
 /// A read that visits more keys runs on the export threads. Kubernetes' largest page has 10,000.
-const EXPORT_KEYS: u64 = 10_001;
+pub(super) const EXPORT_KEYS: u64 = 10_001;
 
 /// Answers a Range.
 pub fn range(node: &Arc<Node>, mut watched: Watched, caller: Caller, message: Bytes) -> Reply {
@@ -176,9 +177,15 @@ pub async fn range_stream(
     if let Some(tracer) = node.tracer() {
         tracer.note(&caller, Method::RangeStream, &message);
     }
-    let request: pb::RangeRequest = decode(message)?;
+    let request: pb::RangeRequest = decode(message.clone())?;
     mvcc::check::range(&request)?;
     mvcc::check::range_stream(&request)?;
+    let (traffic, account) = (&node.recorder().traffic, node.traffic_client(&caller));
+    let mut counts = Counts {
+        reads: 1,
+        request_bytes: message.len() as u64,
+        ..Counts::default()
+    };
     if !request.serializable {
         node.read_index().await?;
     }
@@ -198,10 +205,12 @@ pub async fn range_stream(
         };
         let chunk;
         (chunks, chunk) = node.pools().reads.run(client, next).await?;
-        match chunk {
-            Some(chunk) => answers.send(chunk.map_err(store_error)?).await?,
-            None => return Ok(()),
-        }
+        let Some(chunk) = chunk.transpose().map_err(store_error)? else {
+            return Ok(());
+        };
+        counts.response_bytes = chunk.len() as u64;
+        traffic.count(&request.key, &account, &std::mem::take(&mut counts));
+        answers.send(chunk).await?;
     }
 }
 

@@ -4,6 +4,7 @@
 
 mod auth;
 mod backup;
+mod diagnostics;
 mod downgrade;
 mod election;
 mod gateway;
@@ -172,6 +173,9 @@ fn dispatch(node: &Arc<Node>, entry: &'static Entry, caller: Caller, message: By
         Method::Auth(body) => later(watched, auth::propose(own(), caller, body, message)),
         Method::BackupStatus => later(watched, for_root(own(), caller, backup::status(own()))),
         Method::BackupSnapshot => later(watched, for_root(own(), caller, backup::snapshot(own()))),
+        Method::Report => later(watched, for_root(own(), caller, diagnostics::report(own()))),
+        Method::Traffic => later(watched, for_root(own(), caller, diagnostics::traffic(own(), message))),
+        Method::Space => later(watched, for_root(own(), caller, diagnostics::space(own(), message))),
         Method::HealthCheck => ready(watched, health::check(message)),
         Method::HealthList => ready(watched, health::list()),
         Method::Lock => later(watched, lock::lock(inner(caller), message)),
@@ -235,6 +239,7 @@ async fn serve_stream(
 fn serves_as_learner(method: Method, message: Option<&Bytes>) -> bool {
     match method {
         Method::Status | Method::Snapshot | Method::BackupStatus | Method::BackupSnapshot => true,
+        Method::Report | Method::Traffic | Method::Space => true,
         Method::HealthCheck | Method::HealthList | Method::HealthWatch => true,
         // What can't be read is refused by its handler.
         Method::Range => {

@@ -15,6 +15,7 @@ use http2::Encoded;
 use member::methods::{Entry, Method};
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
+use recorder::{Client, Exchange};
 use telemetry::log::{self, Level, field};
 use telemetry::metrics::RequestType;
 
@@ -32,6 +33,8 @@ pub(super) struct Watched {
     deadline: Option<Instant>,
     message: Bytes,
     remote: Option<SocketAddr>,
+    address: Option<SocketAddr>,
+    client: Client,
     traced: Option<Traced>,
     /// Of a read that is answered from here: etcd counts it as applied.
     read: Option<RequestType>,
@@ -59,6 +62,8 @@ impl Watched {
     pub(super) fn new(node: Arc<Node>, entry: &'static Entry, message: Bytes, caller: &Caller) -> Watched {
         Watched {
             remote: caller.remote(),
+            address: caller.address(),
+            client: node.traffic_client(caller),
             deadline: caller.deadline(),
             traced: node.tracer().and_then(|tracer| tracer.begin(caller)),
             node,
@@ -97,11 +102,28 @@ impl Watched {
                 self.tell_slow_read(took, answer);
             }
         }
-        let slow = took > self.node.limits().warning_unary;
+        self.record(took, answer.as_ref().ok());
+        // A traffic sample takes as long as its caller wishes.
+        let slow = took > self.node.limits().warning_unary && self.entry.method != Method::Traffic;
         let debug = log::is_on(Level::Debug);
         if slow || debug {
             self.tell_stats(took, answer, if debug { Level::Debug } else { Level::Warn });
         }
+    }
+
+    fn record(&self, took: Duration, answer: Option<&Encoded>) {
+        let method = self.entry.method;
+        if !matches!(method, Method::Range | Method::Put | Method::DeleteRange | Method::Txn) {
+            return;
+        }
+        let has_failed = |answer: &Encoded| answer.is_made() && number(answer.clone(), SUCCEEDED) == 0;
+        let exchange = Exchange {
+            method,
+            request: &self.message,
+            response_bytes: answer.map_or(0, |answer| answer.len() as u64),
+            compare_failed: method == Method::Txn && answer.is_some_and(has_failed),
+        };
+        super::diagnostics::record(&self.node, &exchange, &self.client, self.address, took);
     }
 
     #[cold]

@@ -8,6 +8,7 @@ use api::{Code, Error, Status};
 use host::failpoint;
 use http2::Encoded;
 use mvcc::watch::{HistoryError, Polled, WatchAnswer, WatchStream, progress_interval};
+use recorder::{Client, Counts, event_key};
 use telemetry::metrics::Metrics;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
@@ -38,13 +39,14 @@ pub async fn serve(node: Arc<Node>, caller: Caller, mut requests: Requests, answ
     let mut progress = tokio::time::interval_at(tokio::time::Instant::now() + interval, interval);
     progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut outlet = Outlet::new(&node, &caller, &stream, &answers);
-    let (mut half_closed, mut asked) = (false, false);
+    let (mut half_closed, mut asked, mut lagging) = (false, false, None);
     loop {
         // Who asks for the past may have more to ask for: it is read once for all.
         if !(std::mem::take(&mut asked) && stream.is_behind()) {
             outlet.send().await?;
         }
         let stuck = outlet.has_more() && !answers.is_ready();
+        lagging = (stuck || stream.is_behind()).then(|| lagging.unwrap_or_else(|| node.mark_lagging(&stream, &caller)));
         let kept_until =
             stuck.then(|| *outlet.kept_until.get_or_insert_with(|| tokio::time::Instant::now() + PATIENCE));
         tokio::select! {
@@ -99,6 +101,7 @@ struct Outlet<'s> {
     stream: &'s Arc<WatchStream>,
     answers: &'s Answers,
     rights: Rights<'s>,
+    client: Client,
     /// The hub may have some.
     more: bool,
     /// Taken from it, the next one last, and the header for them.
@@ -116,6 +119,7 @@ impl<'s> Outlet<'s> {
             stream,
             answers,
             rights: Rights::new(node, caller),
+            client: Client::default(),
             more: false,
             taken: Vec::new(),
             header: ResponseHeader::default(),
@@ -143,8 +147,28 @@ impl<'s> Outlet<'s> {
             failpoint("beforeSendWatchResponse").await;
             self.answers.send(encode(&answer, &self.header)).await?;
             sent(self.node.metrics(), &answer, begun);
+            self.count(&answer);
         }
         Ok(())
+    }
+
+    fn count(&mut self, answer: &WatchAnswer) {
+        let traffic = &self.node.recorder().traffic;
+        if !traffic.is_sampling() {
+            return;
+        }
+        // A JWT is too expensive to verify for every response.
+        if self.client.user.is_none() {
+            self.client = self.node.traffic_client(self.caller);
+        }
+        for event in answer.events.iter() {
+            let counts = Counts {
+                watch_events: 1,
+                watch_bytes: event.len() as u64,
+                ..Counts::default()
+            };
+            traffic.count_for_samples(event_key(event), &self.client, &counts);
+        }
     }
 
     /// Whether there is something to send.

@@ -44,6 +44,17 @@ impl Node {
         })
     }
 
+    /// A name for accounting, not for authorization: the token's user, else the certificate's common name, else empty.
+    pub(crate) fn user_name(&self, caller: &Caller) -> String {
+        let token = caller.token().and_then(|token| std::str::from_utf8(token).ok());
+        let user = token.and_then(|token| match &*self.proofs.tokens {
+            Tokens::Simple => self.auth().user_of_token(token, self.now()),
+            Tokens::Jwt(jwt) => jwt.verify(token, unix_seconds()).map(|asker| asker.username),
+            Tokens::None => None,
+        });
+        user.unwrap_or_else(|| caller.common_name().unwrap_or_default().to_owned())
+    }
+
     /// A token names the entry behind which it is known. This member may not have come to it yet.
     async fn simple_token(&self, token: &str) -> Option<Asker> {
         let (letters, index) = token.split_once('.')?;

@@ -5,6 +5,7 @@
 
 mod callers;
 mod committer;
+mod diagnostics;
 mod leadership;
 mod learners;
 mod leases;
@@ -28,6 +29,7 @@ use member::limits::{MAX_UNAPPLIED, MAX_UNAPPLIED_URGENT};
 use member::propose::{RequestIds, Waiters};
 use parking_lot::RwLock;
 use prost::Message;
+use recorder::Recorder;
 use telemetry::metrics::{Counter, Metrics};
 use tokio::sync::{Notify, watch};
 use world::Clock;
@@ -39,6 +41,7 @@ use crate::queues::{Combiner, LogCommand, Pools, Queues, RaftCommand};
 use crate::tracing::Tracer;
 
 use committer::Committer;
+use diagnostics::Diagnostics;
 use leadership::Leadership;
 pub(crate) use leadership::watch_for_loss;
 use learners::LearnerLimit;
@@ -107,6 +110,8 @@ pub struct Node {
     limits: Limits,
     clock: OsClock,
     metrics: Arc<Metrics>,
+    recorder: Recorder,
+    diagnostics: Diagnostics,
     proofs: Proofs,
     peers: Peers,
     /// It refers back to this node, so it is detached at shutdown.
@@ -155,6 +160,8 @@ getters! {
     pub metrics: Arc<Metrics> = metrics;
     pub peers: Peers = peers;
     pub(crate) state: Handles = state;
+    pub(crate) recorder: Recorder = recorder;
+    pub(crate) diagnostics: Diagnostics = diagnostics;
     pub(crate) pools: Pools = pools;
     pub(crate) leadership: Leadership = leadership;
     pub(crate) committer: Committer = committer;
@@ -172,11 +179,14 @@ impl Node {
         peers: Peers,
         queues: &Queues,
     ) -> Node {
+        let metrics = Metrics::new(config.metrics == "extensive");
         Node {
             state,
             limits: Limits::of(config),
+            recorder: Recorder::new(&metrics, clock.now()),
+            diagnostics: Diagnostics::new(config),
             clock,
-            metrics: Metrics::new(config.metrics == "extensive"),
+            metrics,
             proofs,
             peers,
             transport: RwLock::default(),

@@ -113,6 +113,7 @@ impl Node {
         self.raft.execute_batched(command);
         loop {
             if let Ok(answer) = tokio::time::timeout(write.next_check(now), &mut receiver).await {
+                self.recorder.stages.take_over(id, || self.now());
                 return answer.unwrap_or_else(|_| Err(Error::Stopped.into()));
             }
             now = self.now();

@@ -26,6 +26,12 @@ impl Pages for MemberPages {
         config::shown_arguments(config::arguments().into_iter())
     }
 
+    fn diagnostics(&self) -> Option<Vec<u8>> {
+        let mut report = self.node.report();
+        recorder::redact(&mut report);
+        Some(serde_json::to_vec(&report).expect("a report has only strings and integers"))
+    }
+
     fn versions(&self) -> Versions {
         let storage = storage_version(&self.node);
         Versions {

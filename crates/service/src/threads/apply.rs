@@ -63,6 +63,8 @@ pub(super) struct Outputs {
     pub watch: Sender<()>,
     pub ready: watch::Sender<bool>,
     pub wakeups: Wakeups,
+    /// A caller of the current batch was answered. The first one is timed.
+    pub has_answered: bool,
     /// Disconnects when the applier has stopped.
     pub _running: Sender<()>,
 }
@@ -143,10 +145,14 @@ impl Outputs {
             ApplyEffect::Replicate(input) => node.raft().execute(RaftCommand::Input(input)),
             ApplyEffect::Answer(answer) => {
                 if let Some(waiter) = node.take_proposer(answer.id) {
+                    if !std::mem::replace(&mut self.has_answered, true) {
+                        node.recorder().stages.hand_off(answer.id, node.now());
+                    }
                     self.wakeups.answer(waiter, answer.result);
                 }
             }
             ApplyEffect::Notify => {
+                self.has_answered = false;
                 self.wakeups.flush();
                 let hub = node.store().watch_hub();
                 if hub.is_wide() {

@@ -146,7 +146,7 @@ impl CommitThread {
         }
         let mut times = CommitTimes::begin();
         let commit = || self.committer.commit_telling(&mut |stage| times.at(Some(stage)));
-        if let Err(error) = self.node.committer().monitor(self.node.backend().pending_bytes(), commit) {
+        if let Err(error) = self.node.write_database(self.node.backend().pending_bytes(), commit) {
             fatal("failed to commit the database", &error);
         }
         times.end(self.node.metrics(), &self.database);
@@ -166,7 +166,7 @@ impl CommitThread {
         self.commit();
         let mut pause = Duration::from_millis(5);
         loop {
-            match self.node.committer().monitor(0, || self.committer.reclaim(RECLAIM_PAGES)) {
+            match self.node.write_database(0, || self.committer.reclaim(RECLAIM_PAGES)) {
                 // Most readers are gone in a moment, and whoever defragments wants the space now.
                 Ok(step) if step.held && begun.elapsed() < READERS_PATIENCE => {
                     std::thread::sleep(pause);
@@ -207,7 +207,7 @@ impl CommitThread {
         self.commit();
         let mut times = SnapshotTimes::begin(self.node.metrics(), &self.settings.snap_dir);
         let write = || snapshot.write_file(&self.settings.disk, &self.settings.snap_dir, &mut |done| times.done(done));
-        if let Err(error) = self.node.committer().monitor(0, write) {
+        if let Err(error) = self.node.write_database(0, write) {
             fatal("failed to save a snapshot", &error);
         }
         log::info("saved snapshot to disk", &[field("snapshot-index", snapshot.index().0)]);

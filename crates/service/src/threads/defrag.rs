@@ -23,7 +23,7 @@ impl CommitThread {
                     self.commit();
                     defrag.measured(self.node.backend().size(), self.committer.free_bytes())
                 }
-                Step::Reclaim => match self.node.committer().monitor(0, || self.committer.reclaim(STEP_PAGES)) {
+                Step::Reclaim => match self.node.write_database(0, || self.committer.reclaim(STEP_PAGES)) {
                     Ok(result) => defrag.reclaimed(self.node.now(), &result),
                     Err(error) => fatal("failed to defragment the database", &error),
                 },

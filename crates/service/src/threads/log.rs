@@ -13,6 +13,7 @@ use bytes::Bytes;
 use crossbeam_channel::Sender;
 use member::replicate::{Input, LogAck, LogBatch};
 use member::snapshot::Incoming;
+use recorder::Stage;
 use world::DynDisk;
 
 use super::apply::apply_at_once;
@@ -56,6 +57,7 @@ impl Machine for LogMachine {
             return commands.clear();
         };
         let mut closed = None;
+        self.node.recorder().stages.set_oldest(Stage::Fsync, Some(self.node.now()));
         for command in commands.drain(..) {
             match command {
                 LogCommand::Append(mut batch) => {
@@ -85,6 +87,7 @@ impl Machine for LogMachine {
             world::fail::point("raftAfterSave");
             self.report(ack);
         }
+        self.node.recorder().stages.set_oldest(Stage::Fsync, None);
         if let Some(job) = wal.segment_to_prepare() {
             let _ = self.chores.send(Chore::PrepareSegment(job));
         }
@@ -179,7 +182,9 @@ impl LogMachine {
         }
         let took = begun.elapsed();
         self.node.metrics().disk_wal_fsync_duration_seconds.observe_duration(took);
-        look_at_sync(std::mem::take(&mut self.writing) + took, None);
+        let took = std::mem::take(&mut self.writing) + took;
+        self.node.recorder().stages.observe(Stage::Fsync, took);
+        look_at_sync(took, None);
     }
 }
 

@@ -12,6 +12,7 @@ mod defrag;
 mod heartbeats;
 mod log;
 mod raft;
+mod record;
 mod times;
 mod wal_read;
 
@@ -89,6 +90,7 @@ pub struct Threads {
     applier_running: Receiver<()>,
     ready: tokio::sync::watch::Receiver<bool>,
     clean_stop: CleanStop,
+    _recording: Sender<()>,
 }
 
 /// Ends the process: what was to be made durable may not be.
@@ -131,6 +133,7 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
         effects: Effects::new(),
         wakeups: Wakeups::default(),
         heartbeats: Heartbeats::new(settings.tick),
+        pipeline: recorder::Pipeline::default(),
         leader: MemberId(0),
     };
     let ticks = Tick {
@@ -161,6 +164,7 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
             watch: spawn_watch(node.store().watch_hub().clone()),
             ready: ready_sender,
             wakeups: Wakeups::default(),
+            has_answered: false,
             _running,
         },
     };
@@ -184,6 +188,7 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
     let clean_stop = CleanStop::new(&settings.disk, &settings.snap_dir, &settings.wal_dir);
     spawn("chores", move || chores(&chore_receiver, &queues.log, &settings));
     Threads {
+        _recording: record::start(node.clone()),
         node,
         compactions,
         applier_running,

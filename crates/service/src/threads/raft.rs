@@ -4,6 +4,7 @@
 //! in order, before the next step.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::{MemberId, Term};
 use crossbeam_channel::Sender;
@@ -11,6 +12,7 @@ use member::admission::Submission;
 use member::driver;
 use member::limits::READ_RETRY;
 use member::replicate::{Effect, Effects, Election, Input, Proposal, ProposalId, Replicator, WalRead};
+use recorder::{Pipeline, Stage};
 use telemetry::log::{self, field};
 
 use super::chores::Chore;
@@ -30,6 +32,7 @@ pub(crate) struct RaftMachine {
     pub(super) effects: Effects,
     pub(super) wakeups: Wakeups,
     pub(super) heartbeats: Heartbeats,
+    pub(super) pipeline: Pipeline,
     /// As its changes were told.
     pub(super) leader: MemberId,
 }
@@ -39,7 +42,8 @@ impl Machine for RaftMachine {
 
     /// Proposals that follow each other become one batch.
     fn take(&mut self, commands: &mut Vec<RaftCommand>) {
-        self.replicator.set_time(self.node.now());
+        let now = self.node.now();
+        self.replicator.set_time(now);
         let (mut proposals, mut writes) = (Vec::new(), Vec::new());
         for command in commands.drain(..) {
             let input = match command {
@@ -58,11 +62,17 @@ impl Machine for RaftMachine {
                     continue;
                 }
             };
+            if let Input::Applied(index, _) = input {
+                self.pipeline.applied(index.0, now, &self.node.recorder().stages);
+            }
             self.step_batches(&mut proposals, &mut writes);
             self.replicator.step(input, &mut self.effects);
         }
         self.step_batches(&mut proposals, &mut writes);
-        self.carry_out();
+        if let Some(wait) = self.replicator.take_longest_wait() {
+            self.node.recorder().stages.observe(Stage::Queue, wait);
+        }
+        self.carry_out(now);
     }
 }
 
@@ -76,7 +86,7 @@ impl RaftMachine {
         }
     }
 
-    fn carry_out(&mut self) {
+    fn carry_out(&mut self, now: Duration) {
         let leads = self.node.leads();
         if leads && !self.effects.is_empty() {
             // Before the messages of this step leave, and before its entries are written beside them.
@@ -87,11 +97,29 @@ impl RaftMachine {
             if matches!(effect, Effect::InstallSnapshot(_)) {
                 world::fail::point("raftAfterApplySnap");
             }
+            self.time(&effect, now);
             let (effect, command) = driver::route(effect, self.node.progress());
             effect.into_iter().for_each(|effect| self.carry_out_one(effect, leads));
             command.into_iter().for_each(|command| self.node.apply().send(command));
         }
         self.effects = effects;
+    }
+
+    fn time(&mut self, effect: &Effect, now: Duration) {
+        let stages = &self.node.recorder().stages;
+        match effect {
+            Effect::Append(batch) => {
+                if let (Some(first), Some(last)) = (batch.entries.first(), batch.entries.last()) {
+                    self.pipeline.appended(first.index(), last.index(), now, stages);
+                }
+            }
+            Effect::Apply(entries) => {
+                if let Some(last) = entries.last() {
+                    self.pipeline.committed(last.index.0, now, stages);
+                }
+            }
+            _ => {}
+        }
     }
 
     fn carry_out_one(&mut self, effect: Effect, leads: bool) {
@@ -152,6 +180,7 @@ impl RaftMachine {
 
 fn report_election(node: &Node, election: Election) {
     let (metrics, cause) = (node.metrics(), election.cause.name());
+    node.recorder().cluster.elected(node.now(), &election);
     metrics.elections_total.with(&[cause]).inc();
     let mut fields = vec![
         field("local-member-id", node.member_id().to_string()),

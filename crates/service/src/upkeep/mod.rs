@@ -1,6 +1,7 @@
 //! What a member does by itself at its times, most of it where it leads. What it proposes goes through the log like a
 //! client's request.
 
+mod certificates;
 mod compactor;
 pub mod corruption;
 pub(crate) mod files;
@@ -25,6 +26,7 @@ pub fn start(node: &Arc<Node>, prepared: &Prepared) {
     if config.auto_compact_on_nospace {
         tokio::spawn(nospace::recover(node.clone(), config.auto_defrag));
     }
+    tokio::spawn(certificates::monitor(node.clone(), certificates::files(config)));
     tokio::spawn(files::warn_of_open_files());
     tokio::spawn(versions::monitor(node.clone()));
     tokio::spawn(versions::end_downgrades(node.clone(), config.downgrade_check_time.to_std()));

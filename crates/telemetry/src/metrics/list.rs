@@ -211,9 +211,11 @@ list! {
     backup_snapshot_overdue_seconds: gauge(&["target"]) = "quorate_backup_snapshot_overdue_seconds", "The number of seconds by which the next backup snapshot is overdue; 0 if it is not.";
     backup_snapshot_time_seconds: gauge(&["target"]) = "quorate_backup_snapshot_time_seconds", "The Unix time of the newest snapshot in the backup.";
     backup_written_bytes_total: counter(&["target"]) = "quorate_backup_written_bytes_total", "The total number of bytes of backup segments that this member uploaded.";
+    certificate_expiry_time_seconds: gauge(&["flag"]) = "quorate_certificate_expiry_time_seconds", "The Unix time at which the certificate file of a flag expires: the first certificate of a chain to do so, or the last of a CA bundle.";
     election_duration_seconds: histogram(&["cause"], &FROM_1MS) = "quorate_election_duration_seconds", "The time from the cause of an election until this member knew the new leader.";
     elections_total: counter(&["cause"]) = "quorate_elections_total", "The total number of elections whose winner this member learned of.";
     log_dropped_lines_total: counter = "quorate_log_dropped_lines_total", "The total number of log lines lost because an output was blocked or failed.";
+    stage_duration_seconds: histogram(&["stage"], &FROM_100US) = "quorate_stage_duration_seconds", "The time that a batch spends in each stage: queue, fsync, quorum, apply, send and commit. The stage scheduling is how late a sleeping thread wakes.";
     write_queue_bytes: gauge = "quorate_write_queue_bytes", "Bytes of writes that wait for admission to the Raft log.";
     write_retries_total: counter = "quorate_write_retries_total", "The total number of writes proposed again after a leader change, because their earlier attempt could never commit.";
     write_window_bytes: gauge = "quorate_write_window_bytes", "Bytes of writes that the measured drain rate allows between admission and apply.";

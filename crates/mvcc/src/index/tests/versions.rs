@@ -7,7 +7,7 @@ use super::super::{Entered, NoSuchKey};
 
 #[test]
 fn the_usual_key_takes_forty_bytes() {
-    assert_eq!(size_of::<Versions>(), 40);
+    assert_eq!(size_of::<Versions>(), 48);
 }
 
 fn rev(main: i64) -> Revision {

@@ -71,6 +71,15 @@ impl peer::Metrics for Numbers {
 
     fn round_trip(&self, to: MemberId, time: Duration) {
         self.peer(to).round_trip.observe_duration(time);
+        self.node.recorder().cluster.probed(to, Ok(time));
+    }
+
+    fn probe_failed(&self, to: MemberId, error: &str) {
+        self.node.recorder().cluster.probed(to, Err(error));
+    }
+
+    fn dialled(&self, to: MemberId, error: Option<&str>) {
+        self.node.recorder().cluster.dialled(to, error);
     }
 
     fn peer_active(&self, remote: MemberId, active: bool) {

@@ -21,6 +21,7 @@ fn request(id: u64, body: Body) -> Input {
     Input::Submit(vec![Submission {
         origin: Origin::default(),
         deadline: Duration::from_secs(60),
+        submitted: Duration::ZERO,
         content: Content::Request(header, body, Bytes::new()),
     }])
 }

@@ -16,6 +16,7 @@ fn request(id: u64, body: Body, raw: Vec<u8>) -> Submission {
     Submission {
         origin: Origin::default(),
         deadline: Duration::from_secs(id),
+        submitted: Duration::ZERO,
         content: Content::Request(header, body, raw.into()),
     }
 }

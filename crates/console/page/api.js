@@ -1,0 +1,95 @@
+// The console's JSON. `src/routes.rs` produces it, and `proto/quorate.proto` explains the fields of a report.
+
+/**
+ * @typedef {"healthy" | "warning" | "critical"} Severity
+ * @typedef {{id: string, severity: Severity, member: string, evidence: string, advice: string}} Finding
+ * @typedef {{name: string, id: string, role: string, state: string, version: string, lag: number | null,
+ *   roundTripMs: number | null, databaseBytes: number | null, quotaBytes: number | null}} Member
+ * @typedef {{severity: Severity, summary: string, members: Member[], findings: Finding[], unchecked: string[]}} Diagnosis
+ * @typedef {{stage: string, count: number, p50Us: number, p99Us: number, maxUs: number}} StageTime
+ * @typedef {{ageMs: number, durationMs: number, stages: StageTime[], reads: number, writes: number,
+ *   prefixes: {name: string, requests: number}[]}} Interval
+ * @typedef {{ageMs: number, term: number, leader: string, previousLeader: string, cause: string, durationMs: number}} Election
+ * @typedef {{ageMs: number, method: string, key: string, address: string, durationUs: number, responseBytes: number}} SlowRequest
+ * @typedef {{target: string, history: string, isUploader: boolean, restorableRevision: number, behindSeconds: number, error: string,
+ *   snapshotTimeSeconds: number, snapshotRevision: number, oldestSnapshotTimeSeconds: number, oldestSnapshotRevision: number}} Backup
+ * @typedef {{id: string, intervals: Interval[], elections: Election[], slowest: SlowRequest[], backup: Backup | null}} Report
+ * @typedef {{diagnosis: Diagnosis, reports: Report[], isRedacted: boolean, isQuick: boolean, time: number}} Cluster
+ * @typedef {{name: string, keys: number, liveBytes: number, historyBytes: number}} SpaceRow
+ * @typedef {{rows: SpaceRow[], other: SpaceRow}} Space
+ * @typedef {{key: string, revision: string, version: number, lease: string}} Key
+ * @typedef {{keys: Key[], remaining: number, next: string | null}} KeyPage
+ * @typedef {{versions: (Key & {readableAt: string})[], end: "created" | "compacted" | "absent" | "more", next: string}} History
+ * @typedef {{text: string, bytes: number, isText: boolean, isTruncated: boolean}} Value
+ * @typedef {{cluster: Omit<Cluster, "time">, space: Space, keys: KeyPage, history: History, value: Value}} Routes
+ */
+
+export class Failure extends Error {
+  /**
+   * @param {number} status The HTTP status; 0 if etcdctl did not respond.
+   * @param {string} message
+   */
+  constructor(status, message) {
+    super(message);
+    this.status = status;
+  }
+}
+
+/**
+ * @template {keyof Routes} R
+ * @param {R} route
+ * @param {Record<string, string>} parameters
+ * @returns {Promise<Routes[R]>}
+ */
+export async function get(route, parameters = {}) {
+  const response = await fetch(`api/${route}?${new URLSearchParams(parameters)}`).catch(() => {
+    throw new Failure(0, "etcdctl console does not respond. If it was stopped, start it again and open its new URL.");
+  });
+  if (!response.ok) throw new Failure(response.status, await response.text());
+  return response.json();
+}
+
+/** @type {(cluster: Cluster, id: string) => string} */
+export const nameOf = (cluster, id) => cluster.diagnosis.members.find((member) => member.id === id)?.name ?? id;
+
+/**
+ * A member's interval at an age. The open interval counts once it is long enough to give a rate.
+ * @param {Report} report
+ * @param {number} ageMs
+ */
+export function intervalAt(report, ageMs) {
+  const usable = report.intervals.filter((interval, n, all) => interval.durationMs >= 2000 || n < all.length - 1 || n === 0);
+  const found = usable.find((interval) => interval.ageMs <= ageMs) ?? usable.at(-1);
+  return found && ageMs <= found.ageMs + found.durationMs ? found : undefined;
+}
+
+/**
+ * The sum of the members' rates per second at an age, or null if none has a record of it.
+ * @param {Cluster} cluster
+ * @param {number} ageMs
+ * @param {(interval: Interval) => number} count
+ */
+export function rateAt(cluster, ageMs, count) {
+  const intervals = cluster.reports.flatMap((report) => intervalAt(report, ageMs) ?? []);
+  return intervals.length ? intervals.reduce((sum, interval) => sum + (count(interval) * 1000) / Math.max(interval.durationMs, 1), 0) : null;
+}
+
+/**
+ * How far back the records reach, up to a limit.
+ * @param {Cluster} cluster
+ * @param {number} limitMs
+ */
+export function recordedMs(cluster, limitMs) {
+  const oldest = cluster.reports.flatMap((report) => report.intervals.slice(0, 1));
+  return Math.min(limitMs, Math.max(60_000, ...oldest.map((interval) => interval.ageMs + interval.durationMs)));
+}
+
+/**
+ * One election per term, newest first, as the member that knew most about it saw it.
+ * @param {Cluster} cluster
+ */
+export function elections(cluster) {
+  const unknown = (/** @type {Election} */ election) => Number(election.cause === "higher-term") + 2 * Number(!election.previousLeader);
+  const all = cluster.reports.flatMap((report) => report.elections).toSorted((a, b) => b.term - a.term || unknown(a) - unknown(b));
+  return all.filter((election, n) => election.term !== all[n - 1]?.term);
+}

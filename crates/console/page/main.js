@@ -1,0 +1,104 @@
+// Navigation, the theme, and the refresh of the cluster's state.
+
+import { get } from "./api.js";
+import { backup } from "./backup.js";
+import { keys } from "./keys.js";
+import { latency } from "./latency.js";
+import { overview } from "./overview.js";
+import { space } from "./space.js";
+import { traffic } from "./traffic.js";
+import { clock, fill, h, loading, pill } from "./ui.js";
+
+const VIEWS = Object.entries({ overview, latency, traffic, space, backup, keys });
+const REFRESH_MS = 3000;
+
+/** @param {string} id */
+function part(id) {
+  const element = document.getElementById(id);
+  if (!element) throw new Error(`index.html has no #${id}`);
+  return element;
+}
+
+const title = (/** @type {string} */ name) => name.charAt(0).toUpperCase() + name.slice(1);
+
+/** @type {import("./api.js").Cluster | undefined} */
+let cluster;
+/** @type {import("./ui.js").View} */
+let view = {};
+const root = h("div", "stack");
+const placeholder = h("div", "card", loading());
+
+function update() {
+  root.hidden = !cluster && view.update !== undefined;
+  placeholder.hidden = !root.hidden;
+  if (cluster) view.update?.(cluster);
+}
+
+function navigate() {
+  const [wanted, query] = location.hash.slice(1).split("?");
+  const [name, open] = VIEWS.find(([known]) => known === wanted) ?? ["overview", overview];
+  const links = VIEWS.map(([other], n) => {
+    const properties = { id: `to ${other}`, href: `#${other}`, ariaCurrent: other === name ? "page" : null, ariaKeyShortcuts: String(n + 1) };
+    return h("a", properties, title(other), h("kbd", { ariaHidden: "true" }, String(n + 1)));
+  });
+  fill(part("nav"), ...links);
+  fill(part("title"), title(name));
+  document.title = `${title(name)} · Quorate console`;
+  view.close?.();
+  view = open(root, new URLSearchParams(query).get("prefix") ?? "");
+  update();
+}
+
+/** The first state is quick, and has no findings that need two scrapes. */
+async function refresh() {
+  try {
+    const state = await get("cluster", cluster ? {} : { quick: "1" });
+    cluster = { ...state, time: Date.now() };
+    part("offline").hidden = true;
+    fill(part("updated"), `Updated ${clock(cluster.time)}`);
+    const { severity } = state.diagnosis;
+    if (!state.isQuick && part("health").textContent !== severity) fill(part("health"), pill(severity, severity));
+    // Redrawing would take away the text that the user is copying.
+    if (getSelection()?.isCollapsed !== false) update();
+  } catch (error) {
+    part("offline").hidden = false;
+    fill(part("health"), pill("neutral", "unknown"));
+    fill(part("offline"), error instanceof Error ? error.message : String(error));
+  }
+  // A hidden tab gets no animation frames, and so puts no load on the cluster.
+  setTimeout(() => requestAnimationFrame(refresh), cluster?.isQuick && part("offline").hidden ? 0 : REFRESH_MS);
+}
+
+/** @param {boolean} isDark */
+function setTheme(isDark) {
+  document.documentElement.dataset["theme"] = isDark ? "dark" : "light";
+  update();
+}
+
+const switchTheme = () => setTheme(document.documentElement.dataset["theme"] !== "dark");
+
+/** @param {KeyboardEvent} event */
+function shortcut(event) {
+  if (event.ctrlKey || event.metaKey || event.altKey) return;
+  if (event.target instanceof HTMLInputElement) {
+    if (event.key === "Escape") event.target.blur();
+    return;
+  }
+  const [name] = VIEWS[Number(event.key) - 1] ?? [];
+  if (name) location.hash = name;
+  if (event.key === "t") switchTheme();
+  if (event.key === "/" && document.getElementById("search")) {
+    event.preventDefault();
+    part("search").focus();
+  }
+}
+
+const prefersDark = matchMedia("(prefers-color-scheme: dark)");
+prefersDark.addEventListener("change", () => setTheme(prefersDark.matches));
+part("theme").addEventListener("click", switchTheme);
+addEventListener("keydown", shortcut);
+addEventListener("hashchange", navigate);
+fill(part("view"), root, placeholder);
+setTheme(prefersDark.matches);
+navigate();
+void refresh();

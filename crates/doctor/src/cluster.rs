@@ -1,0 +1,338 @@
+//! Evidence arranged by member, and which members are up.
+
+use std::collections::BTreeSet;
+
+use api::pb::quorate::{Interval, MemberInfo, ReportResponse, StageTime};
+use compat::strconv::printable;
+
+use crate::metrics::label;
+use crate::{Evidence, Probe, Scrape, Status};
+
+/// etcd records two every 30 s, and the first two include its startup.
+const MIN_ROUND_TRIPS: f64 = 6.0;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum State {
+    Responding,
+    /// It does not respond to us, but other members hear from it.
+    Heard,
+    /// It responds to us, but receives nothing from the other members that do.
+    Partitioned,
+    /// Its client URL is served with its member ID, but by another cluster.
+    Stray,
+    Down,
+    NeverStarted,
+}
+
+pub(crate) struct Member<'e> {
+    pub id: String,
+    /// Printable.
+    pub name: String,
+    pub is_learner: bool,
+    pub info: Option<&'e MemberInfo>,
+    pub state: State,
+    /// Those that it answered.
+    pub probes: Vec<&'e Probe>,
+    /// Of its advertised endpoints that failed.
+    pub errors: Vec<String>,
+}
+
+pub(crate) struct Cluster<'e> {
+    pub evidence: &'e Evidence,
+    pub members: Vec<Member<'e>>,
+}
+
+impl Probe {
+    /// The member that responded.
+    pub fn member_id(&self) -> Option<&str> {
+        let of_status = self.status.as_ref().map(|status| &*status.id);
+        of_status
+            .or(self.report.as_ref().map(|report| &*report.id))
+            .or_else(|| self.scrapes.first()?.label("etcd_server_id", "server_id"))
+    }
+
+    /// The ID of the cluster that responded, if it is not the examined one.
+    pub(crate) fn other_cluster(&self, evidence: &Evidence) -> Option<&str> {
+        let of_status = self.status.as_ref().map(|status| &*status.cluster_id);
+        let id = of_status.or(self.report.as_ref().map(|report| &*report.cluster_id))?;
+        (!id.is_empty() && !evidence.cluster_id.is_empty() && id != evidence.cluster_id).then_some(id)
+    }
+
+    pub(crate) fn failure(&self) -> String {
+        format!(
+            "{}: {}",
+            self.endpoint,
+            self.errors.get("Status").map_or("no response", String::as_str)
+        )
+    }
+}
+
+impl<'e> Member<'e> {
+    fn new(evidence: &'e Evidence, id: &str, info: Option<&'e MemberInfo>) -> Member<'e> {
+        let advertised = evidence.probes.iter().filter(|probe| probe.advertised_by.as_deref() == Some(id));
+        let failure = |probe: &Probe| match probe.member_id() {
+            None => Some(probe.failure()),
+            Some(other) => match probe.other_cluster(evidence) {
+                Some(cluster) => {
+                    Some(format!("{}: member {other} of cluster {cluster} responds there", probe.endpoint))
+                }
+                None => (other != id).then(|| format!("{}: member {other} responds there", probe.endpoint)),
+            },
+        };
+        let with_id = evidence.probes.iter().filter(|probe| probe.member_id() == Some(id));
+        let (probes, strays): (Vec<_>, Vec<_>) = with_id.partition(|probe| probe.other_cluster(evidence).is_none());
+        let is_stray = strays.iter().any(|probe| probe.advertised_by.as_deref() == Some(id));
+        Member {
+            id: printable(id),
+            name: printable(info.map(|info| &*info.name).filter(|name| !name.is_empty()).unwrap_or(id)),
+            is_learner: info.is_some_and(|info| info.is_learner),
+            info,
+            state: if is_stray { State::Stray } else { State::Responding },
+            probes: if is_stray { Vec::new() } else { probes },
+            errors: advertised.filter_map(failure).collect(),
+        }
+    }
+
+    pub fn is_up(&self) -> bool {
+        matches!(self.state, State::Responding | State::Heard)
+    }
+
+    pub fn status(&self) -> Option<&'e Status> {
+        self.probes.iter().find_map(|probe| probe.status.as_ref())
+    }
+
+    /// The one with key names, if there is one.
+    pub fn report(&self) -> Option<&'e ReportResponse> {
+        let with_report = self.probes.iter().filter(|probe| probe.report.is_some());
+        with_report.min_by_key(|probe| probe.errors.contains_key("Report"))?.report.as_ref()
+    }
+
+    pub fn is_quorate(&self) -> bool {
+        self.report().is_some() || self.last("quorate_write_window_bytes").is_some()
+    }
+
+    pub fn scrapes(&self) -> &'e [Scrape] {
+        self.probes
+            .iter()
+            .map(|probe| &probe.scrapes[..])
+            .max_by_key(|scrapes| scrapes.len())
+            .unwrap_or_default()
+    }
+
+    /// The first and the last scrape, if there are two.
+    pub fn window(&self) -> Option<(&'e Scrape, &'e Scrape)> {
+        match self.scrapes() {
+            [first, .., last] => Some((first, last)),
+            _ => None,
+        }
+    }
+
+    pub fn last(&self, selector: &str) -> Option<f64> {
+        self.scrapes().last()?.sum(selector)
+    }
+
+    /// The change during the examination. A series appears with its first increment.
+    pub fn change(&self, selector: &str) -> Option<f64> {
+        let (first, last) = self.window()?;
+        Some(last.sum(selector).unwrap_or(0.0) - first.sum(selector).unwrap_or(0.0))
+    }
+
+    /// Whether a metric met a condition in every scrape; a missing series is 0.
+    pub fn always(&self, selector: &str, condition: impl Fn(f64) -> bool) -> bool {
+        self.window().is_some() && self.scrapes().iter().all(|scrape| condition(scrape.sum(selector).unwrap_or(0.0)))
+    }
+
+    pub fn flag(&self, name: &str) -> Option<&'e str> {
+        let reported = self.report().and_then(|report| report.flags.iter().find(|flag| flag.name == name));
+        reported
+            .map(|flag| &flag.value)
+            .or_else(|| self.probes.iter().find_map(|probe| probe.flags.get(name)))
+            .map(String::as_str)
+    }
+
+    pub fn version(&self) -> Option<&'e str> {
+        self.status()
+            .map(|status| &*status.version)
+            .or_else(|| self.scrapes().last()?.label("etcd_server_version", "server_version"))
+    }
+
+    /// In seconds.
+    pub fn election_timeout(&self) -> f64 {
+        self.flag("election-timeout").and_then(|ms| ms.parse().ok()).unwrap_or(1000.0) / 1e3
+    }
+
+    /// The recorder's intervals that ended within so many seconds, newest first.
+    pub fn intervals(&self, seconds: u64) -> impl Iterator<Item = &'e Interval> + use<'e> {
+        let all = self.report().map_or(&[][..], |report| &report.intervals);
+        all.iter().rev().take_while(move |interval| interval.age_ms / 1000 < seconds)
+    }
+
+    /// A stage's times in those intervals, with their ages in seconds.
+    pub fn stage(&self, stage: &'static str, seconds: u64) -> impl Iterator<Item = (f64, &'e StageTime)> + use<'e> {
+        self.intervals(seconds).filter_map(move |interval| {
+            Some((
+                interval.age_ms as f64 / 1e3,
+                interval.stages.iter().find(|time| time.stage == stage)?,
+            ))
+        })
+    }
+
+    fn leads(&self) -> bool {
+        let is_own = |leader: &str| leader == self.id;
+        let reported = self.report().map(|report| is_own(&report.leader));
+        let scraped = self.last("etcd_server_is_leader").map(|value| value > 0.0);
+        reported
+            .or(scraped)
+            .or(self.status().map(|status| is_own(&status.leader)))
+            .unwrap_or(false)
+    }
+
+    fn knows_leader(&self) -> bool {
+        match self.scrapes() {
+            [] => self
+                .status()
+                .map(|status| &status.leader)
+                .or(self.report().map(|report| &report.leader))
+                .is_some_and(|leader| !leader.is_empty()),
+            scrapes => scrapes.iter().any(|scrape| scrape.sum("etcd_server_has_leader") == Some(1.0)),
+        }
+    }
+
+    /// Whether Raft messages arrived from the other member during the examination.
+    pub fn hears(&self, other: &Member<'_>) -> bool {
+        self.change(&format!("etcd_network_peer_received_bytes_total From={}", other.id))
+            .is_some_and(|bytes| bytes > 0.0)
+    }
+
+    pub fn dial_error(&self, other: &Member<'_>) -> Option<&'e str> {
+        let link = self.report()?.links.iter().find(|link| link.to == other.id)?;
+        Some(&*link.error).filter(|error| !error.is_empty())
+    }
+
+    /// Whether this member failed to connect to the other one throughout the examination.
+    pub fn cannot_reach(&self, other: &Member<'_>) -> bool {
+        match self.report() {
+            Some(_) => self.dial_error(other).is_some(),
+            None => self.always(&format!("etcd_network_active_peers Remote={}", other.id), |active| active <= 0.0),
+        }
+    }
+
+    /// In seconds. For etcd, it is the median since the member started.
+    pub fn round_trip_to(&self, other: &Member<'_>) -> Option<f64> {
+        let seconds = match self.report() {
+            Some(report) => report.links.iter().find(|link| link.to == other.id)?.round_trip_us as f64 / 1e6,
+            None => {
+                let selector = format!("etcd_network_peer_round_trip_time_seconds To={}", other.id);
+                let times = self.scrapes().last()?.histogram(&selector, None);
+                (times.count() >= MIN_ROUND_TRIPS).then(|| times.quantile(0.5))?
+            }
+        };
+        Some(seconds).filter(|seconds| *seconds > 0.0)
+    }
+}
+
+impl<'e> Cluster<'e> {
+    pub fn new(evidence: &'e Evidence) -> Cluster<'e> {
+        let mut members: Vec<Member<'e>> = evidence
+            .members
+            .iter()
+            .map(|info| Member::new(evidence, &info.id, Some(info)))
+            .collect();
+        if members.is_empty() {
+            // Without a member list, the metrics still name the peers.
+            let scrapes = evidence.probes.iter().filter_map(|probe| probe.scrapes.last());
+            let known = scrapes
+                .flat_map(|scrape| scrape.each("etcd_network_known_peers"))
+                .filter(|(_, value)| *value > 0.0);
+            let ids = known
+                .filter_map(|(labels, _)| label(labels, "Remote"))
+                .chain(evidence.probes.iter().filter_map(Probe::member_id));
+            members.extend(BTreeSet::from_iter(ids).into_iter().map(|id| Member::new(evidence, id, None)));
+        }
+        members.sort_by(|a, b| a.name.cmp(&b.name));
+        let mut cluster = Cluster { evidence, members };
+        let states: Vec<State> = cluster.members.iter().map(|member| cluster.state_of(member)).collect();
+        cluster
+            .members
+            .iter_mut()
+            .zip(states)
+            .for_each(|(member, state)| member.state = state);
+        cluster
+    }
+
+    fn state_of(&self, member: &Member<'e>) -> State {
+        if member.state == State::Stray {
+            return State::Stray;
+        }
+        let observers: Vec<&Member<'e>> = self.responding().filter(|other| other.id != member.id).collect();
+        if !member.probes.is_empty() {
+            let is_silent = |other: &&Member<'e>| !member.hears(other);
+            let is_cut = |other: &&Member<'e>| is_silent(other) && (other.leads() || other.cannot_reach(member));
+            let is_alone = member.window().is_some() && observers.iter().all(is_silent) && observers.iter().any(is_cut);
+            let others_have_leader = observers.iter().any(|other| other.knows_leader());
+            let has_leader = member.last("etcd_server_has_leader") == Some(1.0);
+            return if is_alone && others_have_leader && !has_leader {
+                State::Partitioned
+            } else {
+                State::Responding
+            };
+        }
+        if observers.iter().any(|other| other.hears(member)) {
+            return State::Heard;
+        }
+        if member.info.is_some_and(|info| info.client_urls.is_empty()) {
+            return State::NeverStarted;
+        }
+        // The leader hears from every member that is up. Followers exchange no messages, so without the leader's metrics
+        // an open connection has to do.
+        let is_denied = observers.iter().any(|other| other.window().is_some() && other.leads());
+        let is_connected = |other: &&Member<'e>| other.knows_leader() && !other.cannot_reach(member);
+        if !is_denied && observers.iter().any(is_connected) {
+            State::Heard
+        } else {
+            State::Down
+        }
+    }
+
+    pub fn responding(&self) -> impl Iterator<Item = &Member<'e>> + Clone {
+        self.members.iter().filter(|member| !member.probes.is_empty())
+    }
+
+    pub fn voters(&self) -> impl Iterator<Item = &Member<'e>> {
+        self.members.iter().filter(|member| !member.is_learner)
+    }
+
+    pub fn quorum(&self) -> usize {
+        self.voters().count() / 2 + 1
+    }
+
+    pub fn has_leader(&self) -> bool {
+        self.responding().any(Member::knows_leader)
+    }
+
+    /// The leader of the latest term.
+    pub fn leader(&self) -> Option<&Member<'e>> {
+        let claims = self.responding().filter(|member| member.leads());
+        let latest = claims.max_by_key(|member| member.status().map(|status| status.term));
+        let named = || {
+            self.responding()
+                .find_map(|member| self.member(&member.status()?.leader))
+                .filter(|leader| leader.state == State::Heard)
+        };
+        latest.or_else(named)
+    }
+
+    pub fn member(&self, id: &str) -> Option<&Member<'e>> {
+        self.members.iter().find(|member| member.id == id)
+    }
+
+    /// How long ago a Unix time was, in seconds.
+    pub fn age(&self, seconds: f64) -> f64 {
+        self.evidence.time_ms as f64 / 1e3 - seconds
+    }
+
+    pub fn uptime(&self, member: &Member<'e>) -> Option<f64> {
+        let reported = member.report().map(|report| report.uptime_ms as f64 / 1e3);
+        reported.or_else(|| Some(self.age(member.last("process_start_time_seconds")?)))
+    }
+}

@@ -1,0 +1,131 @@
+//! What was observed of a cluster. As JSON, it is the support bundle; docs/diagnose.md describes the format.
+
+use std::collections::BTreeMap;
+
+use api::pb::quorate::{MemberInfo, ReportResponse, SpaceResponse};
+use serde::{Deserialize, Serialize};
+
+use crate::Scrape;
+
+const FORMAT: u64 = 1;
+
+/// The flags that members should agree on, with etcd's defaults.
+pub(crate) const SHARED_FLAGS: [(&str, &str); 9] = [
+    ("heartbeat-interval", "100"),
+    ("election-timeout", "1000"),
+    ("max-request-bytes", "1572864"),
+    ("max-txn-ops", "128"),
+    ("max-learners", "1"),
+    ("auto-compaction-mode", "periodic"),
+    ("auto-compaction-retention", "0"),
+    ("pre-vote", "true"),
+    ("strict-reconfig-check", "true"),
+];
+pub(crate) const ADVERTISED_PEER_URLS: &str = "initial-advertise-peer-urls";
+pub(crate) const LISTEN_PEER_URLS: &str = "listen-peer-urls";
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Evidence {
+    /// The Unix time at which the examination began. Other times count from it.
+    pub time_ms: i64,
+    /// Of the cluster that most endpoints belong to. Empty, like its members, if none listed them.
+    pub cluster_id: String,
+    pub members: Vec<MemberInfo>,
+    pub probes: Vec<Probe>,
+}
+
+/// What one endpoint gave.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Probe {
+    pub endpoint: String,
+    /// The ID of the member that advertises this endpoint, if any does.
+    pub advertised_by: Option<String>,
+    /// What failed, by the name of the request.
+    pub errors: BTreeMap<String, String>,
+    pub status: Option<Status>,
+    /// `/metrics` at the start and at the end.
+    pub scrapes: Vec<Scrape>,
+    /// From the service if that is permitted, otherwise from `/diagnostics`.
+    pub report: Option<ReportResponse>,
+    /// At the start and at the end.
+    pub space: Vec<SpaceResponse>,
+    /// Of etcd, from [`flags_of_command_line`].
+    pub flags: BTreeMap<String, String>,
+    /// The bounds of how far its clock is ahead of ours.
+    pub clock_offset_ms: Option<(i64, i64)>,
+    /// Of trivial HTTP requests on one connection.
+    pub response_times_us: Vec<u64>,
+    /// Of the certificate that it serves, in Unix time.
+    pub certificate_expiry_seconds: Option<i64>,
+    /// The key through which Kubernetes compacts exists.
+    pub is_kubernetes: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Status {
+    pub id: String,
+    pub cluster_id: String,
+    pub leader: String,
+    pub term: u64,
+    pub version: String,
+    /// Alarms, as `endpoint status` prints them.
+    pub errors: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Bundle<E> {
+    doctor_bundle_format: u64,
+    evidence: E,
+}
+
+impl Evidence {
+    pub fn to_bundle(&self) -> Vec<u8> {
+        let bundle = Bundle {
+            doctor_bundle_format: FORMAT,
+            evidence: self,
+        };
+        serde_json::to_vec(&bundle).expect("evidence has only string keys")
+    }
+
+    /// # Errors
+    /// The file is not a bundle, or has a later format.
+    pub fn from_bundle(file: &[u8]) -> Result<Evidence, String> {
+        let file = file.strip_prefix(b"\xef\xbb\xbf").unwrap_or(file);
+        let invalid =
+            |error| compat::strconv::printable(&format!("not a complete file from etcdctl doctor --save: {error}"));
+        match serde_json::from_slice::<Bundle<serde::de::IgnoredAny>>(file)
+            .map_err(invalid)?
+            .doctor_bundle_format
+        {
+            FORMAT => Ok(serde_json::from_slice::<Bundle<Evidence>>(file).map_err(invalid)?.evidence),
+            other => Err(format!("bundle format {other} is not supported; use the etcdctl that saved it")),
+        }
+    }
+}
+
+/// The flags that the rules need, from a member's command line. No other flag is kept, since it could hold a secret.
+///
+/// Defaults apply only if the command line names the member. Otherwise its settings come from variables or a file.
+pub fn flags_of_command_line(words: &[String]) -> BTreeMap<String, String> {
+    let mut given = BTreeMap::new();
+    for (n, word) in words.iter().enumerate().filter(|(_, word)| word.starts_with('-')) {
+        let next = words.get(n + 1).map(String::as_str).filter(|next| !next.starts_with('-'));
+        let flag = word.trim_start_matches('-');
+        let (name, value) = flag.split_once('=').unwrap_or((flag, next.unwrap_or("true")));
+        given.insert(name, value);
+    }
+    if given.contains_key("config-file") {
+        return BTreeMap::new();
+    }
+    let has_defaults = given.contains_key("name");
+    let shared = SHARED_FLAGS.map(|(name, default)| (name, has_defaults.then_some(default)));
+    let wanted = shared.into_iter().chain([(ADVERTISED_PEER_URLS, None), (LISTEN_PEER_URLS, None)]);
+    let value = |(name, default): (&str, Option<&str>)| {
+        Some((name.to_owned(), given.get(name).copied().or(default)?.to_owned()))
+    };
+    wanted.filter_map(value).collect()
+}

@@ -1,0 +1,136 @@
+//! The rules of `etcdctl doctor`: from evidence about a cluster to findings, root cause first.
+//!
+//! Invariants:
+//!
+//! - A diagnosis depends only on the evidence, so a saved bundle gives the same one anywhere and at any time.
+//! - Missing evidence is never a finding about a member, and never a sign of health: it is listed as not checked.
+//! - Evidence is untrusted. No text in a diagnosis has a control character, and no command quotes a name.
+
+mod cluster;
+mod evidence;
+mod metrics;
+mod render;
+mod rules;
+#[cfg(test)]
+mod tests;
+
+use serde::Serialize;
+
+pub use evidence::{Evidence, Probe, Status, flags_of_command_line};
+pub use metrics::Scrape;
+
+use cluster::{Cluster, Member, State};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    Healthy = 0,
+    Warning = 1,
+    Critical = 2,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Finding {
+    pub id: &'static str,
+    pub severity: Severity,
+    /// The member's name, or its ID if it has none. Empty for the whole cluster.
+    pub member: String,
+    pub evidence: String,
+    pub advice: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct MemberSummary {
+    pub name: String,
+    pub id: String,
+    pub role: &'static str,
+    pub state: &'static str,
+    pub version: String,
+    /// Committed entries that it has not applied.
+    pub lag: Option<u64>,
+    /// From the leader.
+    pub round_trip_ms: Option<f64>,
+    pub database_bytes: Option<u64>,
+    pub quota_bytes: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Diagnosis {
+    pub severity: Severity,
+    pub summary: String,
+    /// How many more voters may fail. `None` without a quorum, or if that is unknown.
+    pub failures_tolerated: Option<usize>,
+    pub members: Vec<MemberSummary>,
+    pub findings: Vec<Finding>,
+    pub unchecked: Vec<String>,
+}
+
+pub fn diagnose(evidence: &Evidence) -> Diagnosis {
+    let cluster = Cluster::new(evidence);
+    let findings = rules::run(&cluster);
+    let is_hung = |member: &Member<'_>| {
+        findings
+            .iter()
+            .any(|finding| finding.id == "hung-disk" && finding.member == member.name)
+    };
+    let working = cluster.voters().filter(|member| member.is_up() && !is_hung(member)).count();
+    let failures_tolerated = working.checked_sub(cluster.quorum()).filter(|_| cluster.has_leader());
+    let voters = format!("{working} of {} working", render::count(cluster.voters().count() as u64, "voter"));
+    let summary = match failures_tolerated {
+        _ if cluster.members.is_empty() => "No endpoint responded, so the state of the cluster is unknown.".to_owned(),
+        None => format!("The cluster has no quorum ({voters}), and cannot commit writes."),
+        Some(0) => format!("The cluster survives no further failure ({voters})."),
+        Some(spare) => format!("The cluster survives {} ({voters}).", render::count(spare as u64, "more failure")),
+    };
+    let lowest = if failures_tolerated.is_none() {
+        Severity::Critical
+    } else {
+        Severity::Healthy
+    };
+    Diagnosis {
+        severity: findings.iter().map(|finding| finding.severity).fold(lowest, Severity::max),
+        summary,
+        failures_tolerated,
+        members: cluster.members.iter().map(|member| summarize(&cluster, member)).collect(),
+        unchecked: rules::unchecked(&cluster)
+            .iter()
+            .map(|text| compat::strconv::printable(text))
+            .collect(),
+        findings,
+    }
+}
+
+fn summarize(cluster: &Cluster<'_>, member: &Member<'_>) -> MemberSummary {
+    let leader = cluster.leader();
+    let bytes = |name| member.last(name).map(|bytes| bytes as u64).filter(|bytes| *bytes > 0);
+    MemberSummary {
+        name: member.name.clone(),
+        id: member.id.clone(),
+        role: match leader {
+            Some(leader) if leader.id == member.id => "leader",
+            _ if member.is_learner => "learner",
+            _ => "follower",
+        },
+        state: match member.state {
+            State::Responding => "up",
+            State::Heard => "up, not examined",
+            State::Partitioned => "partitioned",
+            State::Stray => "in another cluster",
+            State::Down => "down",
+            State::NeverStarted => "never started",
+        },
+        version: member.version().map_or_else(String::new, |version| {
+            format!(
+                "{} {}",
+                if member.is_quorate() { "Quorate" } else { "etcd" },
+                compat::strconv::printable(version)
+            )
+        }),
+        lag: leader.and_then(|leader| Some((leader.last(metrics::COMMITTED)? - member.last(metrics::APPLIED)?) as u64)),
+        round_trip_ms: leader.and_then(|leader| leader.round_trip_to(member)).map(|seconds| seconds * 1e3),
+        database_bytes: bytes(metrics::DATABASE_BYTES),
+        quota_bytes: bytes(metrics::QUOTA_BYTES),
+    }
+}

@@ -1,0 +1,106 @@
+//! Clients that cost the cluster dearly, or do not keep up with it.
+
+use super::warning;
+use crate::Finding;
+use crate::cluster::{Cluster, Member};
+use crate::render::{count, size, time};
+
+/// So many large reads within the window are a pattern. Fewer are a restart of a client, or an export.
+const MIN_LARGE_READS: usize = 3;
+const LARGE_READ_WINDOW_MS: u64 = 300_000;
+const LARGE_READ_BYTES: f64 = (16 << 20) as f64;
+const SLOW_RANGE_SECONDS: f64 = 0.1;
+/// A watch that starts in the past lags for a moment, too.
+const SLOW_WATCH_MS: u64 = 3000;
+
+/// " at KEY from ADDRESS", unless the report was redacted.
+fn origin(key: &str, address: &str) -> String {
+    let part = |word, text: &str| {
+        if text.is_empty() {
+            String::new()
+        } else {
+            format!(" {word} {text}")
+        }
+    };
+    part("at", key) + &part("from", address)
+}
+
+pub(super) fn expensive_ranges(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let recorded = |member: &Member<'_>| {
+        let reads: Vec<_> = member
+            .report()?
+            .large_reads
+            .iter()
+            .filter(|read| read.age_ms < LARGE_READ_WINDOW_MS)
+            .collect();
+        let worst = reads
+            .iter()
+            .max_by_key(|read| (read.response_bytes, read.keys))
+            .filter(|_| reads.len() >= MIN_LARGE_READS)?;
+        Some(format!(
+            "It served at least {} large reads in the last 5 min. The largest{} visited {} keys, returned {} and took {}.",
+            reads.len(),
+            origin(&worst.key, &worst.address),
+            worst.keys,
+            size(worst.response_bytes as f64),
+            time(worst.duration_us as f64 / 1e6)
+        ))
+    };
+    let scraped = |member: &Member<'_>| {
+        let (first, last) = member.window().filter(|_| member.report().is_none())?;
+        let slow = last
+            .histogram("etcd_server_range_duration_seconds", Some(first))
+            .above(SLOW_RANGE_SECONDS);
+        let ranges = member
+            .change("grpc_server_handled_total grpc_method=Range")
+            .filter(|ranges| *ranges > 0.0)?;
+        let bytes = member.change("etcd_network_client_grpc_sent_bytes_total")?;
+        let evidence = format!(
+            "Just now, it served {ranges} ranges and sent {}. {slow} took over {}.",
+            size(bytes),
+            time(SLOW_RANGE_SECONDS)
+        );
+        (slow >= MIN_LARGE_READS as f64 || bytes / ranges >= LARGE_READ_BYTES).then_some(evidence)
+    };
+    let describe = |member: &Member<'_>| {
+        let find = match member.report() {
+            Some(_) => "Find the client with `etcdctl top --by address`",
+            None => "Find the client in the member's log under \"request stats\"",
+        };
+        let evidence = recorded(member).or_else(|| scraped(member))?;
+        Some(warning(
+            "expensive-ranges",
+            member,
+            &evidence,
+            &format!("{find}, and make it read in pages or watch."),
+        ))
+    };
+    cluster.responding().filter_map(describe).collect()
+}
+
+pub(super) fn slow_watchers(cluster: &Cluster<'_>) -> Vec<Finding> {
+    const SLOW_WATCHERS: &str = "etcd_debugging_mvcc_slow_watcher_total";
+    let describe = |member: &Member<'_>| {
+        let Some(report) = member.report() else {
+            let slow = member
+                .last(SLOW_WATCHERS)
+                .filter(|_| member.always(SLOW_WATCHERS, |slow| slow > 0.0))?;
+            let evidence = format!("{} lagged throughout the examination.", count(slow as u64, "watcher"));
+            let advice =
+                "Find the client that does not read with `ss -tn` on the member's host, and check its CPU and network.";
+            return Some(warning("slow-watchers", member, &evidence, advice));
+        };
+        let slow: Vec<_> = report.slow_watches.iter().filter(|watch| watch.age_ms >= SLOW_WATCH_MS).collect();
+        let worst = slow.iter().max_by_key(|watch| watch.lag_revisions)?;
+        let evidence = format!(
+            "It has {} lagging. The slowest{} has lagged for {}, and is {} revisions behind.",
+            count(slow.len() as u64, "watch stream"),
+            origin(&worst.key, &worst.address),
+            time(worst.age_ms as f64 / 1e3),
+            worst.lag_revisions
+        );
+        let advice = "Check that client's CPU and network; a compaction will cancel its watch. `etcdctl top --by address` shows the lag.";
+        Some(warning("slow-watchers", member, &evidence, advice))
+    };
+    cluster.responding().filter_map(describe).collect()
+}

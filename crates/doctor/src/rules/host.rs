@@ -1,0 +1,207 @@
+//! A member's disk, CPU and clock.
+
+use super::{finding, warning};
+use crate::cluster::{Cluster, Member};
+use crate::metrics::COMMITTED;
+use crate::render::time;
+use crate::{Finding, Severity};
+
+const FSYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
+const FSYNCS: &str = "etcd_disk_wal_fsync_duration_seconds_count";
+const DISK_ADVICE: &str = "Check the volume of its data directory with `iostat -x 1` and `dmesg`.";
+/// A WAL sync, and a database commit, for which no request waits: the stage, its name, and how many seconds are a stall.
+const DISK_STAGES: [(&str, &str, f64); 2] = [("fsync", "A WAL fsync", 1.0), ("commit", "A database commit", 5.0)];
+const SLOW_MEDIAN_SECONDS: f64 = 0.02;
+const SLOW_P99_SECONDS: f64 = 0.25;
+/// Fewer observations than these give no median, and no p99.
+const MIN_COUNTS: (f64, f64) = (5.0, 300.0);
+/// Half of the default heartbeat interval.
+const LATE_SECONDS: f64 = 0.05;
+const MIN_LOST_SECONDS: f64 = 0.25;
+const THROTTLED_SHARE: f64 = 0.1;
+const MAX_SKEW_MS: i64 = 1000;
+
+pub(super) fn hung_disk(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let pending = |member: &Member<'_>| {
+        let in_flight = &member.report()?.in_flight;
+        DISK_STAGES.iter().find_map(|(stage, name, limit)| {
+            let age = in_flight.iter().find(|work| work.stage == *stage)?.age_ms as f64 / 1e3;
+            (age >= *limit).then(|| format!("{name} has been pending for {}.", time(age)))
+        })
+    };
+    // In etcd, a sync that never returns is in no metric.
+    let inferred = |member: &Member<'_>| {
+        let leader = cluster.leader().filter(|_| member.report().is_none())?;
+        let synced = leader.change(FSYNCS).filter(|syncs| *syncs >= MIN_COUNTS.0)?;
+        let is_stuck = member.change(FSYNCS)? == 0.0 && member.change(COMMITTED)? == 0.0 && member.hears(leader);
+        let is_installing = member
+            .last("etcd_network_snapshot_receive_inflights_total")
+            .is_some_and(|snapshots| snapshots > 0.0);
+        (is_stuck && !is_installing && !leader.hears(member)).then(|| {
+            format!(
+                "It receives messages but sends none, and completed no WAL fsync while the leader completed {synced}."
+            )
+        })
+    };
+    let describe = |member: &Member<'_>| {
+        let evidence = pending(member).or_else(|| inferred(member))?;
+        Some(finding("hung-disk", Severity::Critical, Some(member), &evidence, DISK_ADVICE))
+    };
+    cluster.responding().filter_map(describe).collect()
+}
+
+pub(super) fn slow_disk(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let describe = |member: &Member<'_>| {
+        let (count, median, p99, when) = fsync_times(member)?;
+        if median < SLOW_MEDIAN_SECONDS && (count < MIN_COUNTS.1 || p99 < SLOW_P99_SECONDS) {
+            return None;
+        }
+        let evidence = format!(
+            "The median WAL fsync took {}, and the p99 {} ({count} fsyncs {when}). etcd recommends a p99 under 10 ms.",
+            time(median),
+            time(p99)
+        );
+        let leads = cluster.leader().is_some_and(|leader| leader.id == member.id) && cluster.voters().count() > 1;
+        let meanwhile = if leads {
+            " Meanwhile, run `etcdctl move-leader ID` with another member's ID."
+        } else {
+            ""
+        };
+        Some(warning(
+            "slow-disk",
+            member,
+            &evidence,
+            &format!("{DISK_ADVICE} Move the WAL to a faster or dedicated disk.{meanwhile}"),
+        ))
+    };
+    cluster.responding().filter_map(describe).collect()
+}
+
+/// The count, median and p99 of the most recent period with enough fsyncs, and that period.
+fn fsync_times(member: &Member<'_>) -> Option<(f64, f64, f64, String)> {
+    let scraped = |since, when: &str| {
+        let times = member.scrapes().last()?.histogram(FSYNC, since);
+        (times.count() >= MIN_COUNTS.0)
+            .then(|| (times.count(), times.quantile(0.5), times.quantile(0.99), when.to_owned()))
+    };
+    let recorded = || {
+        let (age, times) = member.stage("fsync", 300).find(|(_, times)| times.count as f64 >= MIN_COUNTS.0)?;
+        let when = if age < 1.0 {
+            "just now".to_owned()
+        } else {
+            format!("{} ago", time(age))
+        };
+        Some((times.count as f64, times.p50_us as f64 / 1e6, times.p99_us as f64 / 1e6, when))
+    };
+    let current = member.window().and_then(|(first, _)| scraped(Some(first), "just now"));
+    current.or_else(recorded).or_else(|| scraped(None, "since it started"))
+}
+
+pub(super) fn cpu(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let describe = |member: &Member<'_>| {
+        let (mut throttled, mut total) = (0.0, 0.0);
+        for interval in member.intervals(10) {
+            throttled += interval.throttled_ms as f64 / 1e3;
+            total += interval.duration_ms as f64 / 1e3;
+        }
+        if throttled > (THROTTLED_SHARE * total).max(0.5) {
+            let evidence = format!(
+                "Its cgroup's CPU limit throttled it for {} in the last {}.",
+                time(throttled),
+                time(total)
+            );
+            let advice = "Raise or remove the limit: resources.limits.cpu, or `systemctl set-property etcd CPUQuota=`.";
+            return Some(warning("cpu-throttled", member, &evidence, advice));
+        }
+        let advice = "Look for other load, steal time, swapping and CPU limits on its host, starting with `vmstat 1`.";
+        Some(warning(
+            "cpu-starved",
+            member,
+            &late_wakeups(member).or_else(|| late_responses(member))?,
+            advice,
+        ))
+    };
+    cluster.responding().filter_map(describe).collect()
+}
+
+fn late_wakeups(member: &Member<'_>) -> Option<String> {
+    let (first, last) = member.window()?;
+    let wakeups = last.histogram("quorate_stage_duration_seconds stage=scheduling", Some(first));
+    let late = wakeups.above(LATE_SECONDS);
+    let evidence = format!(
+        "{late} of {} wakeups of a sleeping thread were over {} late.",
+        wakeups.count(),
+        time(LATE_SECONDS)
+    );
+    (late >= (wakeups.count() / 4.0).max(3.0)).then_some(evidence)
+}
+
+/// etcd has no such measure. The fastest response gives the network's share.
+fn late_responses(member: &Member<'_>) -> Option<String> {
+    let times = &member.probes.iter().find(|_| member.report().is_none())?.response_times_us;
+    let fastest = *times.iter().min()?;
+    let delays = times
+        .iter()
+        .map(|time| (time - fastest) as f64 / 1e6)
+        .filter(|delay| *delay > LATE_SECONDS);
+    let (late, lost) = (delays.clone().count(), delays.sum::<f64>());
+    let evidence = format!(
+        "{late} of {} trivial HTTP requests were late, by {} in total.",
+        times.len(),
+        time(lost)
+    );
+    (late >= (times.len() / 8).max(3) && lost >= MIN_LOST_SECONDS).then_some(evidence)
+}
+
+pub(super) fn past_stalls(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let describe = |member: &Member<'_>| {
+        let longest = |stage, limit: f64| {
+            let (age, times) = member.stage(stage, u64::MAX).max_by_key(|(_, times)| times.max_us)?;
+            let (took, when) = (
+                times.max_us as f64 / 1e6,
+                if age < 10.0 {
+                    "in the last 20 s".to_owned()
+                } else {
+                    format!("{} ago", time(age))
+                },
+            );
+            (took >= limit).then(|| format!("for {}, {when}", time(took)))
+        };
+        // A paused process also prolongs whatever it was waiting for.
+        if let Some(stall) = longest("scheduling", 1.0) {
+            let advice = "Look for a VM pause, swapping or a frozen container at that time, starting with `journalctl --since=-1h`.";
+            return Some(warning(
+                "process-stall",
+                member,
+                &format!("The process did not run {stall}."),
+                advice,
+            ));
+        }
+        let stalls = DISK_STAGES
+            .iter()
+            .filter_map(|(stage, name, limit)| Some(format!("{name} blocked {}.", longest(stage, *limit)?)));
+        stalls.map(|evidence| warning("disk-stall", member, &evidence, DISK_ADVICE)).next()
+    };
+    cluster.responding().filter_map(describe).collect()
+}
+
+/// Members are compared with each other, so this host's clock only breaks a tie.
+pub(super) fn clock(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let offset = |member: &Member<'_>| member.probes.iter().find_map(|probe| probe.clock_offset_ms);
+    let mut offsets: Vec<(i64, i64)> = cluster.responding().filter_map(offset).collect();
+    offsets.sort_unstable();
+    let middle = [offsets.len().saturating_sub(1) / 2, offsets.len() / 2].map(|n| offsets.get(n));
+    let Some(&(low, high)) = middle.into_iter().flatten().min_by_key(|(low, _)| low.unsigned_abs()) else {
+        return Vec::new();
+    };
+    let describe = |member: &Member<'_>| {
+        let (own_low, own_high) = offset(member)?;
+        let (ms, direction) = [(own_low.saturating_sub(high), "ahead of"), (low.saturating_sub(own_high), "behind")]
+            .into_iter()
+            .max()?;
+        let evidence = format!("Its clock is at least {} {direction} the other members'.", time(ms as f64 / 1e3));
+        let advice = "Check time synchronization on its host with `timedatectl timesync-status` or `chronyc tracking`.";
+        (ms > MAX_SKEW_MS).then(|| warning("clock-skew", member, &evidence, advice))
+    };
+    cluster.responding().filter_map(describe).collect()
+}

@@ -1,0 +1,162 @@
+//! Quorum, absent members and elections.
+
+use std::collections::BTreeMap;
+
+use super::{finding, names, urls_for_shell};
+use crate::cluster::{Cluster, Member, State};
+use crate::render::{count, time};
+use crate::{Finding, Probe, Severity};
+
+/// A rolling restart of three members causes up to three.
+const MAX_ELECTIONS: usize = 3;
+const ELECTION_WINDOW_SECONDS: f64 = 900.0;
+
+pub(super) fn quorum(cluster: &Cluster<'_>) -> Vec<Finding> {
+    if cluster.members.is_empty() {
+        let failures: Vec<String> = cluster.evidence.probes.iter().map(Probe::failure).collect();
+        let advice = "Check --endpoints and the TLS flags. A member that starts without a quorum responds only at its \
+                      --listen-metrics-urls: run `etcdctl doctor --endpoints=METRICS-URL`.";
+        return vec![finding("unreachable", Severity::Critical, None, &failures.join("; "), advice)];
+    }
+    let absent: Vec<&Member<'_>> = cluster.voters().filter(|member| !member.is_up()).collect();
+    let (up, needed) = (cluster.voters().count() - absent.len(), cluster.quorum());
+    let (evidence, advice) = if up < needed {
+        (
+            format!(
+                "A quorum needs {}, and {up} can take part. Absent: {}.",
+                count(needed as u64, "voter"),
+                names(absent)
+            ),
+            "Start the absent members with their data directories. Only if their data is lost, stop a survivor and run \
+             `etcdutl recover --data-dir=DIR --dry-run` there.",
+        )
+    } else if !cluster.has_leader() {
+        (
+            format!("No member had a leader during the examination, although {up} voters are up."),
+            "Fix the findings below. If there are none, search the members' logs for \"peer\" and \"slow fdatasync\".",
+        )
+    } else {
+        return Vec::new();
+    };
+    vec![finding("quorum-lost", Severity::Critical, None, &evidence, advice)]
+}
+
+pub(super) fn absent(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let describe = |member: &Member<'_>| {
+        let id = &member.id;
+        let urls = member.info.map(|info| info.peer_urls.join(",")).unwrap_or_default();
+        let dialled = cluster
+            .responding()
+            .find_map(|other| Some(format!("from {}: {}", other.name, other.dial_error(member)?)));
+        let errors: Vec<String> = member.errors.iter().cloned().chain(dialled).collect();
+        let errors = if errors.is_empty() {
+            String::new()
+        } else {
+            format!(" ({})", errors.join("; "))
+        };
+        // A membership change needs a quorum.
+        let replace = |when: &str| match cluster.voters().filter(|voter| voter.is_up()).count() >= cluster.quorum() {
+            true => format!(" {when}, run `etcdctl member replace {id} --peer-urls={}`.", urls_for_shell(&urls)),
+            false => String::new(),
+        };
+        let (name, evidence, advice) = match member.state {
+            State::Responding | State::Heard => return None,
+            State::Down => (
+                "member-down",
+                format!("It does not respond, and no other member hears from it{errors}."),
+                format!("Check its host and its log, and start it.{}", replace("If its data is lost")),
+            ),
+            State::Stray => (
+                "member-in-other-cluster",
+                format!(
+                    "It runs a cluster of its own{errors}. Its clients read and write other data, and it does not vote here."
+                ),
+                format!("Stop it, and keep its data directory. Never recover from it.{}", replace("Then")),
+            ),
+            State::NeverStarted => (
+                "member-never-started",
+                format!("It was added with the peer URL {urls}, and has never joined{errors}."),
+                format!("Start it with that peer URL. If it was added by mistake, run `etcdctl member remove {id}`."),
+            ),
+            State::Partitioned => (
+                "member-partitioned",
+                format!("It responds, but has no leader and receives no messages from the other members{errors}."),
+                format!(
+                    "Check the routes, firewalls and peer certificates between its peer URL {urls} and the others in `etcdctl member list`."
+                ),
+            ),
+        };
+        let severity = if member.state == State::Stray {
+            Severity::Critical
+        } else {
+            Severity::Warning
+        };
+        Some(finding(name, severity, Some(member), &evidence, &advice))
+    };
+    cluster.members.iter().filter_map(describe).collect()
+}
+
+pub(super) fn elections(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let advice = "Check the leaders' logs for restarts, and their CPU, disk and network. Keep --election-timeout at least ten \
+                  times the round trip. `etcdctl console` shows what happened around each election.";
+    let mut terms = BTreeMap::new();
+    for election in cluster.responding().filter_map(Member::report).flat_map(|report| &report.elections) {
+        if !election.previous_leader.is_empty() && election.age_ms as f64 / 1e3 < ELECTION_WINDOW_SECONDS {
+            let known = terms.entry(election.term).or_insert(election);
+            // A member that noticed nothing does not know the cause.
+            if known.cause == "higher-term" {
+                *known = election;
+            }
+        }
+    }
+    if terms.len() > MAX_ELECTIONS {
+        let mut causes = BTreeMap::<&str, u64>::new();
+        terms.values().for_each(|election| *causes.entry(&election.cause).or_default() += 1);
+        let causes: Vec<String> = causes.iter().map(|(cause, times)| format!("{times} {cause}")).collect();
+        let deposed = |member: &&Member<'_>| {
+            2 * terms.values().filter(|election| election.previous_leader == member.id).count() > terms.len()
+        };
+        let evidence = format!("{} elections in the last 15 min: {}.", terms.len(), causes.join(", "));
+        return vec![finding(
+            "frequent-elections",
+            Severity::Warning,
+            cluster.members.iter().find(deposed),
+            &evidence,
+            advice,
+        )];
+    }
+    // etcd only counts them since it started, beginning with the first leader.
+    let frequent = cluster.responding().filter(|member| member.report().is_none()).find_map(|member| {
+        let (changes, uptime) = (member.last("etcd_server_leader_changes_seen_total")? - 1.0, cluster.uptime(member)?);
+        let evidence = format!("{} saw {changes} leader changes in its uptime of {}.", member.name, time(uptime));
+        (changes / (uptime / ELECTION_WINDOW_SECONDS).max(1.0) > MAX_ELECTIONS as f64).then_some(evidence)
+    });
+    Vec::from_iter(frequent.map(|evidence| finding("frequent-elections", Severity::Warning, None, &evidence, advice)))
+}
+
+pub(super) fn foreign_endpoints(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let foreign = |probe: &Probe| {
+        let is_foreign = |id: &&str| match cluster.member(id) {
+            Some(member) => member.state != State::Stray && probe.other_cluster(cluster.evidence).is_some(),
+            None => true,
+        };
+        let id = probe.member_id().filter(is_foreign)?;
+        let evidence = format!("{} is served by {id}, which is not a member of this cluster.", probe.endpoint);
+        let advice = "Find out which cluster your clients mean: compare `etcdctl member list` at each endpoint.";
+        Some(finding("foreign-endpoint", Severity::Warning, None, &evidence, advice))
+    };
+    cluster.evidence.probes.iter().filter_map(foreign).collect()
+}
+
+pub(super) fn even_count(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let voters = cluster.voters().count();
+    if cluster.evidence.members.is_empty() || voters % 2 == 1 || voters == 0 {
+        return Vec::new();
+    }
+    let evidence = format!(
+        "{voters} voters survive no more failures than {}, and need a larger quorum.",
+        voters - 1
+    );
+    let advice = "Add a member with `etcdctl member add NAME --learner --peer-urls=URL` and promote it, or remove one.";
+    vec![finding("even-member-count", Severity::Warning, None, &evidence, advice)]
+}

@@ -1,0 +1,140 @@
+//! The rules, in the order of cause and effect. docs/diagnose.md lists their thresholds.
+
+mod clients;
+mod host;
+mod membership;
+mod network;
+mod settings;
+mod storage;
+
+use compat::strconv::printable;
+
+use crate::cluster::{Cluster, Member, State};
+use crate::{Finding, Severity};
+
+type Rule = fn(&Cluster<'_>) -> Vec<Finding>;
+
+/// A rule's findings can be effects of those before it, never causes. Past events and lasting risks come last.
+const RULES: &[Rule] = &[
+    membership::quorum,
+    settings::expired_certificates,
+    membership::absent,
+    storage::corrupt,
+    host::hung_disk,
+    host::cpu,
+    network::unreachable,
+    network::slow_links,
+    host::slow_disk,
+    storage::no_compaction,
+    storage::quota,
+    clients::expensive_ranges,
+    network::lagging,
+    clients::slow_watchers,
+    storage::backup,
+    host::clock,
+    host::past_stalls,
+    membership::elections,
+    settings::expiring_certificates,
+    settings::unequal_flags,
+    settings::unequal_versions,
+    membership::foreign_endpoints,
+    membership::even_count,
+];
+
+pub(crate) fn run(cluster: &Cluster<'_>) -> Vec<Finding> {
+    RULES.iter().flat_map(|rule| rule(cluster)).collect()
+}
+
+fn finding(id: &'static str, severity: Severity, member: Option<&Member<'_>>, evidence: &str, advice: &str) -> Finding {
+    Finding {
+        id,
+        severity,
+        member: member.map(|member| member.name.clone()).unwrap_or_default(),
+        evidence: printable(evidence),
+        advice: printable(advice),
+    }
+}
+
+fn warning(id: &'static str, member: &Member<'_>, evidence: &str, advice: &str) -> Finding {
+    finding(id, Severity::Warning, Some(member), evidence, advice)
+}
+
+/// URLs as an argument of a command, or a placeholder if a shell would interpret them.
+fn urls_for_shell(urls: &str) -> &str {
+    let is_plain = urls.chars().all(|c| c.is_ascii_alphanumeric() || "-.,:/_".contains(c));
+    if is_plain && !urls.is_empty() { urls } else { "URL" }
+}
+
+fn names<'m, 'e: 'm>(members: impl IntoIterator<Item = &'m Member<'e>>) -> String {
+    members.into_iter().map(|member| &*member.name).collect::<Vec<_>>().join(", ")
+}
+
+/// What the evidence does not cover. Members with the same gap share a line.
+pub(crate) fn unchecked(cluster: &Cluster<'_>) -> Vec<String> {
+    let mut groups: Vec<(String, Vec<&Member<'_>>)> = Vec::new();
+    for member in &cluster.members {
+        for gap in gaps(member) {
+            match groups.iter_mut().find(|(known, _)| *known == gap) {
+                Some((_, members)) => members.push(member),
+                None => groups.push((gap, vec![member])),
+            }
+        }
+    }
+    let mut lines: Vec<String> = groups
+        .into_iter()
+        .map(|(gap, members)| format!("{}: {gap}", names(members)))
+        .collect();
+    if cluster.evidence.members.is_empty() && !cluster.members.is_empty() {
+        lines.push("The member list, and so names and learners: give a client URL and valid credentials.".to_owned());
+    }
+    let failed = cluster
+        .evidence
+        .probes
+        .iter()
+        .filter(|probe| probe.member_id().is_none() && probe.advertised_by.is_none());
+    lines.extend(failed.filter(|_| !cluster.members.is_empty()).map(crate::Probe::failure));
+    lines
+}
+
+fn gaps(member: &Member<'_>) -> Vec<String> {
+    if member.state == State::Heard {
+        let reason = if member.errors.is_empty() {
+            "its client URL is unknown".to_owned()
+        } else {
+            member.errors.join("; ")
+        };
+        return vec![format!(
+            "everything but its Raft traffic ({reason}). Add a URL that reaches it to --endpoints."
+        )];
+    }
+    let Some(probe) = member.probes.first() else { return Vec::new() };
+    let error = |request: &str| member.probes.iter().map(|probe| probe.errors.get(request)).min().flatten();
+    let mut gaps = Vec::new();
+    if member.window().is_none() {
+        let reason = error("/metrics")
+            .or(probe.errors.get("/metrics"))
+            .map_or("no response", String::as_str);
+        gaps.push(format!(
+            "most rules, for lack of /metrics ({reason}). Add its metrics URL to --endpoints."
+        ));
+    }
+    if member.report().is_none() {
+        gaps.push("past stalls, causes of elections, cgroup throttling, peer and CA certificates, and which prefix or client is at fault. These need Quorate's recorder.".to_owned());
+    } else if let Some(reason) = error("Report") {
+        gaps.push(format!(
+            "key names and client addresses ({reason}). These need a client URL and the root role."
+        ));
+    }
+    let is_unread =
+        |probe: &&crate::Probe| probe.endpoint.starts_with("https") && probe.certificate_expiry_seconds.is_none();
+    if member.report().is_none() && member.probes.iter().all(is_unread) {
+        gaps.push("its certificate, for lack of a TLS handshake in time.".to_owned());
+    }
+    if member.flag("election-timeout").is_none() {
+        gaps.push("flags, which etcd shows only if they are on its command line.".to_owned());
+    }
+    if member.probes.iter().all(|probe| probe.clock_offset_ms.is_none()) {
+        gaps.push("the clock.".to_owned());
+    }
+    gaps
+}

@@ -1,0 +1,145 @@
+//! The links between members, and replication over them.
+
+use std::collections::BTreeSet;
+
+use super::{names, urls_for_shell, warning};
+use crate::Finding;
+use crate::cluster::{Cluster, Member};
+use crate::evidence::{ADVERTISED_PEER_URLS, LISTEN_PEER_URLS};
+use crate::metrics::{APPLIED, COMMITTED};
+use crate::render::time;
+
+/// etcd's tuning guide asks for an election timeout of ten round trips.
+const ROUND_TRIPS_PER_ELECTION: f64 = 10.0;
+/// A link is also slow at a quarter of that, if the fastest link is this many times faster.
+const OUTLIER_FACTOR: f64 = 5.0;
+
+fn set<'u>(urls: impl Iterator<Item = &'u str>) -> BTreeSet<&'u str> {
+    urls.map(|url| url.trim().trim_end_matches('/')).collect()
+}
+
+pub(super) fn unreachable(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let describe = |member: &Member<'_>| {
+        let failing: Vec<&Member<'_>> = cluster
+            .responding()
+            .filter(|other| other.id != member.id && other.is_up() && other.cannot_reach(member))
+            .collect();
+        let error = failing
+            .iter()
+            .find_map(|other| other.dial_error(member))
+            .map(|error| format!(" ({error})"));
+        let registered = member.info.map_or(&[][..], |info| &info.peer_urls);
+        let failure = format!(
+            "{} cannot connect to it at {}{}",
+            names(failing.iter().copied()),
+            registered.join(","),
+            error.unwrap_or_default()
+        );
+        let own = member
+            .flag(ADVERTISED_PEER_URLS)
+            .filter(|own| member.info.is_some() && set(own.split(',')) != set(registered.iter().map(String::as_str)));
+        if let Some(own) = own.filter(|_| !failing.is_empty()) {
+            let advice = format!(
+                "If its flag is right, run `etcdctl member update {} --peer-urls={}`.",
+                member.id,
+                urls_for_shell(own)
+            );
+            return Some(warning(
+                "wrong-peer-url",
+                member,
+                &format!("{failure}. Its --{ADVERTISED_PEER_URLS} is {own}."),
+                &advice,
+            ));
+        }
+        let is_mutual = member.cannot_reach(failing.first()?);
+        let listens = member
+            .flag(LISTEN_PEER_URLS)
+            .map(|urls| format!(" It listens at {urls}."))
+            .unwrap_or_default();
+        let (id, reverse) = if is_mutual {
+            ("link-down", "also fails")
+        } else {
+            ("one-way-link", "works")
+        };
+        let advice = "Check firewalls, DNS and peer certificates for that URL, with `curl -v PEER-URL/version` on the hosts that fail.";
+        Some(warning(
+            id,
+            member,
+            &format!("{failure}, and the opposite direction {reverse}.{listens}"),
+            advice,
+        ))
+    };
+    let mut findings: Vec<Finding> = cluster
+        .members
+        .iter()
+        .filter(|member| member.is_up())
+        .filter_map(describe)
+        .collect();
+    findings.sort_by_key(|finding| finding.id != "wrong-peer-url");
+    findings
+}
+
+/// Blames the member that the most slow links have in common, until none is left.
+pub(super) fn slow_links(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let pairs = cluster
+        .responding()
+        .flat_map(|from| cluster.members.iter().filter(|to| to.is_up()).map(move |to| (from, to)));
+    let mut links: Vec<_> = pairs.filter_map(|(from, to)| Some((from, to, from.round_trip_to(to)?))).collect();
+    let fastest = links.iter().map(|link| link.2).fold(f64::INFINITY, f64::min);
+    links.retain(|(from, _, round_trip)| {
+        let limit = from.election_timeout() / ROUND_TRIPS_PER_ELECTION;
+        *round_trip > limit.min((limit / 4.0).max(OUTLIER_FACTOR * fastest))
+    });
+    let mut findings = Vec::new();
+    while !links.is_empty() {
+        let involvement = |member: &&Member<'_>| {
+            let to = links.iter().filter(|link| link.1.id == member.id).count();
+            (to + links.iter().filter(|link| link.0.id == member.id).count(), to)
+        };
+        let Some(member) = cluster.members.iter().max_by_key(involvement) else {
+            break;
+        };
+        let own = links.extract_if(.., |(from, to, _)| from.id == member.id || to.id == member.id);
+        let own: Vec<String> = own
+            .map(|(from, to, round_trip)| format!("{} to {}: {}", from.name, to.name, time(round_trip)))
+            .collect();
+        let evidence = format!(
+            "Round trips are slow ({}). The election timeout is {}.",
+            own.join("; "),
+            time(member.election_timeout())
+        );
+        let advice = "Check the path to its peer URL with `ping` or `mtr`. If the distance is intended, raise \
+                      --heartbeat-interval and --election-timeout on all members.";
+        findings.push(warning("slow-link", member, &evidence, advice));
+    }
+    findings
+}
+
+/// Lag in time, not in entries: it has not applied at the end what the leader had committed at the start.
+pub(super) fn lagging(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let describe = |member: &Member<'_>| {
+        let leader = cluster.leader().filter(|_| member.is_up())?;
+        let (start, end) = (leader.scrapes().first()?, member.scrapes().last()?);
+        let (applied, waited) = (end.sum(APPLIED)?, end.at_ms.checked_sub(start.at_ms).filter(|ms| *ms >= 1000)?);
+        if applied >= start.sum(COMMITTED)? {
+            return None;
+        }
+        let (lag, unapplied) = (leader.last(COMMITTED)? - applied, end.sum(COMMITTED)? - applied);
+        let trend = if member.change(APPLIED)? > leader.change(COMMITTED)? {
+            "catching up"
+        } else {
+            "not catching up"
+        };
+        let evidence = format!(
+            "It is {lag} entries and over {} behind the leader, and {trend}. {unapplied} of them have arrived and wait to be applied.",
+            time(waited as f64 / 1e3)
+        );
+        let advice = "Run `etcdctl doctor` again in a minute. If it still lags, check its bandwidth and disk, and find heavy writers with `etcdctl top`.";
+        Some(warning("lagging-follower", member, &evidence, advice))
+    };
+    cluster
+        .responding()
+        .filter(|member| cluster.leader().is_some_and(|leader| leader.id != member.id))
+        .filter_map(describe)
+        .collect()
+}

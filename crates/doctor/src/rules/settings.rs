@@ -1,0 +1,129 @@
+//! Certificates, flags and versions.
+
+use std::collections::BTreeMap;
+
+use super::{finding, names};
+use crate::cluster::{Cluster, Member};
+use crate::evidence::SHARED_FLAGS;
+use crate::metrics::QUOTA_BYTES;
+use crate::render::time;
+use crate::{Finding, Severity};
+
+const DAY_SECONDS: f64 = 86_400.0;
+/// cert-manager renews a 90-day certificate with 30 days left.
+const WARNING_SECONDS: f64 = 21.0 * DAY_SECONDS;
+const CRITICAL_SECONDS: f64 = 3.0 * DAY_SECONDS;
+
+fn certificates(cluster: &Cluster<'_>, expired: bool) -> Vec<Finding> {
+    let describe = |member: &Member<'_>| {
+        let files = member.report().into_iter().flat_map(|report| &report.certificates);
+        let served = member
+            .probes
+            .iter()
+            .filter_map(|probe| probe.certificate_expiry_seconds)
+            .map(|expiry| (expiry, "cert-file"));
+        let (expiry, flag) = files.map(|file| (file.expiry_seconds, &*file.flag)).chain(served).min()?;
+        let left = -cluster.age(expiry as f64);
+        let (id, when) = match left {
+            ..=0.0 if expired => ("certificate-expired", format!("expired {} ago", time(-left))),
+            0.0..WARNING_SECONDS if !expired && left > 0.0 => {
+                ("certificate-expiring", format!("expires in {}", time(left)))
+            }
+            _ => return None,
+        };
+        let severity = if left < CRITICAL_SECONDS {
+            Severity::Critical
+        } else {
+            Severity::Warning
+        };
+        let advice =
+            "Replace the file. With kubeadm, run `kubeadm certs check-expiration`, then `kubeadm certs renew`.";
+        Some(finding(
+            id,
+            severity,
+            Some(member),
+            &format!("The certificate of its --{flag} {when}."),
+            advice,
+        ))
+    };
+    cluster.responding().filter_map(describe).collect()
+}
+
+pub(super) fn expired_certificates(cluster: &Cluster<'_>) -> Vec<Finding> {
+    certificates(cluster, true)
+}
+
+pub(super) fn expiring_certificates(cluster: &Cluster<'_>) -> Vec<Finding> {
+    certificates(cluster, false)
+}
+
+/// If members differ in a value: the first member with the rarest value, and who has which.
+fn outlier<'c, 'e>(
+    cluster: &'c Cluster<'e>,
+    value: impl Fn(&Member<'e>) -> Option<String>,
+) -> Option<(&'c Member<'e>, String)> {
+    let mut groups = BTreeMap::<String, Vec<&Member<'e>>>::new();
+    for member in cluster.responding() {
+        if let Some(value) = value(member) {
+            groups.entry(value).or_default().push(member);
+        }
+    }
+    let rarest = groups.values().min_by_key(|members| members.len()).filter(|_| groups.len() > 1)?[0];
+    let values: Vec<String> = groups
+        .iter()
+        .map(|(value, members)| format!("{value} on {}", names(members.iter().copied())))
+        .collect();
+    Some((rarest, values.join("; ")))
+}
+
+pub(super) fn unequal_flags(cluster: &Cluster<'_>) -> Vec<Finding> {
+    // An empty value selects the default.
+    let flags = SHARED_FLAGS.map(|(name, default)| {
+        (
+            name,
+            outlier(cluster, |member| {
+                member
+                    .flag(name)
+                    .map(|value| if value.is_empty() { default } else { value }.to_owned())
+            }),
+        )
+    });
+    let quota = outlier(cluster, |member| member.last(QUOTA_BYTES).map(|bytes| bytes.max(0.0).to_string()));
+    let describe = |(name, outlier): (&str, Option<(&Member<'_>, String)>)| {
+        let (member, values) = outlier?;
+        let advice = "Give all members the same value. Restart one at a time, and run `etcdctl doctor` in between.";
+        Some(finding(
+            "unequal-flags",
+            Severity::Warning,
+            Some(member),
+            &format!("--{name} is {values}."),
+            advice,
+        ))
+    };
+    flags
+        .into_iter()
+        .chain([("quota-backend-bytes", quota)])
+        .filter_map(describe)
+        .collect()
+}
+
+pub(super) fn unequal_versions(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let version = |member: &Member<'_>| {
+        Some(format!(
+            "{} {}",
+            if member.is_quorate() { "Quorate" } else { "etcd" },
+            member.version()?
+        ))
+    };
+    let advice = "Finish or roll back the upgrade. `etcdctl endpoint status --cluster` shows its progress.";
+    let describe = |(member, values)| {
+        finding(
+            "unequal-versions",
+            Severity::Warning,
+            Some(member),
+            &format!("The version is {values}."),
+            advice,
+        )
+    };
+    Vec::from_iter(outlier(cluster, version).map(describe))
+}

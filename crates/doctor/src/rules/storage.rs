@@ -1,0 +1,276 @@
+//! Space, history, corruption and backups.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::pb::quorate::{SpaceResponse, SpaceRow};
+
+use super::{finding, warning};
+use crate::cluster::{Cluster, Member};
+use crate::metrics::{DATABASE_BYTES, QUOTA_BYTES, label};
+use crate::render::{size, time};
+use crate::{Finding, Severity};
+
+const IN_USE_BYTES: &str = "etcd_mvcc_db_total_size_in_use_in_bytes";
+const REVISION: &str = "etcd_debugging_mvcc_current_revision";
+/// Shares of the quota: for a forecast, a warning and a critical finding.
+const QUOTA_SHARES: (f64, f64, f64) = (0.5, 0.8, 0.95);
+const FORECAST_SECONDS: f64 = 4.0 * 3600.0;
+/// Two of Kubernetes' compaction intervals, over which growth is not just uncompacted history.
+const SUSTAINED_SECONDS: f64 = 600.0;
+const MAX_UNCOMPACTED_REVISIONS: f64 = 50_000.0;
+/// Without a compaction for this long, none is running: under Kubernetes, and otherwise.
+const COMPACTION_SECONDS: (f64, f64) = (900.0, 7200.0);
+/// The thresholds of the alerts `EtcdBackupBehind` and `EtcdBackupSnapshotOverdue`.
+const BACKUP_SECONDS: (f64, f64) = (60.0, 3600.0);
+
+/// The IDs of the members that raised an alarm.
+fn alarmed(cluster: &Cluster<'_>, kind: &str) -> BTreeSet<String> {
+    let errors = cluster.responding().filter_map(Member::status).flat_map(|status| &status.errors);
+    let raised_by = |error: &String| {
+        let id = error
+            .strip_prefix("memberID:")
+            .and_then(|rest| rest.split(' ').next()?.parse::<u64>().ok());
+        format!("{:x}", id.unwrap_or(0))
+    };
+    let mut ids: BTreeSet<String> = errors.filter(|error| error.contains(kind)).map(raised_by).collect();
+    for (labels, value) in cluster
+        .responding()
+        .filter_map(|member| member.scrapes().last())
+        .flat_map(|scrape| scrape.each("etcd_debugging_server_alarms"))
+    {
+        ids.extend(
+            label(labels, "server_id")
+                .filter(|_| value > 0.0 && label(labels, "alarm_type") == Some(kind))
+                .map(str::to_owned),
+        );
+    }
+    ids
+}
+
+pub(super) fn corrupt(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let advice = "Compare the members with `etcdctl endpoint hashkv --cluster`, and follow the CORRUPT runbook.";
+    let describe = |id: &String| {
+        finding(
+            "corrupt",
+            Severity::Critical,
+            cluster.member(id),
+            "A CORRUPT alarm is active, so the cluster rejects requests.",
+            advice,
+        )
+    };
+    alarmed(cluster, "CORRUPT").iter().map(describe).collect()
+}
+
+fn space<'e>(member: &Member<'e>) -> &'e [SpaceResponse] {
+    member
+        .probes
+        .iter()
+        .map(|probe| &probe.space[..])
+        .find(|space| !space.is_empty())
+        .unwrap_or_default()
+}
+
+fn stored(row: &SpaceRow) -> f64 {
+    row.live_bytes as f64 + row.history_bytes as f64
+}
+
+fn prefix_name(row: &SpaceRow) -> &str {
+    if row.name.is_empty() { "(no prefix)" } else { &row.name }
+}
+
+/// The largest prefix, and the fastest-growing one if that is another.
+fn culprits(member: &Member<'_>) -> Option<String> {
+    let (first, last) = (space(member).first()?, space(member).last()?);
+    let largest = last.rows.first()?;
+    let (live, history) = (size(largest.live_bytes as f64), size(largest.history_bytes as f64));
+    let before: BTreeMap<&str, f64> = first.rows.iter().map(|row| (&*row.name, stored(row))).collect();
+    let growth = |row: &SpaceRow| stored(row) - before.get(&*row.name).unwrap_or(&0.0);
+    let fastest = last
+        .rows
+        .iter()
+        .max_by(|a, b| growth(a).total_cmp(&growth(b)))
+        .filter(|row| growth(row) > 0.0 && row.name != largest.name);
+    let growing = fastest
+        .map(|row| format!(" {} grows fastest.", prefix_name(row)))
+        .unwrap_or_default();
+    Some(format!(
+        " The largest prefix is {}: {live} live, and {history} of history.{growing}",
+        prefix_name(largest)
+    ))
+}
+
+/// Bytes per second, and the seconds over which that was measured.
+fn growth(member: &Member<'_>) -> Option<(f64, f64)> {
+    let recorded = member
+        .intervals(2 * SUSTAINED_SECONDS as u64)
+        .last()
+        .filter(|oldest| oldest.age_ms >= 60_000);
+    let (bytes, seconds) = match recorded {
+        Some(oldest) => (
+            member.last(IN_USE_BYTES)? - oldest.database_bytes as f64,
+            oldest.age_ms as f64 / 1e3,
+        ),
+        None => (
+            member.change(IN_USE_BYTES)?,
+            member.window().map(|(first, last)| last.at_ms.saturating_sub(first.at_ms))? as f64 / 1e3,
+        ),
+    };
+    (bytes > 0.0 && seconds > 0.0).then(|| (bytes / seconds, seconds))
+}
+
+/// One finding, for the member that is or will be full first.
+pub(super) fn quota(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let is_alarmed = !alarmed(cluster, "NOSPACE").is_empty();
+    let share = |member: &Member<'_>| {
+        Some(member.last(DATABASE_BYTES)? / member.last(QUOTA_BYTES).filter(|quota| *quota > 0.0)?)
+    };
+    let fullest = cluster
+        .responding()
+        .max_by(|a, b| share(a).unwrap_or(0.0).total_cmp(&share(b).unwrap_or(0.0)));
+    let Some(member) = fullest else { return Vec::new() };
+    let (share, quota, in_use) = (
+        share(member).unwrap_or(0.0),
+        member.last(QUOTA_BYTES).unwrap_or(0.0),
+        member.last(IN_USE_BYTES).unwrap_or(0.0),
+    );
+    let forecast = growth(member).map(|(rate, measured)| ((quota - in_use).max(0.0) / rate, measured));
+    let is_filling = share >= QUOTA_SHARES.0
+        && forecast.is_some_and(|(left, measured)| left < FORECAST_SECONDS && measured >= SUSTAINED_SECONDS);
+    if !is_alarmed && !is_filling && share < QUOTA_SHARES.1 {
+        return Vec::new();
+    }
+    let when = match forecast {
+        _ if is_alarmed => "A NOSPACE alarm is active, so the cluster rejects writes.".to_owned(),
+        _ if share >= 1.0 => "The next write raises a NOSPACE alarm.".to_owned(),
+        Some((left, measured)) => {
+            format!("At the growth of the last {}, it is full in {}.", time(measured), time(left))
+        }
+        None => "It is not growing.".to_owned(),
+    };
+    let sizes = format!(
+        "The database takes {:.0}% of its {} quota, with {} in use. ",
+        share * 100.0,
+        size(quota),
+        size(in_use)
+    );
+    let evidence = format!(
+        "{}{when}{}",
+        if quota > 0.0 { &sizes } else { "" },
+        culprits(member).unwrap_or_default()
+    );
+    let advice = format!(
+        "To discard the history, run {}then `etcdctl defrag --cluster`{}. If that is not enough, delete unneeded keys and repeat it, \
+         or raise --quota-backend-bytes.",
+        member.last(REVISION).map_or_else(
+            || "a compaction, ".to_owned(),
+            |revision| format!("`etcdctl compaction {revision}`, ")
+        ),
+        if is_alarmed { " and `etcdctl alarm disarm`" } else { "" }
+    );
+    let severity = if is_alarmed || share >= QUOTA_SHARES.2 {
+        Severity::Critical
+    } else {
+        Severity::Warning
+    };
+    vec![finding(
+        if is_alarmed { "quota-full" } else { "quota-nearly-full" },
+        severity,
+        Some(member),
+        &evidence,
+        &advice,
+    )]
+}
+
+pub(super) fn no_compaction(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let is_automatic = |member: &Member<'_>| {
+        member
+            .flag("auto-compaction-retention")
+            .is_some_and(|kept| kept.contains(|c| ('1'..='9').contains(&c)))
+    };
+    let is_kubernetes = cluster.evidence.probes.iter().any(|probe| probe.is_kubernetes);
+    let limit = if is_kubernetes {
+        COMPACTION_SECONDS.0
+    } else {
+        COMPACTION_SECONDS.1
+    };
+    let describe = |member: &Member<'_>| {
+        let (current, compacted) = (
+            member.last(REVISION)?,
+            member.last("etcd_debugging_mvcc_compact_revision")?.max(0.0),
+        );
+        // The time of the last compaction is lost at a restart.
+        let last = member.last("etcd_debugging_mvcc_db_compaction_last").filter(|last| *last > 0.0);
+        let since = last.map_or(cluster.uptime(member), |last| Some(cluster.age(last)))?;
+        let history = space(member).last().map(|space| {
+            space
+                .rows
+                .iter()
+                .chain(&space.other)
+                .map(|row| row.history_bytes as f64)
+                .sum::<f64>()
+        });
+        let is_large = history
+            .zip(member.last(QUOTA_BYTES))
+            .is_some_and(|(history, quota)| quota > 0.0 && history >= quota / 4.0);
+        let is_long = current - compacted - member.last("etcd_debugging_mvcc_keys_total")? >= MAX_UNCOMPACTED_REVISIONS;
+        if !(is_large || is_long) || since < limit && (compacted > 0.0 || is_kubernetes) {
+            return None;
+        }
+        let when = if compacted > 0.0 {
+            format!("No compaction has run for {} or more", time(since))
+        } else {
+            "The history was never compacted".to_owned()
+        };
+        let bytes = history.map(|bytes| format!(" and takes {}", size(bytes))).unwrap_or_default();
+        let evidence = format!("{when}. It spans {} revisions{bytes}.", current - compacted);
+        let fix = if is_kubernetes {
+            "Check kube-apiserver's --etcd-compaction-interval"
+        } else {
+            "Set --auto-compaction-retention on all members"
+        };
+        let advice = format!("{fix}. To discard the history now, run `etcdctl compaction {current}`.");
+        Some(finding("no-compaction", Severity::Warning, None, &evidence, &advice))
+    };
+    if cluster.responding().any(is_automatic) {
+        Vec::new()
+    } else {
+        Vec::from_iter(cluster.responding().find_map(describe))
+    }
+}
+
+/// A target is healthy if any member can vouch for it.
+pub(super) fn backup(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let mut targets = BTreeMap::<&str, Vec<(&Member<'_>, Option<String>)>>::new();
+    for member in cluster.responding() {
+        let status = member.report().and_then(|report| report.backup.as_ref());
+        let Some((labels, behind)) = member
+            .scrapes()
+            .last()
+            .and_then(|scrape| scrape.each("quorate_backup_behind_seconds").next())
+        else {
+            continue;
+        };
+        let overdue = member.last("quorate_backup_snapshot_overdue_seconds").unwrap_or(0.0);
+        let problem = match status.filter(|status| !status.error.is_empty()) {
+            Some(status) => Some(format!("is failing, and {} behind: {}", time(behind), status.error)),
+            None if behind > BACKUP_SECONDS.0 => Some(format!("is {} behind", time(behind))),
+            None => (overdue > BACKUP_SECONDS.1).then(|| format!("has a snapshot overdue by {}", time(overdue))),
+        };
+        targets
+            .entry(label(labels, "target").unwrap_or_default())
+            .or_default()
+            .push((member, problem));
+    }
+    let describe = |(target, members): (&&str, &Vec<(&Member<'_>, Option<String>)>)| {
+        let (member, problem) = members.first().filter(|_| members.iter().all(|(_, problem)| problem.is_some()))?;
+        let advice =
+            "Run `etcdctl backup status --cluster`, and check that the target is reachable, writable and not full.";
+        Some(warning(
+            "backup-unhealthy",
+            member,
+            &format!("The backup to {target} {}.", problem.as_ref()?),
+            advice,
+        ))
+    };
+    targets.iter().filter_map(describe).collect()
+}

@@ -1,0 +1,296 @@
+//! Rules on constructed evidence. `tests/doctor` injects the faults into real clusters.
+
+use api::pb::quorate::*;
+
+use super::*;
+
+const NOW_SECONDS: i64 = 1_800_000_000;
+
+/// A member of three, of which 1 leads.
+fn probe(id: u64) -> Probe {
+    let scrape = |n: u64| {
+        let mut page = format!(
+            "etcd_server_id{{server_id=\"{id}\"}} 1\netcd_server_has_leader 1\netcd_server_is_leader {}\n\
+             etcd_server_proposals_committed_total {index}\netcd_server_proposals_applied_total {index}\n\
+             etcd_server_quota_backend_bytes 1e+09\netcd_mvcc_db_total_size_in_bytes 1000\n",
+            u8::from(id == 1),
+            index = 100 + 50 * n
+        );
+        for other in (1..=3).filter(|other| *other != id && (id == 1 || *other == 1)) {
+            page += &format!("etcd_network_peer_received_bytes_total{{From=\"{other}\"}} {n}\n");
+        }
+        Scrape::parse(&page, 2000 * n).unwrap()
+    };
+    let flags = vec![Flag {
+        name: "election-timeout".to_owned(),
+        value: "1000".to_owned(),
+    }];
+    Probe {
+        endpoint: format!("http://m{id}:2379"),
+        advertised_by: Some(id.to_string()),
+        scrapes: vec![scrape(0), scrape(1)],
+        report: Some(ReportResponse {
+            id: id.to_string(),
+            leader: "1".to_owned(),
+            flags,
+            ..Default::default()
+        }),
+        clock_offset_ms: Some((-50, 50)),
+        ..Probe::default()
+    }
+}
+
+fn healthy() -> Evidence {
+    let member = |id: u64| MemberInfo {
+        id: id.to_string(),
+        name: format!("m{id}"),
+        peer_urls: vec![format!("http://m{id}:2380")],
+        client_urls: vec![format!("http://m{id}:2379")],
+        is_learner: false,
+    };
+    Evidence {
+        time_ms: NOW_SECONDS * 1000,
+        cluster_id: "c1".to_owned(),
+        members: (1..=3).map(member).collect(),
+        probes: (1..=3).map(probe).collect(),
+    }
+}
+
+fn report(evidence: &mut Evidence, id: usize) -> &mut ReportResponse {
+    evidence.probes[id - 1].report.as_mut().unwrap()
+}
+
+fn set(evidence: &mut Evidence, id: usize, series: &str, values: [f64; 2]) {
+    for (scrape, value) in evidence.probes[id - 1].scrapes.iter_mut().zip(values) {
+        scrape.series.insert(series.to_owned(), value);
+    }
+}
+
+fn silence(evidence: &mut Evidence, id: usize) {
+    let probe = &mut evidence.probes[id - 1];
+    (probe.scrapes, probe.report) = (Vec::new(), None);
+}
+
+fn kill(evidence: &mut Evidence, id: usize) {
+    silence(evidence, id);
+    set(
+        evidence,
+        1,
+        &format!("etcd_network_peer_received_bytes_total{{From=\"{id}\"}}"),
+        [5.0; 2],
+    );
+}
+
+fn interval(age_seconds: u64, stage: &str, max_us: u64) -> Interval {
+    let stages = vec![StageTime {
+        stage: stage.to_owned(),
+        count: 1,
+        max_us,
+        ..Default::default()
+    }];
+    Interval {
+        age_ms: age_seconds * 1000,
+        stages,
+        ..Default::default()
+    }
+}
+
+fn found(evidence: &Evidence) -> Vec<String> {
+    let diagnosis = diagnose(evidence);
+    assert_eq!(diagnose(&Evidence::from_bundle(&evidence.to_bundle()).unwrap()), diagnosis);
+    diagnosis
+        .findings
+        .iter()
+        .map(|finding| format!("{} {}", finding.id, finding.member))
+        .collect()
+}
+
+#[test]
+fn the_margin_shrinks_with_each_dead_member() {
+    let mut evidence = healthy();
+    let verdict = |evidence: &Evidence| (diagnose(evidence).severity, diagnose(evidence).failures_tolerated);
+    assert_eq!(
+        (verdict(&evidence), diagnose(&evidence).unchecked.len()),
+        ((Severity::Healthy, Some(1)), 0)
+    );
+    kill(&mut evidence, 3);
+    assert_eq!(verdict(&evidence), (Severity::Warning, Some(0)));
+    kill(&mut evidence, 2);
+    assert_eq!(verdict(&evidence), (Severity::Critical, None));
+    assert_eq!(found(&evidence), ["quorum-lost ", "member-down m2", "member-down m3"]);
+}
+
+#[test]
+fn a_member_that_only_we_cannot_reach_is_unchecked_and_not_down() {
+    let mut evidence = healthy();
+    silence(&mut evidence, 3);
+    let diagnosis = diagnose(&evidence);
+    assert_eq!((diagnosis.severity, diagnosis.failures_tolerated), (Severity::Healthy, Some(1)));
+    assert!(
+        diagnosis.unchecked[0].starts_with("m3: everything but"),
+        "{:?}",
+        diagnosis.unchecked
+    );
+}
+
+#[test]
+fn a_wiped_member_that_leads_a_cluster_of_its_own_is_no_voter() {
+    let mut evidence = healthy();
+    kill(&mut evidence, 3);
+    let stray = ReportResponse {
+        id: "3".to_owned(),
+        leader: "3".to_owned(),
+        cluster_id: "c2".to_owned(),
+        ..Default::default()
+    };
+    evidence.probes[2].report = Some(stray);
+    assert_eq!(found(&evidence), ["member-in-other-cluster m3"]);
+    let diagnosis = diagnose(&evidence);
+    assert_eq!((diagnosis.failures_tolerated, diagnosis.members[0].role), (Some(0), "leader"));
+}
+
+#[test]
+fn a_cause_comes_before_its_effects() {
+    let mut evidence = healthy();
+    report(&mut evidence, 2).in_flight = vec![InFlight {
+        stage: "fsync".to_owned(),
+        age_ms: 4000,
+    }];
+    set(&mut evidence, 2, metrics::APPLIED, [90.0; 2]);
+    assert_eq!(found(&evidence), ["hung-disk m2", "lagging-follower m2"]);
+    assert_eq!(diagnose(&evidence).failures_tolerated, Some(0));
+}
+
+#[test]
+fn a_paused_process_explains_its_slow_fsync() {
+    let mut evidence = healthy();
+    report(&mut evidence, 2).intervals = vec![interval(600, "fsync", 3_000_000)];
+    report(&mut evidence, 3).intervals =
+        vec![interval(600, "fsync", 3_000_000), interval(600, "scheduling", 3_000_000)];
+    assert_eq!(found(&evidence), ["disk-stall m2", "process-stall m3"]);
+    assert_eq!(
+        diagnose(&evidence).findings[0].evidence,
+        "A WAL fsync blocked for 3.0 s, 10 min ago."
+    );
+}
+
+#[test]
+fn distance_is_no_fault_if_the_election_timeout_allows_for_it() {
+    let with_round_trips = |ms: fn(usize, usize) -> u64| {
+        let mut evidence = healthy();
+        for from in 1..=3 {
+            let link = |to: usize| Link {
+                to: to.to_string(),
+                round_trip_us: ms(from, to) * 1000,
+                error: String::new(),
+            };
+            report(&mut evidence, from).links = (1..=3).filter(|to| *to != from).map(link).collect();
+        }
+        found(&evidence)
+    };
+    assert_eq!(with_round_trips(|_, _| 70), [""; 0]);
+    assert_eq!(
+        with_round_trips(|from, to| if from == 2 || to == 2 { 70 } else { 1 }),
+        ["slow-link m2"]
+    );
+    assert_eq!(with_round_trips(|_, _| 150).len(), 2);
+}
+
+#[test]
+fn our_own_clock_does_not_count() {
+    let mut evidence = healthy();
+    evidence
+        .probes
+        .iter_mut()
+        .for_each(|probe| probe.clock_offset_ms = Some((60_000, 60_200)));
+    assert_eq!(found(&evidence), [""; 0]);
+    evidence.probes[0].clock_offset_ms = Some((0, 200));
+    assert_eq!(found(&evidence), ["clock-skew m1"]);
+}
+
+#[test]
+fn a_young_kubernetes_cluster_and_a_bulk_load_need_no_compaction_yet() {
+    let history = |keys: f64, is_kubernetes, uptime_seconds: u64| {
+        let mut evidence = healthy();
+        evidence.probes[0].is_kubernetes = is_kubernetes;
+        report(&mut evidence, 1).uptime_ms = uptime_seconds * 1000;
+        for (name, value) in [("current_revision", 1e6), ("compact_revision", -1.0), ("keys_total", keys)] {
+            set(&mut evidence, 1, &format!("etcd_debugging_mvcc_{name}"), [value; 2]);
+        }
+        found(&evidence).len()
+    };
+    assert_eq!(
+        [
+            history(1e3, false, 60),
+            history(1e6, false, 60),
+            history(1e3, true, 60),
+            history(1e3, true, 1000)
+        ],
+        [1, 0, 0, 1]
+    );
+}
+
+#[test]
+fn a_filling_quota_names_the_prefix_and_the_time() {
+    let mut evidence = healthy();
+    set(&mut evidence, 2, metrics::DATABASE_BYTES, [6e8; 2]);
+    set(&mut evidence, 2, "etcd_mvcc_db_total_size_in_use_in_bytes", [6e8; 2]);
+    assert_eq!(found(&evidence), [""; 0]);
+    report(&mut evidence, 2).intervals = vec![Interval {
+        age_ms: 900_000,
+        database_bytes: 500_000_000,
+        ..Default::default()
+    }];
+    let rows = vec![SpaceRow {
+        name: "/registry/events/".to_owned(),
+        live_bytes: 400_000_000,
+        ..Default::default()
+    }];
+    evidence.probes[1].space = vec![SpaceResponse { rows, other: None }];
+    let text = &diagnose(&evidence).findings[0].evidence;
+    assert!(
+        text.contains("full in 60 min. The largest prefix is /registry/events/: 400 MB live"),
+        "{text}"
+    );
+}
+
+#[test]
+fn names_cannot_control_the_terminal_or_enter_a_command() {
+    let mut evidence = healthy();
+    evidence.members[2].name = "\x1b[2J`reboot`\n".to_owned();
+    evidence.members[2].peer_urls = vec!["http://a;reboot".to_owned()];
+    evidence.probes[2].errors.insert("Status".to_owned(), "\u{9b}\u{202e}".to_owned());
+    kill(&mut evidence, 3);
+    let diagnosis = diagnose(&evidence);
+    assert!(
+        diagnosis.to_string().chars().all(|c| c == '\n' || c.is_ascii() && !c.is_control()),
+        "{diagnosis}"
+    );
+    assert!(diagnosis.findings[0].advice.contains("`etcdctl member replace 3 --peer-urls=URL`"));
+}
+
+#[test]
+fn only_harmless_flags_are_kept_from_a_command_line() {
+    let flags = |line: &str| flags_of_command_line(&line.split(' ').map(str::to_owned).collect::<Vec<_>>());
+    let kept = flags("etcd --name m1 --discovery-password=secret -max-txn-ops 500 --pre-vote=false");
+    assert_eq!(
+        [&kept["max-txn-ops"], &kept["pre-vote"], &kept["election-timeout"]],
+        ["500", "false", "1000"]
+    );
+    assert!(!format!("{kept:?}").contains("secret"));
+    assert!(flags("etcd").is_empty() && flags("etcd --name=a --config-file=f").is_empty());
+}
+
+#[test]
+fn other_files_are_not_bundles() {
+    let bundle = healthy().to_bundle();
+    for file in [&b""[..], b"{}", b"{\"findings\":[]}", &bundle[..bundle.len() / 2]] {
+        assert!(Evidence::from_bundle(file).unwrap_err().starts_with("not a complete file"));
+    }
+    assert!(
+        Evidence::from_bundle(br#"{"doctorBundleFormat":2,"evidence":7}"#)
+            .unwrap_err()
+            .contains("format 2")
+    );
+    assert_eq!(found(&Evidence::default()), ["unreachable "]);
+}

@@ -1,0 +1,215 @@
+//! Collects the evidence for the rules of the `doctor` crate.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use api::pb::etcdserverpb::{RangeRequest, StatusRequest};
+use api::pb::quorate::{ReportRequest, ReportResponse, SpaceRequest, SpaceResponse};
+use api::{ClusterId, Code, MemberId};
+use doctor::{Evidence, Probe, Scrape, Status};
+use futures_util::future::join_all;
+
+use super::members::{Candidate, Connection, Members};
+
+/// Between the two scrapes, whose difference shows what is happening now.
+pub const WINDOW: Duration = Duration::from_secs(2);
+/// Between pairs of trivial requests. No divisor of a second, so that they narrow down when the `Date` header changes.
+const PING_INTERVAL: Duration = Duration::from_millis(130);
+/// Kept of each listing of sizes.
+const PREFIXES: usize = 100;
+
+#[derive(serde::Deserialize)]
+struct Variables {
+    cmdline: Vec<String>,
+}
+
+fn unix_ms(time: SystemTime) -> i64 {
+    time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64)
+}
+
+/// A zero `window` takes one scrape.
+pub async fn examine(members: &Members, window: Duration) -> Evidence {
+    // Evidence from before and after a member's stop contradicts itself.
+    let is_interrupted = Cell::new(false);
+    let evidence = examine_once(members, window, &is_interrupted).await;
+    if is_interrupted.get() {
+        examine_once(members, window, &is_interrupted).await
+    } else {
+        evidence
+    }
+}
+
+async fn examine_once(members: &Members, window: Duration, is_interrupted: &Cell<bool>) -> Evidence {
+    let list = members.discover().await;
+    let (time_ms, begun) = (unix_ms(SystemTime::now()), Instant::now());
+    let probe = async |candidate: Candidate| {
+        let probe = match &candidate.connection {
+            Ok(connection) => {
+                let examination = Examination {
+                    members,
+                    connection,
+                    begun,
+                    is_interrupted,
+                    errors: RefCell::default(),
+                };
+                examination.run(window).await
+            }
+            Err(reason) => Probe {
+                errors: [("Status".to_owned(), reason.clone())].into(),
+                ..Probe::default()
+            },
+        };
+        Probe {
+            endpoint: candidate.name,
+            advertised_by: candidate.advertised_by,
+            ..probe
+        }
+    };
+    Evidence {
+        time_ms,
+        cluster_id: list.cluster_id,
+        members: list.members,
+        probes: join_all(members.endpoints().into_iter().map(probe)).await,
+    }
+}
+
+struct Examination<'c> {
+    members: &'c Members,
+    connection: &'c Connection,
+    begun: Instant,
+    /// The endpoint responded, and later did not.
+    is_interrupted: &'c Cell<bool>,
+    errors: RefCell<BTreeMap<String, String>>,
+}
+
+impl Examination<'_> {
+    async fn run(self, window: Duration) -> Probe {
+        let mut probe = Probe::default();
+        let start =
+            async { tokio::join!(self.status(), self.scrape(), self.space(), self.connection.certificate_expiry()) };
+        let ((status, scrape, space, expiry), ()) = tokio::join!(start, self.ping(&mut probe, self.begun + window));
+        (probe.status, probe.certificate_expiry_seconds) = (status, expiry);
+        probe.scrapes.extend(scrape);
+        probe.space.extend(space);
+        if probe.member_id().is_some() {
+            tokio::time::sleep_until((self.begun + window).into()).await;
+            let end = async {
+                if !window.is_zero() {
+                    let (scrape, space) = tokio::join!(self.scrape(), self.space());
+                    probe.scrapes.extend(scrape);
+                    probe.space.extend(space);
+                }
+                // After the scrape, which must not count this read.
+                self.is_kubernetes().await
+            };
+            (probe.is_kubernetes, probe.report, probe.flags) = tokio::join!(end, self.report(), self.flags());
+        }
+        probe.errors = self.errors.into_inner();
+        probe
+    }
+
+    fn note<T>(&self, request: &str, result: Result<T, String>) -> Option<T> {
+        result
+            .map_err(|reason| self.errors.borrow_mut().insert(request.to_owned(), reason))
+            .ok()
+    }
+
+    fn note_call<T>(&self, method: &str, result: Result<T, api::Status>) -> Option<T> {
+        let is_gone = |error: &api::Status| matches!(error.code, Code::Unavailable | Code::DeadlineExceeded);
+        if method == "Report" && result.as_ref().is_err_and(is_gone) && !self.errors.borrow().contains_key("Status") {
+            self.is_interrupted.set(true);
+        }
+        self.note(method, result.map_err(|error| self.members.explain(&error)))
+    }
+
+    async fn status(&self) -> Option<Status> {
+        let status = self.note_call("Status", self.connection.client.status(&StatusRequest {}).await)?;
+        Some(Status {
+            id: MemberId(status.header?.member_id).to_string(),
+            cluster_id: ClusterId(status.header?.cluster_id).to_string(),
+            leader: if status.leader == 0 {
+                String::new()
+            } else {
+                MemberId(status.leader).to_string()
+            },
+            term: status.raft_term,
+            version: status.version,
+            errors: status.errors,
+        })
+    }
+
+    async fn scrape(&self) -> Option<Scrape> {
+        let page = self.note("/metrics", self.connection.page("/metrics").await)?;
+        let scrape = Scrape::parse(&String::from_utf8_lossy(&page), self.begun.elapsed().as_millis() as u64);
+        self.note("/metrics", scrape.ok_or_else(|| "not the metrics of a member".to_owned()))
+    }
+
+    async fn space(&self) -> Option<SpaceResponse> {
+        let mut space = self.note_call("Space", self.connection.client.space(&SpaceRequest::default()).await)?;
+        let other = space.other.get_or_insert_default();
+        for row in space.rows.drain(space.rows.len().min(PREFIXES)..) {
+            other.keys += row.keys;
+            other.live_bytes += row.live_bytes;
+            other.history_bytes += row.history_bytes;
+        }
+        Some(space)
+    }
+
+    async fn report(&self) -> Option<ReportResponse> {
+        match self.note_call("Report", self.connection.client.report(&ReportRequest {}).await) {
+            None => self.note("/diagnostics", self.connection.json("/diagnostics").await),
+            report => report,
+        }
+    }
+
+    async fn flags(&self) -> BTreeMap<String, String> {
+        let variables: Option<Variables> = self.note("/debug/vars", self.connection.json("/debug/vars").await);
+        variables
+            .map(|variables| doctor::flags_of_command_line(&variables.cmdline))
+            .unwrap_or_default()
+    }
+
+    /// Asked once per connection, so that a console does not show its own reads as traffic.
+    async fn is_kubernetes(&self) -> bool {
+        let known = &self.connection.is_kubernetes;
+        if known.get().is_none() && !self.errors.borrow().contains_key("Status") {
+            let request = RangeRequest {
+                key: "compact_rev_key".into(),
+                serializable: true,
+                count_only: true,
+                ..RangeRequest::default()
+            };
+            known.set(
+                self.note_call("Range", self.connection.client.range(&request).await)
+                    .map(|found| found.count > 0),
+            );
+        }
+        known.get().unwrap_or(false)
+    }
+
+    /// Until `end`, times requests that need nothing but a CPU, and reads the member's clock from their responses.
+    async fn ping(&self, probe: &mut Probe, end: Instant) {
+        let pings = async {
+            loop {
+                let (sent, timer) = (unix_ms(SystemTime::now()), Instant::now());
+                let Ok(response) = self.connection.get("/").await else {
+                    return self.is_interrupted.update(|already| already || !probe.response_times_us.is_empty());
+                };
+                let took = timer.elapsed();
+                probe.response_times_us.push(took.as_micros() as u64);
+                let date = response.headers().get(http::header::DATE).and_then(|date| date.to_str().ok());
+                if let Some(date) = date.and_then(|date| httpdate::parse_http_date(date).ok()).map(unix_ms) {
+                    let (low, high) = probe.clock_offset_ms.unwrap_or((i64::MIN, i64::MAX));
+                    probe.clock_offset_ms =
+                        Some((low.max(date - sent - took.as_millis() as i64), high.min(date + 1000 - sent)));
+                }
+                // The second of a pair finds the process running, and so shows the network's share.
+                if probe.response_times_us.len().is_multiple_of(2) {
+                    tokio::time::sleep(PING_INTERVAL).await;
+                }
+            }
+        };
+        let _ = tokio::time::timeout_at(end.into(), pings).await;
+    }
+}

@@ -1,0 +1,351 @@
+//! Finds the members from any endpoint, and keeps a connection to each. No request waits for a member that is down.
+
+use std::cell::{Cell, RefCell};
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use api::pb::etcdserverpb::{MemberListRequest, StatusRequest};
+use api::pb::quorate::{MemberInfo, ReportResponse};
+use api::{ClusterId, Code, Error, MemberId, Status};
+use bytes::Bytes;
+use client::{Client, Connector as _, http1};
+use futures_util::future::{join_all, select_ok};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use http_body_util::{BodyExt as _, Limited};
+
+use crate::Context;
+use crate::dial::Dialler;
+use crate::exit::Exit;
+use crate::settings::{Login, Settings};
+
+/// Unless `--command-timeout` is set. With two of these and the examination itself, a verdict takes at most 5 s.
+const TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long other endpoints may take after the first member list, to outvote an endpoint of another cluster.
+const GRACE: Duration = Duration::from_millis(150);
+const MAX_PAGE_BYTES: usize = 32 << 20;
+
+pub struct Members {
+    settings: Settings,
+    timeout: Duration,
+    connections: RefCell<HashMap<String, Rc<Connection>>>,
+    /// The client that has logged in, or why none has.
+    login: RefCell<Option<Result<Client, Status>>>,
+    /// The last member list, which still leads to the others if the given endpoints fail.
+    known: RefCell<Vec<MemberInfo>>,
+}
+
+#[derive(Default)]
+pub struct MemberList {
+    pub cluster_id: String,
+    pub members: Vec<MemberInfo>,
+}
+
+/// An endpoint at which a member may respond.
+pub struct Candidate {
+    pub name: String,
+    /// A member's ID.
+    pub advertised_by: Option<String>,
+    pub connection: Result<Rc<Connection>, String>,
+}
+
+pub struct Connection {
+    /// Without any credentials that the URL had.
+    pub name: String,
+    pub client: Client,
+    pub is_kubernetes: Cell<Option<bool>>,
+    endpoint: client::Endpoint,
+    dialler: Dialler,
+    pages: http1::Pool<String>,
+    timeout: Duration,
+}
+
+/// A failed call in an operator's words.
+pub fn explain(error: &Status) -> String {
+    let transport = error
+        .message
+        .split_once("transport: ")
+        .map(|(_, reason)| reason.trim_end_matches('"'));
+    match (error.code, transport) {
+        (_, Some(reason)) => reason
+            .rsplit(": connect: ")
+            .next()
+            .unwrap_or(reason)
+            .replace("Error while dialing: ", ""),
+        (Code::DeadlineExceeded, _) => "no response in time".to_owned(),
+        (Code::Unimplemented, _) => "not supported by etcd, earlier releases or a metrics URL".to_owned(),
+        _ => error.message.to_string(),
+    }
+}
+
+impl Connection {
+    /// The response to a GET, whatever its status.
+    pub async fn get(&self, path: &str) -> Result<http::Response<Bytes>, String> {
+        let fetch = async {
+            let request = http::Request::get(path).header("host", self.endpoint.authority());
+            let request = request.body(String::new()).map_err(|error| error.to_string())?;
+            let response = self.pages.send(request).await;
+            let (head, body) = response
+                .map_err(|error| explain(&Status::new(Code::Unavailable, error.to_string())))?
+                .into_parts();
+            let body = Limited::new(body, MAX_PAGE_BYTES)
+                .collect()
+                .await
+                .map_err(|error| error.to_string())?;
+            Ok(http::Response::from_parts(head, body.to_bytes()))
+        };
+        tokio::time::timeout(self.timeout, fetch)
+            .await
+            .unwrap_or_else(|_| Err("no response in time".to_owned()))
+    }
+
+    pub async fn page(&self, path: &str) -> Result<Bytes, String> {
+        let response = self.get(path).await?;
+        if response.status().is_success() {
+            Ok(response.into_body())
+        } else {
+            Err(format!("HTTP {}", response.status()))
+        }
+    }
+
+    pub async fn json<T: serde::de::DeserializeOwned>(&self, path: &str) -> Result<T, String> {
+        serde_json::from_slice(&self.page(path).await?).map_err(|error| error.to_string())
+    }
+
+    pub async fn certificate_expiry(&self) -> Option<i64> {
+        tokio::time::timeout(self.timeout, self.dialler.server_expiry(&self.endpoint))
+            .await
+            .ok()?
+    }
+}
+
+impl Members {
+    /// # Errors
+    /// The endpoints or the TLS files cannot be used.
+    pub fn new(context: &Context, settings: Settings) -> Result<Members, Exit> {
+        settings.client(&settings.endpoints, "etcd-client")?;
+        for endpoint in &settings.endpoints {
+            if let client::Target::Unusable(reason) = settings.endpoint(endpoint).target {
+                return Err(Exit::arguments(format!("invalid endpoint: {reason}")));
+            }
+        }
+        let is_set = context.flags.given("command-timeout") && !settings.command_timeout.is_zero();
+        Ok(Members {
+            timeout: if is_set { settings.command_timeout } else { TIMEOUT },
+            settings,
+            connections: RefCell::default(),
+            login: RefCell::default(),
+            known: RefCell::default(),
+        })
+    }
+
+    pub fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// As [`explain`], with the reason why the call had no user.
+    pub fn explain(&self, error: &Status) -> String {
+        match &*self.login.borrow() {
+            Some(Err(cause)) if error.is(Error::UserEmpty) => format!("cannot log in: {}", explain(cause)),
+            _ => explain(error),
+        }
+    }
+
+    /// # Errors
+    /// A member has rejected the password. Other failures to log in may be what is being diagnosed.
+    pub fn check_login(&self) -> Result<(), Exit> {
+        match &*self.login.borrow() {
+            Some(Err(error)) if error.is(Error::AuthFailed) => Err(error.clone().into()),
+            _ => Ok(()),
+        }
+    }
+
+    fn connect(&self, url: &str) -> Result<Rc<Connection>, String> {
+        let endpoint = self.settings.endpoint(url);
+        let name = match &endpoint.target {
+            client::Target::Unusable(reason) => return Err(reason.clone()),
+            _ => endpoint.to_string(),
+        };
+        if let Some(connection) = self.connections.borrow().get(&name) {
+            return Ok(connection.clone());
+        }
+        let dialler = |protocol| {
+            self.settings
+                .dialler(protocol, endpoint.is_tls)
+                .map(Dialler::quiet)
+                .map_err(|exit| exit.message)
+        };
+        let options = client::Options {
+            endpoints: vec![endpoint.clone()],
+            request_timeout: Some(self.timeout),
+            max_retries: 0,
+            ..client::Options::default()
+        };
+        let client = Client::with_connector(options, dialler("h2")?);
+        if let Some(Ok(logged_in)) = &*self.login.borrow() {
+            client.share_login(logged_in);
+        }
+        let (for_pages, target) = (dialler("http/1.1")?, endpoint.clone());
+        let connection = Rc::new(Connection {
+            name: name.clone(),
+            client,
+            is_kubernetes: Cell::default(),
+            dialler: for_pages.clone(),
+            pages: http1::Pool::new(4, move || for_pages.connect(&target)),
+            endpoint,
+            timeout: self.timeout,
+        });
+        self.connections.borrow_mut().insert(name, connection.clone());
+        Ok(connection)
+    }
+
+    async fn log_in(&self, client: &Client) {
+        if self.settings.login == Login::Nobody || matches!(*self.login.borrow(), Some(Ok(_))) {
+            return;
+        }
+        let result = tokio::time::timeout(self.timeout, self.settings.log_in(client)).await;
+        let result = result.unwrap_or_else(|_| Err(Status::new(Code::DeadlineExceeded, "")));
+        let mut login = self.login.borrow_mut();
+        if result.is_ok() {
+            self.connections
+                .borrow()
+                .values()
+                .for_each(|other| other.client.share_login(client));
+        }
+        // An endpoint that is down must not hide another's answer.
+        if login
+            .as_ref()
+            .is_none_or(|known| known.as_ref().is_err_and(|error| result.is_ok() || !error.is(Error::AuthFailed)))
+        {
+            *login = Some(result.map(|()| client.clone()));
+        }
+    }
+
+    async fn list_at(&self, connection: Rc<Connection>) -> Result<MemberList, String> {
+        let listed = async {
+            self.log_in(&connection.client).await;
+            connection.client.member_list(&MemberListRequest { linearizable: false }).await
+        };
+        let Ok(Ok(list)) = tokio::time::timeout(self.timeout + Duration::from_millis(100), listed).await else {
+            let ReportResponse { cluster_id, members, .. } = connection.json("/diagnostics").await?;
+            return Ok(MemberList { cluster_id, members });
+        };
+        let info = |member: api::pb::etcdserverpb::Member| MemberInfo {
+            id: MemberId(member.id).to_string(),
+            name: member.name,
+            peer_urls: member.peer_ur_ls,
+            client_urls: member.client_ur_ls,
+            is_learner: member.is_learner,
+        };
+        Ok(MemberList {
+            cluster_id: ClusterId(list.header.unwrap_or_default().cluster_id).to_string(),
+            members: list.members.into_iter().map(info).collect(),
+        })
+    }
+
+    /// The given endpoints, then the other advertised ones.
+    pub fn endpoints(&self) -> Vec<Candidate> {
+        let known = self.known.borrow();
+        let advertised = known
+            .iter()
+            .flat_map(|member| member.client_urls.iter().map(|url| (url, Some(member.id.clone()))));
+        let mut endpoints: Vec<Candidate> = Vec::new();
+        for (url, advertised_by) in self.settings.endpoints.iter().map(|url| (url, None)).chain(advertised) {
+            let connection = self.connect(url);
+            let name = connection
+                .as_ref()
+                .map_or_else(|_| "invalid endpoint".to_owned(), |connection| connection.name.clone());
+            let is_same = |other: &&mut Candidate| {
+                other.name == name && (other.advertised_by.is_none() || other.advertised_by == advertised_by)
+            };
+            match endpoints.iter_mut().find(is_same).filter(|_| connection.is_ok()) {
+                Some(same) => same.advertised_by = advertised_by,
+                None => endpoints.push(Candidate {
+                    name,
+                    advertised_by,
+                    connection,
+                }),
+            }
+        }
+        endpoints
+    }
+
+    fn connections(&self) -> Vec<Rc<Connection>> {
+        self.endpoints()
+            .into_iter()
+            .filter_map(|endpoint| endpoint.connection.ok())
+            .collect()
+    }
+
+    /// Logs in, and takes the member list of the cluster that most endpoints belong to. Empty if none responds.
+    pub async fn discover(&self) -> MemberList {
+        let ask = async |(n, connection)| Some((n, self.list_at(connection).await.ok()?));
+        let pending: FuturesUnordered<_> = self.connections().into_iter().enumerate().map(ask).collect();
+        let mut responses = pending.filter_map(std::future::ready);
+        let mut lists = Vec::from_iter(responses.next().await);
+        lists.extend(responses.take_until(tokio::time::sleep(GRACE)).collect::<Vec<_>>().await);
+        let votes = |id: &str| lists.iter().filter(|(_, list)| list.cluster_id == id).count();
+        let rank = |(n, list): &(usize, MemberList)| (votes(&list.cluster_id), list.members.len(), Reverse(*n));
+        let Some(best) = (0..lists.len()).max_by_key(|n| rank(&lists[*n])) else {
+            return MemberList::default();
+        };
+        let (_, list) = lists.swap_remove(best);
+        self.known.replace(list.members.clone());
+        list
+    }
+
+    /// The ID of the member at an endpoint, and its client.
+    async fn identify(&self, endpoint: &Candidate, cluster_id: &str) -> Result<(String, Client), String> {
+        let failed = |reason: &str| format!("{}: {reason}", endpoint.name);
+        let client = &endpoint.connection.as_ref().map_err(|reason| failed(reason))?.client;
+        let status = client
+            .status(&StatusRequest {})
+            .await
+            .map_err(|error| failed(&self.explain(&error)))?;
+        let header = status.header.unwrap_or_default();
+        if !cluster_id.is_empty() && ClusterId(header.cluster_id).to_string() != cluster_id {
+            return Err(failed("it belongs to another cluster"));
+        }
+        Ok((MemberId(header.member_id).to_string(), client.clone()))
+    }
+
+    /// A client of the first member to respond.
+    pub async fn any(&self) -> Result<Client, String> {
+        let (cluster_id, endpoints) = (self.discover().await.cluster_id, self.endpoints());
+        let ((_, client), _) =
+            select_ok(endpoints.iter().map(|endpoint| Box::pin(self.identify(endpoint, &cluster_id)))).await?;
+        Ok(client.within(Some(self.settings.command_timeout)))
+    }
+
+    /// Each member's name, with one client of it or the reason why there is none. Other endpoints that fail have no name.
+    pub async fn each(&self) -> Vec<(String, Result<Client, String>)> {
+        let (list, endpoints) = (self.discover().await, self.endpoints());
+        let results = join_all(endpoints.iter().map(|endpoint| self.identify(endpoint, &list.cluster_id))).await;
+        let errors = |by: Option<String>| {
+            let advertised = endpoints
+                .iter()
+                .zip(&results)
+                .filter(move |(endpoint, _)| endpoint.advertised_by == by);
+            advertised.filter_map(|(_, result)| result.clone().err())
+        };
+        let of = |member: MemberInfo| {
+            let client = results
+                .iter()
+                .flatten()
+                .find(|(id, _)| *id == member.id)
+                .map(|(_, client)| client.clone());
+            let result = client.ok_or_else(|| {
+                errors(Some(member.id.clone()))
+                    .next()
+                    .unwrap_or_else(|| "no known endpoint".to_owned())
+            });
+            (if member.name.is_empty() { member.id } else { member.name }, result)
+        };
+        list.members
+            .into_iter()
+            .map(of)
+            .chain(errors(None).map(|reason| (String::new(), Err(reason))))
+            .collect()
+    }
+}

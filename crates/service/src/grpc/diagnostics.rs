@@ -1,0 +1,98 @@
+//! The service `quorate.v1.Diagnostics`, and the accounting of the requests that it reports.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use api::pb::etcdserverpb::RangeRequest;
+use api::pb::quorate::{Request, SpaceRequest, TrafficRequest, TrafficResponse};
+use api::{Code, Error, Status};
+use bytes::Bytes;
+use http2::Encoded;
+use member::methods::Method;
+use recorder::{By, Client, Exchange, key_name};
+
+use super::decode;
+use super::kv::EXPORT_KEYS;
+use crate::node::Node;
+
+const SAMPLE_MS: std::ops::RangeInclusive<u64> = 100..=60_000;
+/// A response of this size is a large read. So is one that visits more keys than Kubernetes' largest page.
+const LARGE_READ_BYTES: u64 = 16 << 20;
+/// A smaller response holds fewer keys than that, and a faster read has visited fewer.
+const SMALL_READ: (u64, Duration) = (128 << 10, Duration::from_millis(5));
+
+pub async fn report(node: Arc<Node>) -> Result<Encoded, Status> {
+    Ok(Encoded::message(&node.report()))
+}
+
+pub async fn space(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
+    let request: SpaceRequest = decode(message)?;
+    Ok(Encoded::message(&node.store().space(&request.prefix, key_name)))
+}
+
+pub async fn traffic(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
+    let request: TrafficRequest = decode(message)?;
+    let invalid = |text| Status::new(Code::InvalidArgument, text);
+    let by = By::parse(&request.by).ok_or_else(|| invalid("by must be prefix, user, address or key"))?;
+    if !SAMPLE_MS.contains(&request.duration_ms) {
+        return Err(invalid("the duration of a sample must be between 100 ms and 60 s"));
+    }
+    let busy = || {
+        Status::new(
+            Code::ResourceExhausted,
+            "too many traffic samples are running; stop another etcdctl top",
+        )
+    };
+    let (sample, begun) = (
+        node.recorder().traffic.sample(by, &request.prefix).ok_or_else(busy)?,
+        Instant::now(),
+    );
+    tokio::select! {
+        () = tokio::time::sleep(Duration::from_millis(request.duration_ms)) => {}
+        () = node.leaves() => return Err(Error::Stopped.into()),
+    }
+    node.count_watch_lag();
+    Ok(Encoded::message(&TrafficResponse {
+        duration_ms: begun.elapsed().as_millis() as u64,
+        ..sample.finish()
+    }))
+}
+
+/// Records a finished KV request.
+pub(super) fn record(
+    node: &Node,
+    exchange: &Exchange<'_>,
+    client: &Client,
+    address: Option<SocketAddr>,
+    took: Duration,
+) {
+    let recorder = node.recorder();
+    exchange.operations(|key, counts| recorder.traffic.count(key, client, counts));
+    let describe = |keys| Request {
+        age_ms: 0,
+        method: format!("{:?}", exchange.method),
+        key: key_name(exchange.key()),
+        address: address.map(|address| address.to_string()).unwrap_or_default(),
+        duration_us: took.as_micros() as u64,
+        response_bytes: exchange.response_bytes,
+        keys,
+    };
+    if recorder.requests.is_slow(took) {
+        recorder.requests.add_slow(node.now(), describe(0));
+    }
+    let may_be_large =
+        exchange.response_bytes >= SMALL_READ.0 || took >= SMALL_READ.1 && exchange.method == Method::Range;
+    if may_be_large {
+        let keys = visited_keys(node, exchange).unwrap_or(0);
+        if keys > EXPORT_KEYS || exchange.response_bytes >= LARGE_READ_BYTES {
+            recorder.requests.add_large_read(node.now(), describe(keys));
+        }
+    }
+}
+
+fn visited_keys(node: &Node, exchange: &Exchange<'_>) -> Option<u64> {
+    let request =
+        (exchange.method == Method::Range).then(|| <RangeRequest as prost::Message>::decode(exchange.request))?;
+    node.store().estimate_visits(&request.ok()?).ok()
+}

@@ -1,0 +1,165 @@
+//! What the member knows about itself beyond the recorder: its settings, certificates and lagging watch streams.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::pb::quorate::{Certificate, Flag, MemberInfo, ReportResponse, SlowWatch};
+use compat::url::Url;
+use config::Config;
+use mvcc::watch::WatchStream;
+use parking_lot::Mutex;
+use recorder::{Client, Counts, Gauges, Stage, key_name};
+
+use super::Node;
+use crate::auth::Caller;
+
+/// The streams that have lagged longest are examined, since each takes the lock of the watch hub.
+const MAX_LAGGING_STREAMS: usize = 64;
+
+#[derive(Clone)]
+struct LaggingStream {
+    since: Duration,
+    stream: Arc<WatchStream>,
+    caller: Caller,
+}
+
+pub(crate) struct Diagnostics {
+    flags: Vec<Flag>,
+    throttled_at_start: Duration,
+    pub certificates: Mutex<Vec<Certificate>>,
+    /// By the address of the stream.
+    lagging: Mutex<HashMap<usize, LaggingStream>>,
+}
+
+impl Diagnostics {
+    pub fn new(config: &Config) -> Diagnostics {
+        let urls = |urls: &[Url]| urls.iter().map(Url::to_string).collect::<Vec<_>>().join(",");
+        let flags = [
+            ("heartbeat-interval", config.heartbeat().as_millis().to_string()),
+            ("election-timeout", config.election().as_millis().to_string()),
+            ("max-request-bytes", config.max_request_bytes.to_string()),
+            ("max-txn-ops", config.max_txn_ops.to_string()),
+            ("max-learners", config.max_learners.to_string()),
+            ("auto-compaction-mode", config.auto_compaction_mode.clone()),
+            ("auto-compaction-retention", config.auto_compaction_retention.clone()),
+            ("pre-vote", config.pre_vote.to_string()),
+            ("strict-reconfig-check", config.strict_reconfig_check.to_string()),
+            ("initial-advertise-peer-urls", urls(&config.initial_advertise_peer_urls)),
+            ("listen-peer-urls", urls(&config.listen_peer_urls)),
+        ];
+        Diagnostics {
+            flags: flags
+                .map(|(name, value)| Flag {
+                    name: name.to_owned(),
+                    value,
+                })
+                .to_vec(),
+            throttled_at_start: host::throttled_time(),
+            certificates: Mutex::default(),
+            lagging: Mutex::default(),
+        }
+    }
+}
+
+/// Lists a watch stream as lagging until it is dropped.
+pub(crate) struct Lagging<'n> {
+    node: &'n Node,
+    key: usize,
+}
+
+impl Drop for Lagging<'_> {
+    fn drop(&mut self) {
+        self.node.diagnostics.lagging.lock().remove(&self.key);
+    }
+}
+
+impl Node {
+    pub(crate) fn mark_lagging(&self, stream: &Arc<WatchStream>, caller: &Caller) -> Lagging<'_> {
+        let key = Arc::as_ptr(stream) as usize;
+        let entry = LaggingStream {
+            since: self.now(),
+            stream: stream.clone(),
+            caller: caller.clone(),
+        };
+        self.diagnostics.lagging.lock().insert(key, entry);
+        Lagging { node: self, key }
+    }
+
+    fn lagging_streams(&self) -> Vec<LaggingStream> {
+        let lagging = self.diagnostics.lagging.lock();
+        let mut streams: Vec<&LaggingStream> = lagging.values().collect();
+        streams.sort_unstable_by_key(|stream| stream.since);
+        streams.into_iter().take(MAX_LAGGING_STREAMS).cloned().collect()
+    }
+
+    /// Adds the lag of watch streams to the running traffic samples.
+    pub(crate) fn count_watch_lag(&self) {
+        for LaggingStream { stream, caller, .. } in self.lagging_streams() {
+            let Some((key, watch_lag)) = stream.lag() else { continue };
+            let counts = Counts {
+                watch_lag,
+                ..Counts::default()
+            };
+            self.recorder()
+                .traffic
+                .count_for_samples(&key, &self.traffic_client(&caller), &counts);
+        }
+    }
+
+    /// The caller as traffic samples name it.
+    pub(crate) fn traffic_client(&self, caller: &Caller) -> Client {
+        Client {
+            user: self.recorder().traffic.needs_user().then(|| self.user_name(caller)),
+            address: caller.address().map(|address| address.ip()),
+        }
+    }
+
+    /// Runs a write of about `bytes` to the database file, timed and under stall detection.
+    pub(crate) fn write_database<T>(&self, bytes: usize, write: impl FnOnce() -> T) -> T {
+        self.recorder()
+            .stages
+            .time(Stage::Commit, || self.now(), || self.committer().monitor(bytes, write))
+    }
+
+    pub(crate) fn gauges(&self) -> Gauges {
+        Gauges {
+            database_bytes: self.backend().size_in_use(),
+            throttled: host::throttled_time().saturating_sub(self.diagnostics.throttled_at_start),
+        }
+    }
+
+    /// Needs no quorum, and does not wait for the disk.
+    pub(crate) fn report(&self) -> ReportResponse {
+        let (now, leader) = (self.now(), api::MemberId(self.progress().leader()));
+        let member = |member: member::cluster::Member| MemberInfo {
+            id: member.id().to_string(),
+            name: member.name,
+            peer_urls: member.peer_urls,
+            client_urls: member.client_urls,
+            is_learner: member.is_learner,
+        };
+        let slow_watch = |lagging: LaggingStream| {
+            let (key, lag_revisions) = lagging.stream.lag()?;
+            Some(SlowWatch {
+                age_ms: now.saturating_sub(lagging.since).as_millis() as u64,
+                key: key_name(&key),
+                address: lagging.caller.address().map(|address| address.to_string()).unwrap_or_default(),
+                lag_revisions,
+            })
+        };
+        let certificates = self.diagnostics.certificates.lock().clone();
+        ReportResponse {
+            id: self.member_id().to_string(),
+            cluster_id: self.cluster_id().to_string(),
+            leader: if leader.0 == 0 { String::new() } else { leader.to_string() },
+            term: self.progress().term().0,
+            members: self.cluster().members().into_iter().map(member).collect(),
+            flags: self.diagnostics.flags.clone(),
+            certificates,
+            slow_watches: self.lagging_streams().into_iter().filter_map(slow_watch).collect(),
+            backup: self.backup().map(|backup| backup.report()),
+            ..self.recorder().report(now, self.gauges())
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! What `etcdctl doctor` reads: support bundles and `/metrics`.
+
+use std::io::Read as _;
+
+use doctor::{Evidence, Scrape};
+use serde_json::{Value, json};
+
+use super::Play;
+use crate::mutate::Chance;
+
+/// Replaces or deletes some values, and keeps their types, so that the rules are reached.
+fn distort(value: &mut Value, chance: &mut Chance<'_>) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|_, _| !chance.one_in(60));
+            fields.values_mut().for_each(|field| distort(field, chance));
+        }
+        Value::Array(items) => items.iter_mut().for_each(|item| distort(item, chance)),
+        _ if !chance.one_in(15) => {}
+        Value::Number(number) if number.is_f64() => *value = json!(chance.pick(&[0.0, 1.0, -1.0, 1e308, -1e308])),
+        Value::Number(_) => *value = json!(chance.pick(&[0, 1, 5000, i64::MAX])),
+        Value::String(_) => *value = json!(chance.pick(&["", "\x1b[2J", "fsync", "`ä"])),
+        _ => {}
+    }
+}
+
+pub fn bundles() -> Play {
+    let (packed, mut file) = (include_bytes!("../../../tests/data/doctor-bundle-1.json.gz"), Vec::new());
+    flate2::read::GzDecoder::new(&packed[..]).read_to_end(&mut file).expect("gzip");
+    let evidence = Evidence::from_bundle(&file).expect("a bundle");
+    let lines = evidence.probes[0].scrapes[0]
+        .series
+        .iter()
+        .map(|(series, value)| format!("{series} {value}\n"));
+    let pages = [lines.collect::<String>().into_bytes()];
+    let sound = json!(evidence);
+    Box::new(move |chance| {
+        let mut distorted = sound.clone();
+        distort(&mut distorted, chance);
+        let Ok(mut evidence) = serde_json::from_value::<Evidence>(distorted) else {
+            return;
+        };
+        let page = chance.damaged(&pages, &[b"{", b"\"", b"NaN", b"+Inf", b"\n", b"le=\""]);
+        if let Some(probe) = evidence.probes.first_mut() {
+            probe.scrapes.extend(Scrape::parse(&String::from_utf8_lossy(&page), 4000));
+        }
+        let text = doctor::diagnose(&evidence).to_string();
+        assert!(!text.contains('\x1b'), "{text:?}");
+    })
+}

@@ -1,0 +1,189 @@
+//! `quorate.v1.Diagnostics` and `/diagnostics` on real members.
+
+use api::pb::etcdserverpb as pb;
+use api::pb::quorate::*;
+use http2::{Encoded, Metadata};
+use prost::Message;
+use serde_json::json;
+
+use crate::cluster::{Cluster, MEMBER_LIST, PUT};
+use crate::harness::{Plan, connect, free_port, http};
+use crate::wait::{so, until};
+use crate::{auth, tls};
+
+const REPORT: &str = "/quorate.v1.Diagnostics/Report";
+const SPACE: &str = "/quorate.v1.Diagnostics/Space";
+const TRAFFIC: &str = "/quorate.v1.Diagnostics/Traffic";
+
+fn put(key: &str, bytes: usize, lease: i64) -> pb::PutRequest {
+    pb::PutRequest {
+        key: key.to_owned().into(),
+        value: vec![1; bytes].into(),
+        lease,
+        ..Default::default()
+    }
+}
+
+#[tokio::test]
+async fn only_root_sees_key_names_and_users() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = Plan::new(folder.path()).start();
+    let client = connect(&member.endpoint).await.unwrap();
+    auth::set_up(&client).await;
+    let token = auth::login(&client).await;
+    let call = async |path, token: &str, request: Vec<u8>| {
+        let mut metadata = Metadata::new();
+        if !token.is_empty() {
+            metadata.push("token", token.to_owned());
+        }
+        client
+            .unary(path, &metadata, None, Encoded::from(request))
+            .await
+            .map_err(|error| error.status.message)
+    };
+    for path in [REPORT, SPACE, TRAFFIC] {
+        assert_eq!(call(path, "", Vec::new()).await.unwrap_err(), api::Error::UserEmpty.message());
+    }
+    let by_user = TrafficRequest {
+        by: "user".to_owned(),
+        duration_ms: 100,
+        ..Default::default()
+    };
+    // The key is /private/key.
+    let request = json!({"key": "L3ByaXZhdGUva2V5"});
+    let sampled = async || {
+        let writes = async {
+            loop {
+                auth::ask(&client, "KV/Put", &request, Some(&token)).await;
+            }
+        };
+        let sample = tokio::select! {
+            sample = call(TRAFFIC, &token, by_user.encode_to_vec()) => sample.unwrap(),
+            never = writes => never,
+        };
+        TrafficResponse::decode(sample)
+            .unwrap()
+            .rows
+            .pop()
+            .ok_or("no write fell into the sample")
+    };
+    assert_eq!(until(sampled, || member.log_text()).await.name, "root");
+
+    let report = ReportResponse::decode(call(REPORT, &token, Vec::new()).await.unwrap()).unwrap();
+    assert!(format!("{report:?}").contains("/private/"));
+    let stages: Vec<&str> = report
+        .intervals
+        .iter()
+        .flat_map(|interval| &interval.stages)
+        .map(|time| &*time.stage)
+        .collect();
+    assert!(
+        ["queue", "fsync", "quorum", "apply", "send"]
+            .iter()
+            .all(|stage| stages.contains(stage)),
+        "{stages:?}"
+    );
+    let summary = http(&member.endpoint, "GET /diagnostics HTTP/1.1").unwrap();
+    assert!(summary.contains(r#""stage":"fsync""#) && !summary.contains("private"), "{summary}");
+}
+
+#[tokio::test]
+async fn a_member_that_starts_without_a_quorum_reports_at_its_metrics_url() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut plan, metrics) = (Plan::new(folder.path()), format!("127.0.0.1:{}", free_port()));
+    let authority = tls::authority();
+    plan.extra = vec![
+        format!(
+            "--initial-cluster=default=http://127.0.0.1:{},absent=http://127.0.0.1:{}",
+            plan.peer_port,
+            free_port()
+        ),
+        format!("--listen-metrics-urls=http://{metrics}"),
+        format!("--cert-file={}", authority.path("server.pem")),
+        format!("--key-file={}", authority.path("server.key")),
+    ];
+    let member = plan.spawn();
+    let has = async |path: &str, text: &str| {
+        let page = async || {
+            so(
+                http(&metrics, &format!("GET {path} HTTP/1.1")).is_some_and(|page| page.contains(text)),
+                text,
+            )
+        };
+        until(page, || member.log_text()).await;
+    };
+    has("/diagnostics", "refused").await;
+    has("/diagnostics", r#""leader":"""#).await;
+    has("/metrics", r#"quorate_certificate_expiry_time_seconds{flag="cert-file"} "#).await;
+}
+
+#[tokio::test]
+async fn a_changed_peer_url_shows_while_the_old_streams_are_open() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), None);
+    let list: pb::MemberListResponse = cluster.ask(0, MEMBER_LIST, &pb::MemberListRequest { linearizable: true }).await;
+    let id = list.members.iter().find(|member| member.name == "m2").unwrap().id;
+    let has_link = async |is_wanted: fn(&Link) -> bool| {
+        let report: ReportResponse = cluster.ask(0, REPORT, &ReportRequest {}).await;
+        so(
+            report.links.iter().any(|link| link.to == format!("{id:x}") && is_wanted(link)),
+            "no such link",
+        )
+    };
+    until(
+        async || has_link(|link| link.round_trip_us > 0 && link.error.is_empty()).await,
+        || cluster.log(0),
+    )
+    .await;
+    let update = pb::MemberUpdateRequest {
+        id,
+        peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_port())],
+    };
+    let _: pb::MemberUpdateResponse = cluster.ask(0, "/etcdserverpb.Cluster/MemberUpdate", &update).await;
+    until(async || has_link(|link| link.error.contains("refused")).await, || cluster.log(0)).await;
+}
+
+#[tokio::test]
+async fn sizes_are_exact_after_a_lease_expiry_a_compaction_a_snapshot_and_a_restart() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster =
+        Cluster::start_with(folder.path(), None, &[("snapshot-count", "10"), ("snapshot-catchup-entries", "5")]);
+    let _: pb::PutResponse = cluster.ask(0, PUT, &put("/a/0", 96, 0)).await;
+    cluster.kill(2);
+    for n in 0..50 {
+        let _: pb::PutResponse = cluster.ask(0, PUT, &put(&format!("/a/{}", n % 5), 96, 0)).await;
+    }
+    let compact = pb::CompactionRequest {
+        revision: cluster.status(0).await.header.unwrap().revision - 1,
+        physical: true,
+    };
+    let _: pb::CompactionResponse = cluster.ask(0, "/etcdserverpb.KV/Compact", &compact).await;
+    let lease: pb::LeaseGrantResponse = cluster
+        .ask(0, "/etcdserverpb.Lease/LeaseGrant", &pb::LeaseGrantRequest { ttl: 5, id: 0 })
+        .await;
+    let _: pb::PutResponse = cluster.ask(0, PUT, &put("/b/0", 16, lease.id)).await;
+    cluster.restart(2);
+    let row = |name: &str, keys, live_bytes, history_bytes| SpaceRow {
+        name: name.to_owned(),
+        keys,
+        live_bytes,
+        history_bytes,
+    };
+    let expected = [row("/a/", 5, 500, 100), row("/b/", 0, 0, 24)];
+    for place in [0, 2, 1] {
+        if place == 1 {
+            cluster.kill(1);
+            cluster.restart(1);
+        }
+        let matches = async || {
+            let space: SpaceResponse = cluster.ask(place, SPACE, &SpaceRequest::default()).await;
+            if space.rows == expected {
+                Ok(())
+            } else {
+                Err(format!("{space:?}"))
+            }
+        };
+        until(matches, || cluster.log(place)).await;
+    }
+    assert!(cluster.log(2).contains("applied snapshot"));
+}
