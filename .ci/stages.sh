@@ -12,10 +12,11 @@ go37=$cache/etcd-3.7/bin
 
 # Inputs of the stages
 
-# One build for all tools, so that no crate is compiled once per feature set. It also replaces target/debug/etcd, and the monitoring
-# stage needs that binary to have failpoints.
-# Optimized, unlike the tests: these tools generate load.
-build_debug() { CARGO_PROFILE_DEV_OPT_LEVEL=1 cargo build --locked --workspace --bins --features etcd/failpoints; }
+# One build, so that no crate is compiled once per feature set. The monitoring stage needs target/debug/etcd to have failpoints.
+build_debug() { cargo build --locked --workspace --bin etcd --bin fuzz --bin sim --bin xtask --features etcd/failpoints; }
+
+# These tools generate load, so they are optimized. Without fuzz and xtask, they share nearly all crates with the release build.
+build_load_tools() { cargo build --release --locked --workspace --exclude fuzz --exclude xtask --bin bench --bin faults --bin production; }
 
 # Sets $bin to a directory that holds only the three binaries.
 build_release() {
@@ -51,7 +52,7 @@ job_cargo_deny() {
 
 start_background_jobs() {
   if will_run interop || will_run mixed || will_run clients || will_run migrate || will_run faults-mixed; then start_job etcd35; fi
-  if will_run mixed || will_run faults-mixed || will_run failover; then start_job etcd37; fi
+  if will_run mixed || will_run faults-mixed || will_run failover || will_run doctor; then start_job etcd37; fi
   if will_run clients; then start_job rust-client; fi
   if will_run vet; then start_job vet; fi
   if will_run deny; then start_job cargo-deny; fi
@@ -95,7 +96,7 @@ stage_loop_tests() { filtered_tests --test process -- --ignored needs_loop_; }
 stage kills "200 kills of a member" "" "$rust"
 stage_kills() { QUORATE_KILLS=200 filtered_tests --test process kill -- --nocapture; }
 
-stage debug-build "debug build of all binaries" "" "$rust"
+stage debug-build "debug build of the member and the tools" "" "$rust"
 stage_debug_build() { once build_debug; }
 
 stage codegen "generated code matches proto/" "" "$rust"
@@ -200,20 +201,20 @@ mixed_tests() { # GO_BIN
 
 stage handbook "the README, the handbooks and the Kubernetes manifest" "root mount netns" "$rust python3 ip jq openssl curl"
 stage_handbook() {
-  once build_debug
   once build_release
+  once build_load_tools
   timeout 120 tests/handbook/readme "$bin"
-  timeout 600 tests/handbook/play target/release target/debug/faults
+  timeout 600 tests/handbook/play target/release target/release/faults
   timeout 300 tests/handbook/operate target/release
   timeout 300 tests/packaging/kubernetes "$bin"
 }
 
 stage migrate "migration from etcd 3.5 and back" "debian root mount netns" "$rust python3 ip jq openssl"
 stage_migrate() {
-  once build_debug
   once build_release
+  once build_load_tools
   await_job etcd35
-  timeout 600 tests/handbook/migrate "$bin" "$go35" target/debug/faults
+  timeout 600 tests/handbook/migrate "$bin" "$go35" target/release/faults
 }
 
 stage clients "Go, Python, Node and Rust clients, and h2spec" "debian" "$rust go python3 node npm protoc"
@@ -233,24 +234,24 @@ stage_embed() {
 
 stage faults "fault injection, also in the production profile" "root mount netns tun" "$rust ip"
 stage_faults() {
-  once build_debug
   once build_release
+  once build_load_tools
   # The full set is --faults all --rounds 100.
-  target/debug/faults --etcd "$bin/etcd" --tls --members ours,ours,ours --faults smoke --rounds 2
-  target/debug/faults --etcd "$bin/etcd" --tls --production --faults kill-leader,kill-follower --rounds 10
+  target/release/faults --etcd "$bin/etcd" --tls --members ours,ours,ours --faults smoke --rounds 2
+  target/release/faults --etcd "$bin/etcd" --tls --production --faults kill-leader,kill-follower --rounds 10
 }
 
 stage faults-mixed "fault injection in mixed clusters with etcd 3.5 and 3.7" "debian root mount netns tun" "$rust go ip"
 stage_faults_mixed() {
   local reference
-  once build_debug
   once build_release
+  once build_load_tools
   await_job etcd35
   await_job etcd37
   for reference in "$go35" "$go37"; do
     "$reference/etcd" --version | sed -n 1p
     # In three rounds, each member leads once.
-    target/debug/faults --etcd "$bin/etcd" --go "$reference/etcd" --tls --members ours,go,ours --faults kill-either --rotate-leader --rounds 3
+    target/release/faults --etcd "$bin/etcd" --go "$reference/etcd" --tls --members ours,go,ours --faults kill-either --rotate-leader --rounds 3
   done
 }
 
@@ -267,14 +268,30 @@ stage_failover() {
   timeout 200 "$work/failover" -members "$bin/etcd,$bin/etcd,$go37/etcd" -faults kill,freeze,partition -rounds 6 once
 }
 
+stage doctor "etcdctl doctor on clusters with injected faults" "root ptrace cgroup" "$rust go openssl strace faketime"
+stage_doctor() {
+  once build_release
+  await_job etcd37
+  go -C tests/doctor build -o "$work/doctor"
+  # A busy machine can add a real fault of its own, so each fault gets up to three clusters.
+  timeout 400 "$work/doctor" -ours "$bin" -go "$go37" -any -runs 3 -parallel 8
+  timeout 200 "$work/doctor" -ours "$bin" -go "$go37" -any -runs 3 -on-etcd slow-disk one-way-link dead-member unequal-flags
+}
+
+stage console "the web console in Chromium" "" "$rust node npm chromium"
+stage_console() {
+  once build_release
+  timeout 300 tests/console/run "$bin"
+}
+
 stage bench "the benchmarks' scenarios, briefly" "" "$rust go openssl"
 stage_bench() {
-  once build_debug
   once build_release
+  once build_load_tools
   # Both sides are ours: this checks results and leases, and compares no time.
-  target/debug/bench --go "$bin" --ours "$bin" --tls --rounds 1 --seconds 12 production
+  target/release/bench --go "$bin" --ours "$bin" --tls --rounds 1 --seconds 12 production
   go -C bench/goclient build -o "$work/goclient"
-  timeout 200 "$work/goclient" -go "$bin" -ours "$bin" -production target/debug/production -rounds 1 \
+  timeout 200 "$work/goclient" -go "$bin" -ours "$bin" -production target/release/production -rounds 1 \
     kubernetes,production,rate=100,seconds=4 small,seconds=1 restart,megabytes=10 etcdctl,tls,calls=2
 }
 
