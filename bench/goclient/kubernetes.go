@@ -55,7 +55,8 @@ func kubernetes(r run) []figure {
 				gets.since(start)
 			}
 		})
-		await("every watcher has every update", func() bool { return events.Load() == 3*updated.Load() })
+		await("every watcher has every update", func() bool { return events.Load() >= 3*updated.Load() })
+		check(events.Load() == 3*updated.Load(), "%d events for %d updates on three members", events.Load(), updated.Load())
 	})
 	figures := []figure{{"CPU per member (s)", total.cpuSeconds}, {"peak memory per member (MiB)", total.peakMiB}}
 	if *dataDir != "" {

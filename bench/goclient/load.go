@@ -74,6 +74,8 @@ func (o *object) update(client *clientv3.Client, size int, options ...clientv3.O
 
 // watch counts the events under a prefix. Like the API server, it has a stream per resource and asks for previous values.
 func watch(client *clientv3.Client, prefix string, events *atomic.Int64) {
+	// A linearizable read first, or a lagging member would also send the events of earlier writes.
+	must(client.Get(background, prefix))
 	responses := clientv3.NewWatcher(client).Watch(client.Ctx(), prefix, clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithCreatedNotify())
 	check((<-responses).Created, "cannot watch %s", prefix)
 	go func() {
