@@ -6,6 +6,7 @@
 use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -44,7 +45,43 @@ impl Rotation {
         serde_json::from_value(serde_json::Value::Object(lower))
     }
 
-    fn max_bytes(&self) -> u64 {
+    /// As [`Rotation::parse`], which ignores unknown names as etcd does.
+    ///
+    /// # Errors
+    /// Also for an unknown name.
+    pub fn parse_strict(json: &str) -> serde_json::Result<Rotation> {
+        const NAMES: &[&str] = &["maxsize", "maxage", "maxbackups", "localtime", "compress"];
+        let given: serde_json::Map<String, serde_json::Value> = serde_json::from_str(json)?;
+        match given.keys().find(|name| !NAMES.contains(&&*name.to_lowercase())) {
+            Some(name) => Err(serde::de::Error::unknown_field(name, NAMES)),
+            None => Rotation::parse(json),
+        }
+    }
+
+    /// Renames a full file, then deletes and compresses old ones in the background.
+    ///
+    /// # Errors
+    /// The file cannot be renamed.
+    pub fn rotate(self, path: &Path) -> io::Result<()> {
+        let mut now = SystemTime::now();
+        // Names differ by milliseconds, and one batch of lines can fill several files.
+        while ["", ".gz"]
+            .iter()
+            .any(|end| with_suffix(&stamped(path, now, self.localtime), end).exists())
+        {
+            now += Duration::from_millis(1);
+        }
+        std::fs::rename(path, stamped(path, now, self.localtime))?;
+        let path = path.to_owned();
+        // Nobody waits for it, and what it can't do now the next one does.
+        let _ = std::thread::Builder::new()
+            .name("log-rotation".to_owned())
+            .spawn(move || tidy(&path, self, now));
+        Ok(())
+    }
+
+    /// The size at which a file is full.
+    pub fn max_bytes(&self) -> u64 {
         let megabytes = if self.maxsize == 0 { 100 } else { self.maxsize };
         u64::from(megabytes) << 20
     }
@@ -75,22 +112,12 @@ impl RotatingFile {
     /// Appends a line; to a new file if this one would be too long with it.
     pub fn write(&mut self, line: &[u8]) -> io::Result<()> {
         if self.len > 0 && self.len + line.len() as u64 > self.max_bytes {
-            self.rotate(SystemTime::now())?;
+            self.rotation.rotate(&self.path)?;
+            self.file = append_to(&self.path)?;
+            self.len = 0;
         }
         self.file.write_all(line)?;
         self.len += line.len() as u64;
-        Ok(())
-    }
-
-    fn rotate(&mut self, now: SystemTime) -> io::Result<()> {
-        std::fs::rename(&self.path, stamped(&self.path, now, self.rotation.localtime))?;
-        self.file = append_to(&self.path)?;
-        self.len = 0;
-        let (path, rotation) = (self.path.clone(), self.rotation);
-        // Nobody waits for it, and what it can't do now the next one does.
-        let _ = std::thread::Builder::new()
-            .name("log-rotation".to_owned())
-            .spawn(move || tidy(&path, rotation, now));
         Ok(())
     }
 }
@@ -146,6 +173,9 @@ fn old_files(path: &Path) -> Vec<(String, PathBuf)> {
 
 /// Deletes old files that are too many or too old, and packs the others if that is wanted.
 fn tidy(path: &Path, rotation: Rotation, now: SystemTime) {
+    // Two threads that compress the same file can delete both the file and its archive.
+    static ONE_AT_A_TIME: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    let _turn = ONE_AT_A_TIME.lock();
     let most = if rotation.maxbackups == 0 {
         usize::MAX
     } else {
@@ -168,11 +198,21 @@ fn tidy(path: &Path, rotation: Rotation, now: SystemTime) {
     }
 }
 
-fn pack(file: &Path) -> io::Result<()> {
+fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
-    name.push(".gz");
-    let packed = PathBuf::from(name);
-    let mut writer = GzEncoder::new(File::create(&packed)?, Compression::default());
+    name.push(suffix);
+    name.into()
+}
+
+fn pack(file: &Path) -> io::Result<()> {
+    let (packed, mode) = (with_suffix(file, ".gz"), std::fs::metadata(file)?.mode() & 0o777);
+    let archive = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(mode)
+        .open(&packed)?;
+    let mut writer = GzEncoder::new(archive, Compression::default());
     let copied = io::copy(&mut File::open(file)?, &mut writer).and_then(|_| writer.finish()?.sync_all());
     // Half a file is no log: the whole one stays.
     std::fs::remove_file(if copied.is_ok() { file } else { &packed })?;
@@ -201,8 +241,6 @@ mod tests {
         file.max_bytes = 10;
         for line in ["first\n", "second\n", "a line longer than a file\n", "last\n"] {
             file.write(line.as_bytes()).unwrap();
-            // Names differ by milliseconds.
-            std::thread::sleep(Duration::from_millis(2));
         }
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "last\n");
         let old: Vec<String> = old_files(&path)
