@@ -168,6 +168,7 @@ async fn sizes_are_exact_after_a_lease_expiry_a_compaction_a_snapshot_and_a_rest
         keys,
         live_bytes,
         history_bytes,
+        quota_permille: None,
     };
     let expected = [row("/a/", 5, 500, 100), row("/b/", 0, 0, 24)];
     for place in [0, 2, 1] {

@@ -214,10 +214,10 @@ async fn a_panic_ends_the_process() {
 }
 
 /// A file system of its own, in memory; unmounted when dropped.
-struct Mount(PathBuf);
+pub struct Mount(pub PathBuf);
 
 impl Mount {
-    fn new(path: PathBuf, size: &str) -> Mount {
+    pub fn new(path: PathBuf, size: &str) -> Mount {
         std::fs::create_dir_all(&path).expect("a folder");
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"]).arg(&path);

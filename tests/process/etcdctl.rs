@@ -9,6 +9,8 @@ mod diagnose;
 #[allow(dead_code)]
 #[path = "harness.rs"]
 mod harness;
+#[path = "etcdctl_quota.rs"]
+mod quota;
 
 use std::ffi::OsString;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -64,6 +66,7 @@ fn main() {
     imports_missing_keys_and_overwrites_only_when_asked();
     replaces_a_member();
     diagnose::check();
+    quota::check();
     renews_at_the_next_endpoint_when_a_member_is_paused();
     println!("{played} steps played, {} differences", different.len());
     assert!(different.is_empty(), "{}", different.join("\n"));

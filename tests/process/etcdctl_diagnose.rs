@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::begin;
 use super::harness::{Member, Plan, http_post};
 
-fn run(member: &Member, arguments: &[&str]) -> (Option<i32>, String) {
+pub fn run(member: &Member, arguments: &[&str]) -> (Option<i32>, String) {
     let output = begin(member, arguments).wait_with_output().unwrap();
     (
         output.status.code(),
@@ -15,7 +15,7 @@ fn run(member: &Member, arguments: &[&str]) -> (Option<i32>, String) {
     )
 }
 
-fn json(member: &Member, arguments: &[&str]) -> Value {
+pub fn json(member: &Member, arguments: &[&str]) -> Value {
     let (_, text) = run(member, &[arguments, &["-w", "json"]].concat());
     serde_json::from_str(&text).expect(&text)
 }

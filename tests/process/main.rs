@@ -1,6 +1,7 @@
 //! The real binary, started, used, killed and started again.
 
 mod alone;
+mod audit;
 mod auth;
 mod authority;
 mod backup;
@@ -24,8 +25,10 @@ mod locks;
 mod machine;
 mod private;
 mod proxy;
+mod quotas;
 mod recovery;
 mod refusals;
+mod requests;
 mod restarts;
 mod rights;
 mod slips;

@@ -78,6 +78,7 @@ unary! {
     report(ReportRequest) -> ReportResponse, "/quorate.v1.Diagnostics/Report", Yes;
     traffic(TrafficRequest) -> TrafficResponse, "/quorate.v1.Diagnostics/Traffic", Yes;
     space(SpaceRequest) -> SpaceResponse, "/quorate.v1.Diagnostics/Space", Yes;
+    quotas(QuotasRequest) -> QuotasResponse, "/quorate.v1.Diagnostics/Quotas", Yes;
 
     auth_enable(AuthEnableRequest) -> AuthEnableResponse, "/etcdserverpb.Auth/AuthEnable", UnlessSent;
     auth_disable(AuthDisableRequest) -> AuthDisableResponse, "/etcdserverpb.Auth/AuthDisable", UnlessSent;

@@ -3,6 +3,7 @@
 //! `load` turns arguments and variables into a checked `Config`, `startup::prepare` looks at disk and certificates on
 //! top; both end in a refusal with etcd's own words otherwise. Nothing here runs once the server serves.
 
+mod auditing;
 mod cluster;
 mod describe;
 pub mod discovery;

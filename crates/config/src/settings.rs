@@ -226,6 +226,18 @@ pub struct Config {
     pub auto_compact_on_nospace: bool,
     /// `--assume-equal-max-learners`
     pub assume_equal_max_learners: bool,
+    /// `--audit-exclude-identities`
+    pub audit_exclude_identities: Vec<String>,
+    /// `--audit-exclude-prefixes`
+    pub audit_exclude_prefixes: Vec<String>,
+    /// `--audit-level`
+    pub audit_level: String,
+    /// The audit log's path; empty disables it.
+    pub audit_log: String,
+    /// `--audit-log-rotation-config-json`
+    pub audit_log_rotation_config_json: String,
+    /// `--audit-prefixes`
+    pub audit_prefixes: Vec<String>,
     /// Time between two snapshots of the continuous backup.
     pub backup_interval: GoDuration,
     /// For how long back the continuous backup can be restored to any moment.

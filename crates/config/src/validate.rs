@@ -58,6 +58,7 @@ pub(super) fn check(config: &Config) -> Result<(), Invalid> {
     check_tracing(config)?;
     check_gates(config)?;
     check_backup(config)?;
+    check_audit(config)?;
     if config.compact_hash_check_time <= GoDuration::default() {
         return invalid(format!(
             "--compact-hash-check-time must be >0 (set to {})",
@@ -211,6 +212,18 @@ fn check_backup(config: &Config) -> Result<(), Invalid> {
         if time <= GoDuration::default() {
             return invalid(format!("--{flag} must be >0 (set to {time})"));
         }
+    }
+    Ok(())
+}
+
+fn check_audit(config: &Config) -> Result<(), Invalid> {
+    let is_on = config.audit().map_err(setting)?.is_some();
+    if let Some(flag) = config
+        .set
+        .iter()
+        .find(|flag| !is_on && flag.starts_with("audit-") && **flag != "audit-log")
+    {
+        log::warn("nothing is audited without --audit-log", &[field("ignored-flag", *flag)]);
     }
     Ok(())
 }

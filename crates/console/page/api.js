@@ -15,7 +15,7 @@
  *   snapshotTimeSeconds: number, snapshotRevision: number, oldestSnapshotTimeSeconds: number, oldestSnapshotRevision: number}} Backup
  * @typedef {{id: string, intervals: Interval[], elections: Election[], slowest: SlowRequest[], backup: Backup | null}} Report
  * @typedef {{diagnosis: Diagnosis, reports: Report[], isRedacted: boolean, isQuick: boolean, time: number}} Cluster
- * @typedef {{name: string, keys: number, liveBytes: number, historyBytes: number}} SpaceRow
+ * @typedef {{name: string, keys: number, liveBytes: number, historyBytes: number, quotaPermille?: number | null}} SpaceRow
  * @typedef {{rows: SpaceRow[], other: SpaceRow}} Space
  * @typedef {{key: string, revision: string, version: number, lease: string}} Key
  * @typedef {{keys: Key[], remaining: number, next: string | null}} KeyPage

@@ -16,6 +16,13 @@ const total = (rows) => {
   return { name: "", keys: sum("keys"), liveBytes: sum("liveBytes"), historyBytes: sum("historyBytes") };
 };
 
+/** The fullest quota that covers a prefix or lies within it. @param {SpaceRow} row */
+function quota({ quotaPermille }) {
+  if (typeof quotaPermille !== "number") return h("span", "muted", "–");
+  const percent = Math.round(quotaPermille / 10);
+  return h("span", percent >= 100 ? "pill critical" : percent >= 80 ? "pill warning" : "", `${percent}%`);
+}
+
 /**
  * @param {import("./api.js").Space} sizes
  * @param {string} prefix
@@ -25,7 +32,7 @@ function content(sizes, prefix) {
   if (stored(all) === 0) return [h("div", "card", empty("No data", prefix ? "No key has this prefix." : "The cluster has no keys yet."))];
   const largest = Math.max(...[...sizes.rows, rest].map(stored));
   /** @type {(row: SpaceRow, name: HTMLElement) => import("./ui.js").Child[]} */
-  const cells = (row, name) => [name, bar([row.liveBytes / largest, row.historyBytes / largest]), number(row.keys), size(row.liveBytes), size(row.historyBytes)];
+  const cells = (row, name) => [name, bar([row.liveBytes / largest, row.historyBytes / largest]), number(row.keys), size(row.liveBytes), size(row.historyBytes), quota(row)];
   const rows = sizes.rows.slice(0, ROWS).map((row) => {
     const href = link(prefix || !row.name ? "keys" : "space", row.name);
     return cells(row, h("a", { className: "mono", id: `prefix ${row.name}`, href }, row.name || "(no prefix)"));
@@ -40,7 +47,7 @@ function content(sizes, prefix) {
       tile("Live", size(all.liveBytes), "keys and values"),
       tile("History", size(all.historyBytes), "older versions, until a compaction"),
     ),
-    card("Largest prefixes", legend, table(["Prefix", "Size", ">Keys", ">Live", ">History"], rows)),
+    card("Largest prefixes", legend, table(["Prefix", "Size", ">Keys", ">Live", ">History", ">Quota"], rows)),
   ];
 }
 

@@ -61,6 +61,8 @@ pub struct Probe {
     pub certificate_expiry_seconds: Option<i64>,
     /// The key through which Kubernetes compacts exists.
     pub is_kubernetes: bool,
+    /// Of a member without a recorder: the key of the prefix quotas exists.
+    pub has_prefix_quotas: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

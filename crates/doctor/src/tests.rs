@@ -162,6 +162,34 @@ fn a_cause_comes_before_its_effects() {
 }
 
 #[test]
+fn prefix_quotas_are_reported_from_80_percent_and_where_they_are_not_enforced() {
+    let mut evidence = healthy();
+    for id in [1, 2] {
+        set(&mut evidence, id, "quorate_prefix_quotas", [2.0; 2]);
+        let warns = r#"quorate_prefix_quota_exceeded_total{action="accepted",prefix="/w/"}"#;
+        set(&mut evidence, id, warns, [0.0; 2]);
+        for (prefix, used) in [("/a/", 79.0), (r#"/b\\\"/"#, 80.0), ("/w/", 400.0)] {
+            set(
+                &mut evidence,
+                id,
+                &format!("quorate_prefix_quota_limit_keys{{prefix=\"{prefix}\"}}"),
+                [100.0; 2],
+            );
+            set(
+                &mut evidence,
+                id,
+                &format!("quorate_prefix_quota_used_keys{{prefix=\"{prefix}\"}}"),
+                [used; 2],
+            );
+        }
+    }
+    assert_eq!(found(&evidence), ["prefix-quota ", "prefix-quota ", "quota-not-enforced m3"]);
+    let findings = diagnose(&evidence).findings;
+    assert_eq!(findings[0].evidence, r#"/b\"/ uses 80% of its quota (80 of 100 keys)."#);
+    assert!(findings[1].evidence.ends_with("which only warns."));
+}
+
+#[test]
 fn a_paused_process_explains_its_slow_fsync() {
     let mut evidence = healthy();
     report(&mut evidence, 2).intervals = vec![interval(600, "fsync", 3_000_000)];

@@ -8,7 +8,7 @@ mod users;
 use compat::cobra::{Arguments, Command, Flag, Kind, SHELLS};
 
 use crate::{Run, check, lock, mirror, utility};
-use cluster::{ALARM, BACKUP, DEFRAG, DOWNGRADE, ENDPOINT, MEMBER, MOVE_LEADER, SNAPSHOT};
+use cluster::{ALARM, BACKUP, DEFRAG, DOWNGRADE, ENDPOINT, MEMBER, MOVE_LEADER, QUOTA, SNAPSHOT};
 use keys::{COMPACTION, LEASE, TXN};
 use users::{AUTH, ROLE, USER};
 
@@ -130,6 +130,7 @@ pub static ROOT: Command<Run> = Command {
         DOWNGRADE,
         OPTIONS,
         BACKUP,
+        QUOTA,
         diagnose::DOCTOR,
         diagnose::TOP,
         diagnose::CONSOLE,

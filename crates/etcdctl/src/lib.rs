@@ -28,6 +28,7 @@ mod metrics;
 mod mirror;
 mod print;
 mod progress;
+mod quota;
 mod replace;
 mod settings;
 mod signals;

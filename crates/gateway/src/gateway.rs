@@ -340,7 +340,7 @@ fn annotate(path: &'static str, headers: &HeaderMap, uri: &http::Uri, peer: &Pee
             Some(wait.ok_or_else(|| Status::new(Code::InvalidArgument, format!("invalid grpc-timeout: {text}")))?)
         }
     };
-    let mut metadata = Metadata::from(peer.address);
+    let mut metadata = Metadata::of(peer);
     for (name, value) in headers {
         let name = name.as_str();
         let bytes = value.as_bytes();

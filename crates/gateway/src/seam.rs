@@ -18,12 +18,29 @@ pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send + 'static>>;
 pub struct Metadata {
     pairs: Vec<(String, Bytes)>,
     remote: Option<SocketAddr>,
+    certificate: Option<String>,
 }
 
 impl Metadata {
     /// Of a request that came from there.
     pub fn from(remote: Option<SocketAddr>) -> Metadata {
-        Metadata { pairs: Vec::new(), remote }
+        Metadata {
+            remote,
+            ..Metadata::default()
+        }
+    }
+
+    /// Of a request on this connection.
+    pub(crate) fn of(peer: &crate::Peer) -> Metadata {
+        Metadata {
+            certificate: peer.common_name.clone(),
+            ..Metadata::from(peer.address)
+        }
+    }
+
+    /// The common name of the connection's client certificate. It authenticates no gateway request.
+    pub fn certificate(&self) -> Option<&str> {
+        self.certificate.as_deref()
     }
 
     /// The other end of the request's connection.

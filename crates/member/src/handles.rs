@@ -10,6 +10,7 @@ use crate::auth::Auth;
 use crate::bootstrap::Opened;
 use crate::cluster::Cluster;
 use crate::lessor::Lessor;
+use crate::prefix_quota::PrefixQuotas;
 use crate::propose::RequestIds;
 use crate::quota::Quota;
 use crate::stats::Progress;
@@ -29,6 +30,7 @@ pub struct Handles {
     pub alarms: Alarms,
     pub auth: Auth,
     pub quota: Quota,
+    pub prefix_quotas: PrefixQuotas,
     pub ids: Arc<RequestIds>,
     pub progress: Arc<Progress>,
 }
@@ -45,6 +47,7 @@ impl Handles {
             alarms: opened.alarms.clone(),
             auth: opened.auth.clone(),
             quota: opened.quota,
+            prefix_quotas: opened.applier.prefix_quotas().clone(),
             ids: opened.ids.clone(),
             progress: opened.progress.clone(),
         }

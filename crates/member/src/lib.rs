@@ -14,7 +14,7 @@
 //! 3. One thread runs [`driver::ApplyStage`] on the commands that [`driver::route`] makes of those effects, and carries
 //!    out its effects in order.
 //! 4. Any thread reads [`handles::Handles`], and steps the state machines of single requests and of background work:
-//!    [`admission::gate`], [`lessor::call`], [`cluster::guards`], [`removal`] and [`maintenance`].
+//!    [`admission::gate`], [`prefix_quota`], [`lessor::call`], [`cluster::guards`], [`removal`] and [`maintenance`].
 
 pub mod admission;
 pub mod alarms;
@@ -31,6 +31,7 @@ pub mod limits;
 pub mod maintenance;
 pub mod methods;
 pub mod nospace;
+pub mod prefix_quota;
 pub mod propose;
 pub mod quota;
 pub mod removal;

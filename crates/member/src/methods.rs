@@ -50,6 +50,7 @@ pub enum Method {
     Report,
     Traffic,
     Space,
+    Quotas,
 }
 
 /// Who sends how many messages.
@@ -195,6 +196,7 @@ pub const METHODS: &[Entry] = &[
     unary(DIAGNOSTICS, "Report", Method::Report),
     unary(DIAGNOSTICS, "Traffic", Method::Traffic),
     unary(DIAGNOSTICS, "Space", Method::Space),
+    unary(DIAGNOSTICS, "Quotas", Method::Quotas),
 ];
 
 #[cfg(test)]

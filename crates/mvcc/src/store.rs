@@ -19,7 +19,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::hash::Hashes;
-use crate::index::KeyIndex;
+use crate::index::{KeyIndex, KeyRange};
 use crate::range::{Cursors, Reader};
 use crate::stream::RangeStream;
 use crate::usage::Usage;
@@ -180,10 +180,37 @@ impl Store {
         listing.report(escape)
     }
 
+    /// The revision of a key's last change; 0 if it does not exist.
+    pub fn mod_revision(&self, key: &[u8]) -> i64 {
+        let core = self.inner.core.load();
+        core.index.get(key, core.revision()).map_or(0, |found| found.modified.main)
+    }
+
+    /// The length of a key plus its value, if it exists. The batch that is being applied may show already.
+    pub fn size(&self, key: &[u8]) -> Option<u32> {
+        self.inner.core.load().index.size(key)
+    }
+
+    /// As [`Store::size`], for each key of a range. The writer waits while `visit` runs.
+    pub fn sizes(&self, range: KeyRange<'_>, visit: &mut dyn FnMut(&[u8], u32)) {
+        self.inner.core.load().index.sizes(range, &mut |key, size| {
+            visit(key, size);
+            true
+        });
+    }
+
+    /// The operations that a transaction would run now, with those of nested transactions in their place.
+    pub fn plan<'r>(&self, request: &'r TxnRequest) -> Result<Vec<&'r Request>, MvccError> {
+        let path = self.inner.core.load().read(0, |reader| txn::path(reader, request))?;
+        let mut operations = Vec::new();
+        txn::flatten(request, path.succeeded, &mut path.nested(), &mut operations);
+        Ok(operations)
+    }
+
     /// Whether no key exists at this revision. False for a compacted revision.
     pub fn is_empty_at(&self, revision: i64) -> bool {
         let core = self.inner.core.load();
-        core.index.count(crate::index::KeyRange::of(b"\0", b"\0"), revision) == 0 && core.compacted() <= revision
+        core.index.count(KeyRange::of(b"\0", b"\0"), revision) == 0 && core.compacted() <= revision
     }
 
     /// The database below, which stays what it is: after a snapshot was installed, ask again.

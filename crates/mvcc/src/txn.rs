@@ -49,6 +49,21 @@ pub(crate) fn branch(request: &TxnRequest, succeeded: bool) -> impl Iterator<Ite
     ops.iter().filter_map(|op| op.request.as_ref())
 }
 
+/// Lists the operations along a path.
+pub(crate) fn flatten<'r>(
+    request: &'r TxnRequest,
+    succeeded: bool,
+    nested: &mut Turns<'_>,
+    into: &mut Vec<&'r Request>,
+) {
+    for op in branch(request, succeeded) {
+        match op {
+            Request::RequestTxn(txn) => txn.enter(|txn| flatten(txn, nested.take(), nested, into)),
+            _ => into.push(op),
+        }
+    }
+}
+
 /// Evaluates all compares on the state before the transaction.
 pub(crate) fn path(reader: &Reader<'_>, request: &TxnRequest) -> Result<Path, MvccError> {
     let mut path = Path::default();

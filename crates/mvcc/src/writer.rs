@@ -28,7 +28,7 @@ use crate::range::Reader;
 use crate::restore::{self, Restored};
 use crate::store::{Core, Store};
 use crate::txn::{self, Turns, header, response};
-use crate::usage::Sizes;
+use crate::usage::{Meters, Sizes};
 use crate::watch::{Event, EventKind, Previous, TxnEvents};
 use crate::work::{Doing, Work};
 
@@ -81,6 +81,7 @@ pub struct Writer {
     scheduled: Option<i64>,
     resume: Option<CompactJob>,
     doing: Doing,
+    meters: Arc<Meters>,
 }
 
 impl Writer {
@@ -98,6 +99,7 @@ impl Writer {
             scheduled: restored.scheduled,
             resume: None,
             doing: Doing::default(),
+            meters: Arc::default(),
         };
         writer.resume = restored.unfinished.map(|unfinished| {
             CompactJob::new(&writer.store, writer.core.clone(), unfinished.to, unfinished.previous, false)
@@ -191,6 +193,13 @@ impl Writer {
     /// The batch of the current entry, for changes in other buckets (leases, auth, alarms, members).
     pub fn batch(&mut self) -> &mut Batch {
         &mut self.batch
+    }
+
+    /// Keeps the live size of these sorted, non-empty prefixes current, until the next call or [`Writer::restore`]. The key `exempt`
+    /// is not counted.
+    pub fn meter(&mut self, prefixes: &[&[u8]], exempt: &'static [u8]) -> Arc<Meters> {
+        self.meters = Arc::new(Meters::new(prefixes, exempt, &self.meters, &self.core.index));
+        self.meters.clone()
     }
 
     /// The store this writes to.
@@ -327,7 +336,7 @@ impl Writer {
         .size();
         self.core.put_bytes.fetch_add(u64::from(size), Ordering::Relaxed);
         let (entered, previous_size) = self.core.index.put_sized(key, revision, lease != LeaseId(0), size);
-        self.core.usage.lock().add(key, Sizes::of_record(size, false, previous_size));
+        self.account(key, Sizes::of_record(size, false, previous_size));
         let stored = Kv {
             key,
             create_revision: entered.created,
@@ -398,7 +407,7 @@ impl Writer {
         let revision = self.next_revision();
         let tombstone = Kv { key, ..Kv::default() };
         let change = Sizes::of_record(tombstone.size(), true, self.core.index.size(key));
-        self.core.usage.lock().add(key, change);
+        self.account(key, change);
         // The caller has just seen it alive.
         let gone = self.core.index.tombstone(key, revision);
         assert!(gone.is_ok(), "deletes a key that does not exist");
@@ -407,6 +416,11 @@ impl Writer {
         self.batch.put_revision(RevisionKey::tombstone(revision), stored.clone());
         self.event(EventKind::Delete, key, stored, Previous::Lookup);
         Ok(())
+    }
+
+    fn account(&self, key: &[u8], change: Sizes) {
+        self.core.usage.lock().add(key, change);
+        self.meters.add(key, change);
     }
 
     /// Small pairs share an allocation: they are written together, and leave the memory together.

@@ -114,6 +114,11 @@ pub const ALL: &[Target] = &[
         about: "support bundles and metrics pages",
         prepare: diagnostics::bundles,
     },
+    Target {
+        name: "quotas",
+        about: "the settings of prefix quotas",
+        prepare: texts::quotas,
+    },
 ];
 
 pub fn find(name: &str) -> anyhow::Result<&'static Target> {

@@ -232,3 +232,13 @@ pub fn dns() -> Play {
         }
     })
 }
+
+pub fn quotas() -> Play {
+    let seeds = [br#"{"version":1,"quotas":[{"prefix":"/a/","bytes":10,"keys":5},{"prefixBase64":"/w==","keys":1,"warn":true}]}"#.to_vec()];
+    Box::new(move |chance| {
+        let value = chance.damaged(&seeds, &[b"0", b"-", b"null", b"\\ud800", b"\\n", b"18446744073709551615", b"[["]);
+        if let Ok(settings) = quotas::Settings::parse(&value) {
+            assert_eq!(quotas::Settings::parse(&settings.encode()), Ok(settings));
+        }
+    })
+}

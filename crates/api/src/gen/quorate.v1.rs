@@ -505,6 +505,8 @@ pub struct SpaceRow {
     pub live_bytes: u64,
     #[prost(uint64, tag = "4")]
     pub history_bytes: u64,
+    #[prost(uint64, optional, tag = "5")]
+    pub quota_permille: ::core::option::Option<u64>,
 }
 impl ::prost::Name for SpaceRow {
     const NAME: &'static str = "SpaceRow";
@@ -514,5 +516,68 @@ impl ::prost::Name for SpaceRow {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.v1.SpaceRow".into()
+    }
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuotasRequest {
+    #[prost(bool, tag = "1")]
+    pub linearizable: bool,
+}
+impl ::prost::Name for QuotasRequest {
+    const NAME: &'static str = "QuotasRequest";
+    const PACKAGE: &'static str = "quorate.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.v1.QuotasRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.v1.QuotasRequest".into()
+    }
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QuotasResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub quotas: ::prost::alloc::vec::Vec<PrefixQuota>,
+    #[prost(string, tag = "2")]
+    pub error: ::prost::alloc::string::String,
+}
+impl ::prost::Name for QuotasResponse {
+    const NAME: &'static str = "QuotasResponse";
+    const PACKAGE: &'static str = "quorate.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.v1.QuotasResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.v1.QuotasResponse".into()
+    }
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PrefixQuota {
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub max_bytes: u64,
+    #[prost(uint64, tag = "3")]
+    pub max_keys: u64,
+    #[prost(bool, tag = "4")]
+    pub warn: bool,
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
+    #[prost(uint64, tag = "6")]
+    pub keys: u64,
+}
+impl ::prost::Name for PrefixQuota {
+    const NAME: &'static str = "PrefixQuota";
+    const PACKAGE: &'static str = "quorate.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.v1.PrefixQuota".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.v1.PrefixQuota".into()
     }
 }

@@ -12,6 +12,44 @@ pub(super) const OWN: &[Flag] = &[
          have this member's value instead of 1.",
     ),
     flag(
+        "audit-exclude-identities",
+        List(|c| &mut c.audit_exclude_identities),
+        "",
+        "Do not audit the reads and writes of these users, comma-separated. Without authentication, these are the \
+         common names of client certificates.",
+    ),
+    flag(
+        "audit-exclude-prefixes",
+        List(|c| &mut c.audit_exclude_prefixes),
+        "",
+        "Do not audit reads and writes that stay within these key prefixes, comma-separated.",
+    ),
+    flag(
+        "audit-level",
+        Text(|c| &mut c.audit_level),
+        "writes",
+        "What the audit log records: admin (administration, logins and denied calls), writes (also changes of keys and \
+         leases) or all (also reads).",
+    ),
+    flag(
+        "audit-log",
+        Text(|c| &mut c.audit_log),
+        "",
+        "Write an audit log of JSON lines to this file, named pipe or stdout. Set it on every member. Empty disables it.",
+    ),
+    flag(
+        "audit-log-rotation-config-json",
+        Text(|c| &mut c.audit_log_rotation_config_json),
+        r#"{"maxsize": 100, "maxbackups": 10}"#,
+        "Rotation of the audit log, in the format of --log-rotation-config-json.",
+    ),
+    flag(
+        "audit-prefixes",
+        List(|c| &mut c.audit_prefixes),
+        "",
+        "Audit only the reads and writes that reach these key prefixes, comma-separated; empty means all keys.",
+    ),
+    flag(
         "auto-compact-on-nospace",
         Bool(|c| &mut c.auto_compact_on_nospace),
         "true",

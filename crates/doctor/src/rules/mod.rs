@@ -4,6 +4,7 @@ mod clients;
 mod host;
 mod membership;
 mod network;
+mod quotas;
 mod settings;
 mod storage;
 
@@ -27,6 +28,7 @@ const RULES: &[Rule] = &[
     host::slow_disk,
     storage::no_compaction,
     storage::quota,
+    quotas::nearly_full,
     clients::expensive_ranges,
     network::lagging,
     clients::slow_watchers,
@@ -35,6 +37,7 @@ const RULES: &[Rule] = &[
     host::past_stalls,
     membership::elections,
     settings::expiring_certificates,
+    quotas::not_enforced,
     settings::unequal_flags,
     settings::unequal_versions,
     membership::foreign_endpoints,

@@ -3,7 +3,7 @@
 use compat::cobra::{Arguments, Command, Flag, Kind};
 
 use super::{MAINTENANCE, flag, revision, switch, text};
-use crate::{Run, backup, cluster, endpoint, import, maintenance, replace, snapshot};
+use crate::{Run, backup, cluster, endpoint, import, maintenance, quota, replace, snapshot};
 
 pub const ALARM: Command<Run> = Command {
     group: MAINTENANCE,
@@ -204,4 +204,35 @@ pub const BACKUP: Command<Run> = Command {
     ],
     run: Some(backup::UNKNOWN),
     ..Command::new("backup <subcommand>", "Manages the continuous backup (etcd --backup-to)")
+};
+
+pub const QUOTA: Command<Run> = Command {
+    group: MAINTENANCE,
+    is_unabbreviated: true,
+    commands: &[
+        Command {
+            arguments: Arguments::Exactly(1),
+            flags: &[
+                text("bytes", "maximum size of live keys plus values, such as 100MB or 1Gi"),
+                text("keys", "maximum number of keys"),
+                switch("warn", "only report writes beyond the limits, and accept them"),
+            ],
+            long: "Limits the keys that start with PREFIX, and replaces its previous quota. At a limit, new keys are \
+                   rejected. Deletes always pass, and updates have 10% of headroom (small ones 20%).",
+            run: Some(quota::SET),
+            ..Command::new("set <PREFIX>", "Sets the quota of a key prefix")
+        },
+        Command {
+            arguments: Arguments::Exactly(0),
+            run: Some(quota::LIST),
+            ..Command::new("list", "Lists the quotas with their usage")
+        },
+        Command {
+            arguments: Arguments::Exactly(1),
+            run: Some(quota::REMOVE),
+            ..Command::new("remove <PREFIX>", "Removes the quota of a key prefix")
+        },
+    ],
+    run: Some(quota::UNKNOWN),
+    ..Command::new("quota <subcommand>", "Limits the size of key prefixes")
 };

@@ -101,9 +101,13 @@ impl Examination<'_> {
                     probe.space.extend(space);
                 }
                 // After the scrape, which must not count this read.
-                self.is_kubernetes().await
+                self.exists("compact_rev_key", &self.connection.is_kubernetes).await
             };
             (probe.is_kubernetes, probe.report, probe.flags) = tokio::join!(end, self.report(), self.flags());
+            // Quorate's metrics say so without a read.
+            if probe.report.is_none() {
+                probe.has_prefix_quotas = self.exists(quotas::KEY, &self.connection.has_prefix_quotas).await;
+            }
         }
         probe.errors = self.errors.into_inner();
         probe
@@ -171,11 +175,10 @@ impl Examination<'_> {
     }
 
     /// Asked once per connection, so that a console does not show its own reads as traffic.
-    async fn is_kubernetes(&self) -> bool {
-        let known = &self.connection.is_kubernetes;
+    async fn exists(&self, key: &'static str, known: &Cell<Option<bool>>) -> bool {
         if known.get().is_none() && !self.errors.borrow().contains_key("Status") {
             let request = RangeRequest {
-                key: "compact_rev_key".into(),
+                key: key.into(),
                 serializable: true,
                 count_only: true,
                 ..RangeRequest::default()

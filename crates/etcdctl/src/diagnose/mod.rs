@@ -18,8 +18,8 @@ use crate::print::{self, Format};
 use crate::settings::Settings;
 use crate::signals::{ENDINGS, any_of};
 use crate::{Context, Run};
-use members::Members;
 
+pub use members::Members;
 pub use top::TOP;
 
 /// Statuses up to 2 are verdicts. This one means that there is none, as in a Nagios plugin.

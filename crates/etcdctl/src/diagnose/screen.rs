@@ -248,8 +248,13 @@ impl Screen {
         // A narrow terminal shows the columns up to the sorted one.
         let fitting = usize::from(area.width.saturating_sub(MIN_NAME_WIDTH) / NUMBER_WIDTH).max(1);
         let first = self.sort.map_or(0, |n| (n + 1).saturating_sub(fitting));
-        let columns: Vec<(usize, &Column)> =
-            self.query.columns().iter().enumerate().skip(first).take(fitting).collect();
+        let mut all = self.query.columns().iter().enumerate();
+        let mut columns: Vec<(usize, &Column)> = all.clone().skip(first).take(fitting).collect();
+        // The last column is worth more than another if it shows a quota.
+        if self.sort.is_none() && self.rows().iter().any(|row| row.quota_percent.is_some()) {
+            columns.pop();
+            columns.extend(all.next_back());
+        }
         let name_width = area.width.saturating_sub(NUMBER_WIDTH * columns.len() as u16);
         let is_sorted = |n: usize| self.sort.map_or(n < 2, |sorted| sorted == n);
         let heading = |(n, column): &(usize, &Column)| {
@@ -261,7 +266,9 @@ impl Screen {
             .chain(columns.iter().map(heading));
         let line = |row: &Row, name: String| {
             let cell = |(_, column): &(usize, &Column)| {
-                let (text, is_trouble) = (column.cell(row), ["FAILED/s", "LAG"].contains(&column.heading));
+                let is_nearly_full = column.heading == "QUOTA" && row.quota_percent >= Some(80.0);
+                let (text, is_trouble) =
+                    (column.cell(row), is_nearly_full || ["FAILED/s", "LAG"].contains(&column.heading));
                 let span = if text == "-" {
                     text.dim()
                 } else if is_trouble {

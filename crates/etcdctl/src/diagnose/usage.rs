@@ -38,6 +38,8 @@ pub struct Row {
     pub live_bytes: Option<u64>,
     pub history_bytes: Option<u64>,
     pub growth_bytes_per_second: Option<f64>,
+    /// Of the fullest quota that covers the prefix or lies within it.
+    pub quota_percent: Option<f64>,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -55,38 +57,46 @@ pub struct Usage {
 pub struct Column {
     pub heading: &'static str,
     pub value: fn(&Row) -> Option<f64>,
-    is_bytes: bool,
+    unit: Unit,
 }
 
-const fn column(heading: &'static str, is_bytes: bool, value: fn(&Row) -> Option<f64>) -> Column {
-    Column { heading, value, is_bytes }
+#[derive(Clone, Copy)]
+enum Unit {
+    Count,
+    Size,
+    Percent,
+}
+
+const fn column(heading: &'static str, unit: Unit, value: fn(&Row) -> Option<f64>) -> Column {
+    Column { heading, value, unit }
 }
 
 /// The first [`TRAFFIC_COLUMNS`] apply to every grouping.
-pub const COLUMNS: [Column; 11] = [
-    column("READ/s", false, |row| Some(row.reads_per_second)),
-    column("WRITE/s", false, |row| Some(row.writes_per_second)),
-    column("IN/s", true, |row| Some(row.request_bytes_per_second)),
-    column("OUT/s", true, |row| Some(row.response_bytes_per_second)),
-    column("FAILED/s", false, |row| Some(row.failed_compares_per_second)),
-    column("WATCH/s", true, |row| Some(row.watch_bytes_per_second)),
-    column("LAG", false, |row| Some(row.watch_lag_revisions as f64)),
-    column("KEYS", false, |row| row.keys.map(|keys| keys as f64)),
-    column("LIVE", true, |row| row.live_bytes.map(|bytes| bytes as f64)),
-    column("HISTORY", true, |row| row.history_bytes.map(|bytes| bytes as f64)),
-    column("GROWTH/s", true, |row| row.growth_bytes_per_second),
+pub const COLUMNS: [Column; 12] = [
+    column("READ/s", Unit::Count, |row| Some(row.reads_per_second)),
+    column("WRITE/s", Unit::Count, |row| Some(row.writes_per_second)),
+    column("IN/s", Unit::Size, |row| Some(row.request_bytes_per_second)),
+    column("OUT/s", Unit::Size, |row| Some(row.response_bytes_per_second)),
+    column("FAILED/s", Unit::Count, |row| Some(row.failed_compares_per_second)),
+    column("WATCH/s", Unit::Size, |row| Some(row.watch_bytes_per_second)),
+    column("LAG", Unit::Count, |row| Some(row.watch_lag_revisions as f64)),
+    column("KEYS", Unit::Count, |row| row.keys.map(|keys| keys as f64)),
+    column("LIVE", Unit::Size, |row| row.live_bytes.map(|bytes| bytes as f64)),
+    column("HISTORY", Unit::Size, |row| row.history_bytes.map(|bytes| bytes as f64)),
+    column("GROWTH/s", Unit::Size, |row| row.growth_bytes_per_second),
+    column("QUOTA", Unit::Percent, |row| row.quota_percent),
 ];
 const TRAFFIC_COLUMNS: usize = 7;
 
 impl Column {
     pub fn cell(&self, row: &Row) -> String {
-        match (self.value)(row).unwrap_or(0.0) {
-            0.0 => "-".to_owned(),
-            value if self.is_bytes => {
-                format!("{}{}", if value < 0.0 { "-" } else { "" }, sizes::text(value.abs().ceil() as u64))
-            }
-            value if value < 0.95 => format!("{value:.1}"),
-            value => format!("{value:.0}"),
+        let Some(value) = (self.value)(row) else { return "-".to_owned() };
+        match self.unit {
+            Unit::Percent => format!("{value:.0}%"),
+            _ if value == 0.0 => "-".to_owned(),
+            Unit::Size => format!("{}{}", if value < 0.0 { "-" } else { "" }, sizes::text(value.abs().ceil() as u64)),
+            Unit::Count if value < 0.95 => format!("{value:.1}"),
+            Unit::Count => format!("{value:.0}"),
         }
     }
 }
@@ -136,6 +146,7 @@ impl Row {
     fn set_space(&mut self, space: &SpaceRow, before: Option<u64>, seconds: f64) {
         (self.keys, self.live_bytes, self.history_bytes) =
             (Some(space.keys), Some(space.live_bytes), Some(space.history_bytes));
+        self.quota_percent = space.quota_permille.map(|permille| permille as f64 / 10.0);
         self.growth_bytes_per_second = before.map(|before| ((stored(space) as f64 - before as f64) / seconds).round());
     }
 }

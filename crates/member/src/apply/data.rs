@@ -104,6 +104,7 @@ impl Applier {
                 error,
             })?;
         }
+        self.revoked_keys = keys;
         Ok(Ok(LeaseRevokeResponse {
             header: header(writer.revision()),
         }))

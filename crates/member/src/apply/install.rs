@@ -41,6 +41,7 @@ impl Applier {
         self.change_over(incoming, opened)
             .map_err(|error| ApplyError::Snapshot { index: index.0, error })?;
         self.parts.consistent_index = self.parts.backend.consistent_index();
+        self.load_quotas(false);
         self.last = (index, term);
         self.snapshot_at = index;
         self.bytes_since = 0;

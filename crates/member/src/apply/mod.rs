@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use api::pb::raftpb;
 use api::{Error, RaftIndex, Status, Term};
+use bytes::Bytes;
 use prost::Message;
 
 use crate::alarms::Alarms;
@@ -24,6 +25,7 @@ use crate::cluster::{Cluster, MemberChange, Version};
 use crate::database::DatabaseFile;
 use crate::lessor::LeaseWriter;
 use crate::limits::{SETTLED_INTERVAL, SETTLED_SHARE, VERSION_INTERVAL};
+use crate::prefix_quota::PrefixQuotas;
 use crate::propose::RequestIds;
 use crate::quota::Quota;
 use crate::replicate::{Committed, EntryKind};
@@ -88,6 +90,11 @@ pub struct Applier {
     settled_look: Duration,
     /// The newest entry that a lower storage version could not hold.
     newest_of_3_6: RaftIndex,
+    prefix_quotas: PrefixQuotas,
+    /// The revision of the settings key that they were loaded from.
+    quotas_revision: i64,
+    /// The keys of the lease that the current request has revoked.
+    revoked_keys: Vec<Bytes>,
     observer: Option<Box<dyn Observer>>,
 }
 
@@ -95,7 +102,7 @@ impl Applier {
     pub fn new(parts: Parts) -> Applier {
         let (index, term) = parts.snapshot;
         parts.progress.set_applied(index, term, parts.writer.revision());
-        Applier {
+        let mut applier = Applier {
             last: parts.snapshot,
             unpublished: 0,
             snapshot_at: index,
@@ -105,9 +112,23 @@ impl Applier {
             version_look: parts.started,
             settled_look: parts.started + SETTLED_INTERVAL,
             newest_of_3_6: RaftIndex(0),
+            prefix_quotas: PrefixQuotas::default(),
+            quotas_revision: 0,
+            revoked_keys: Vec::new(),
             observer: None,
             parts,
-        }
+        };
+        applier.load_quotas(false);
+        applier
+    }
+
+    pub fn prefix_quotas(&self) -> &PrefixQuotas {
+        &self.prefix_quotas
+    }
+
+    fn load_quotas(&mut self, has_changed: bool) {
+        self.prefix_quotas.load(&mut self.parts.writer, has_changed);
+        self.quotas_revision = self.prefix_quotas.table().revision;
     }
 
     /// Has somebody told of what is applied.
@@ -156,6 +177,9 @@ impl Applier {
         let (index, term) = self.last;
         if std::mem::take(&mut self.unpublished) > 0 {
             self.parts.writer.finish(index, term);
+            if self.parts.writer.store().mod_revision(quotas::KEY.as_bytes()) != self.quotas_revision {
+                self.load_quotas(true);
+            }
         }
         self.parts.progress.set_applied(index, term, self.parts.writer.revision());
     }
@@ -189,12 +213,17 @@ impl Applier {
         if !shares_batch {
             self.publish();
         }
+        let revision_before = self.parts.writer.revision();
         let outcome = match self.refused(&decoded.asker, &decoded.request) {
             Some(error) => Outcome::of(id, Err(error.into())),
             None => self.execute(now, entry, id, decoded.request, done)?,
         };
+        let revoked_keys = std::mem::take(&mut self.revoked_keys);
         if let Some(observer) = &mut self.observer {
             observer.applied(&Applied {
+                id,
+                revision: Some(self.parts.writer.revision()).filter(|revision| *revision > revision_before),
+                revoked_keys: &revoked_keys,
                 data: &entry.data,
                 body,
                 result: &outcome.result,
@@ -276,6 +305,9 @@ impl Applier {
         let wanted = MemberChange::read(&change).map_err(fail)?;
         let max_learners = MemberChange::learner_limit(&change, self.parts.max_learners);
         let result = self.change_membership(&wanted, max_learners, done);
+        if let Some(observer) = &mut self.observer {
+            observer.applied_conf_change(id, &result);
+        }
         // The first members of a cluster are added by entries with id 0, for which nobody waits.
         if id != 0 && self.parts.ids.is_own(id) {
             done.answers.push(Answer { id, result });

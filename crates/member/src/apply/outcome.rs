@@ -57,6 +57,11 @@ pub struct ApplyOutcome {
 
 /// A request that was applied, or refused where it would have been.
 pub struct Applied<'a> {
+    pub id: u64,
+    /// The revision that it created.
+    pub revision: Option<i64>,
+    /// The keys that were deleted with a lease.
+    pub revoked_keys: &'a [Bytes],
     /// The entry's data.
     pub data: &'a Bytes,
     /// An entry may hold no request.
@@ -72,6 +77,9 @@ pub trait Observer: Send {
 
     /// The next request of them is done.
     fn applied(&mut self, request: &Applied<'_>);
+
+    /// The next entry was a membership change with this request ID.
+    fn applied_conf_change(&mut self, _id: u64, _result: &Result<Response, Status>) {}
 }
 
 /// What the log of every member should tell.

@@ -148,7 +148,10 @@ impl Auth {
     }
 
     /// Whether a request may have its effect, as of its entry.
-    pub(crate) fn check_applied(&self, asker: &Asker, request: &Request, leases: &Lessor) -> Result<(), Error> {
+    ///
+    /// # Errors
+    /// As `check_read` and `check_root`.
+    pub fn check_applied(&self, asker: &Asker, request: &Request, leases: &Lessor) -> Result<(), Error> {
         self.check(asker, |permit| request.permitted(permit, leases))
     }
 

@@ -4,6 +4,7 @@
 //! own fields; keys and values stay slices of the entry. Knows the raw requests of 3.5 as well.
 
 mod kinds;
+mod operations;
 mod short;
 mod v2;
 
@@ -14,6 +15,7 @@ use crate::auth::Asker;
 use crate::propose::HEADER_TAG;
 
 pub use kinds::{AuthRequest, Body, Request};
+pub use operations::Operation;
 
 /// An entry's content.
 #[derive(Clone, Debug, PartialEq)]

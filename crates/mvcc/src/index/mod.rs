@@ -54,6 +54,14 @@ impl<'a> KeyRange<'a> {
         };
         KeyRange { from: key, until }
     }
+
+    pub fn contains(&self, key: &[u8]) -> bool {
+        match self.until {
+            Until::Single => key == self.from,
+            Until::Before(end) => self.from <= key && key < end,
+            Until::Unbounded => self.from <= key,
+        }
+    }
 }
 
 /// What the index knows of a key at a revision.
@@ -169,6 +177,16 @@ impl KeyIndex {
     /// The length of the key plus its newest value, if the key exists.
     pub(crate) fn size(&self, key: &[u8]) -> Option<u32> {
         self.state.read().tree.get(key)?.live_size()
+    }
+
+    /// Visits the live keys of a range with their sizes, in order and under the lock, while `visit` returns true.
+    pub(crate) fn sizes(&self, range: KeyRange<'_>, visit: &mut dyn FnMut(&[u8], u32) -> bool) {
+        if range.until == Until::Single {
+            return self.size(range.from).into_iter().for_each(|size| _ = visit(range.from, size));
+        }
+        self.walk_keys(range, Some(i64::MAX), &mut |key, versions| {
+            versions.live_size().is_none_or(|size| visit(key, size))
+        });
     }
 
     /// Enters a delete and gives the revision of the value deleted.

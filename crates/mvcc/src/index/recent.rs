@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use super::{KeyRange, Until};
+use super::KeyRange;
 
 /// Most changes remembered. Looking through all of them costs about as much as walking over so many keys.
 const MOST_CHANGES: usize = 4096;
@@ -62,15 +62,10 @@ impl Recent {
         if at < self.complete_above {
             return None;
         }
-        let within = |key: &[u8]| match range.until {
-            Until::Single => key == range.from,
-            Until::Before(end) => key >= range.from && key < end,
-            Until::Unbounded => key >= range.from,
-        };
         let since = self.changes.iter().rev().take_while(|change| change.main > at);
         Some(
             since
-                .filter(|change| within(&change.key))
+                .filter(|change| range.contains(&change.key))
                 .map(|change| if change.born { 1 } else { -1 })
                 .sum(),
         )

@@ -7,12 +7,14 @@
 //! - The number of rows is bounded. Records without a row are counted in an overflow row, and no row is added next to an
 //!   overflow row that is in use, because some records of the new prefix might be in there.
 
+mod meters;
 mod prefix;
 
 use std::collections::HashMap;
 
 use api::pb::quorate::{SpaceResponse, SpaceRow};
 
+pub use meters::Meters;
 pub use prefix::{MAX_PREFIX_BYTES, prefixes, row_under};
 
 const MAX_FIRST_LEVEL: usize = 4096;
@@ -65,6 +67,7 @@ impl Sizes {
             keys: self.keys as u64,
             live_bytes: self.live_bytes as u64,
             history_bytes: self.history_bytes as u64,
+            quota_permille: None,
         }
     }
 }

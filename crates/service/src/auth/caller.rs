@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use api::{Code, Status};
 use gateway::{Metadata, Peer};
 use member::admission::Origin;
 
@@ -94,11 +95,45 @@ impl Caller {
         Some(token.strip_prefix(b"Bearer ").unwrap_or(token))
     }
 
+    /// A copy with only the metadata that identifies the caller, which mostly saves an allocation.
+    pub(crate) fn credentials(&self) -> Caller {
+        let Caller::Grpc(context) = self else { return self.clone() };
+        let mut metadata = http2::Metadata::new();
+        for name in ["token", "authorization", "grpcgateway-accept"] {
+            if let Some(value) = self.field(name) {
+                metadata.push(name, value.to_vec());
+            }
+        }
+        Caller::Grpc(http2::Context {
+            connection: context.connection.clone(),
+            metadata,
+            deadline: context.deadline,
+        })
+    }
+
+    /// The common name of the connection's client certificate, whether or not it authenticates the caller.
+    pub(crate) fn certificate(&self) -> &str {
+        match self {
+            Caller::Gateway(metadata) => metadata.certificate(),
+            _ => self.peer().and_then(|peer| peer.common_name.as_deref()),
+        }
+        .unwrap_or_default()
+    }
+
     /// The name in the client's certificate; empty for one without. A gateway that somebody else runs shows its own,
     /// not its client's.
     pub fn common_name(&self) -> Option<&str> {
         let peer = self.peer().filter(|peer| peer.tls)?;
         let passed_on = self.field("grpcgateway-accept").is_some();
         (!passed_on).then(|| peer.common_name.as_deref().unwrap_or_default())
+    }
+}
+
+/// How a call ends that nobody waits for any more.
+pub(crate) fn given_up(deadline: Option<Instant>) -> Status {
+    if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+        Status::new(Code::DeadlineExceeded, "context deadline exceeded")
+    } else {
+        Status::new(Code::Canceled, "context canceled")
     }
 }

@@ -14,6 +14,7 @@ use member::auth::password;
 use telemetry::log::{self, field};
 
 pub use caller::Caller;
+pub(crate) use caller::given_up;
 use jwt::Jwt;
 
 /// Letters of a simple token.

@@ -1,15 +1,20 @@
 //! The service `quorate.v1.Diagnostics`, and the accounting of the requests that it reports.
 
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::pb::etcdserverpb::RangeRequest;
-use api::pb::quorate::{Request, SpaceRequest, TrafficRequest, TrafficResponse};
+use api::pb::quorate::{
+    PrefixQuota, QuotasRequest, QuotasResponse, Request, SpaceRequest, TrafficRequest, TrafficResponse,
+};
 use api::{Code, Error, Status};
 use bytes::Bytes;
+use compat::strconv::{escape, parse_escaped};
 use http2::Encoded;
 use member::methods::Method;
+use mvcc::usage::row_under;
 use recorder::{By, Client, Exchange, key_name};
 
 use super::decode;
@@ -28,7 +33,39 @@ pub async fn report(node: Arc<Node>) -> Result<Encoded, Status> {
 
 pub async fn space(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: SpaceRequest = decode(message)?;
-    Ok(Encoded::message(&node.store().space(&request.prefix, key_name)))
+    let mut space = node.store().space(&request.prefix, key_name);
+    let table = node.prefix_quotas().table();
+    let mut inner = HashMap::new();
+    for quota in table.quotas() {
+        let share = inner.entry(row_under(quota.prefix, &request.prefix)).or_insert(0.0);
+        *share = quota.share().max(*share);
+    }
+    for row in &mut space.rows {
+        let prefix = parse_escaped(&row.name);
+        let shares = table.covering(&prefix).map(|quota| quota.share());
+        let fullest = shares.chain(inner.get(&*prefix).copied()).reduce(f64::max);
+        row.quota_permille = fullest.map(|share| (share * 1000.0).round() as u64);
+    }
+    Ok(Encoded::message(&space))
+}
+
+pub async fn quotas(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
+    if decode::<QuotasRequest>(message)?.linearizable {
+        node.read_index().await?;
+    }
+    let table = node.prefix_quotas().table();
+    let quotas = table.quotas().map(|quota| PrefixQuota {
+        prefix: escape(quota.prefix),
+        max_bytes: quota.limits.bytes.unwrap_or(0),
+        max_keys: quota.limits.keys.unwrap_or(0),
+        warn: quota.limits.warn,
+        bytes: quota.bytes,
+        keys: quota.keys,
+    });
+    Ok(Encoded::message(&QuotasResponse {
+        quotas: quotas.collect(),
+        error: table.error.clone().unwrap_or_default(),
+    }))
 }
 
 pub async fn traffic(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {

@@ -72,6 +72,7 @@ impl Inner {
 fn through(status: Status) -> Status {
     match status.code {
         Code::Canceled => status,
+        _ if member::prefix_quota::is_rejection(&status) => status,
         _ => Status::new(Code::Unknown, status.message),
     }
 }

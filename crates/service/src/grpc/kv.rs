@@ -11,6 +11,7 @@ use member::apply::Response;
 use member::auth::{Asker, Auth};
 use member::propose::Body;
 use member::quota;
+use member::request::Request;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use recorder::Counts;
 use telemetry::metrics::RequestType;
@@ -192,7 +193,9 @@ pub async fn range_stream(
     let check = |auth: &Auth, asker: &Asker| auth.check_read(asker, &request.key, &request.range_end);
     // All pieces are of the revision at which it begins.
     let begin = || std::future::ready(Ok(node.store().range_stream(request.clone())));
-    let mut chunks = node.answer_to(&caller, check, begin).await?;
+    let begun = node.answer_to(&caller, check, begin).await;
+    node.audit_stream(Method::RangeStream, &caller, &message, &begun);
+    let mut chunks = begun?;
     let client = caller.client();
     loop {
         // Each piece is read when the client has room for it: whoever does not read costs no thread, and no more than
@@ -251,7 +254,7 @@ pub async fn put(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Enco
     let request: pb::PutRequest = decode(message.clone())?;
     mvcc::check::put(&request)?;
     node.check_quota(quota::put_cost(&request)).await?;
-    match node.propose_shared(&caller, Body::Put, message).await? {
+    match node.write_keys(&caller, Request::Put(request), message).await? {
         Response::Put(mut answer) => {
             node.complete(&mut answer.header);
             Ok(Encoded::message(&answer))
@@ -264,7 +267,7 @@ pub async fn put(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Enco
 pub async fn delete_range(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::DeleteRangeRequest = decode(message.clone())?;
     mvcc::check::delete(&request)?;
-    match node.propose_shared(&caller, Body::DeleteRange, message).await? {
+    match node.write_keys(&caller, Request::DeleteRange(request), message).await? {
         Response::DeleteRange(mut answer) => {
             node.complete(&mut answer.header);
             Ok(Encoded::message(&answer))
@@ -289,7 +292,7 @@ pub fn txn(node: &Arc<Node>, mut watched: Watched, caller: Caller, message: Byte
     }
     later(watched, async move {
         node.check_quota(quota::txn_cost(&request)).await?;
-        match node.propose_shared(&caller, Body::Txn, message).await? {
+        match node.write_keys(&caller, Request::Txn(request), message).await? {
             Response::Txn(answer) => Ok(finish_txn(&node, answer)),
             other => Err(unexpected(&other)),
         }

@@ -11,6 +11,7 @@ use member::apply::Response;
 use member::auth::{Asker, Auth};
 use member::propose::Body;
 use member::quota;
+use member::request::Request;
 
 use super::kv::unexpected;
 use super::streams::{Answers, Requests};
@@ -43,9 +44,9 @@ pub async fn grant(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<En
 
 /// Answers a LeaseRevoke.
 pub async fn revoke(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
-    let _: pb::LeaseRevokeRequest = decode(message.clone())?;
+    let request = decode(message.clone())?;
     node.require_user(&caller).await?;
-    match node.propose_for(&caller, Body::LeaseRevoke, &message).await? {
+    match node.write_keys(&caller, Request::LeaseRevoke(request), message).await? {
         Response::LeaseRevoke(mut answer) => {
             node.complete(&mut answer.header);
             Ok(Encoded::message(&answer))
@@ -97,9 +98,13 @@ async fn renew(node: &Node, caller: &Caller, message: Bytes) -> Result<Encoded, 
     if let Some(tracer) = node.tracer() {
         tracer.note(caller, Method::LeaseKeepAlive, &message);
     }
-    let pb::LeaseKeepAliveRequest { id } = decode(message)?;
-    let asker = node.require_user(caller).await?;
-    node.auth().check_lease_write(&asker, node.lessor(), LeaseId(id))?;
+    let pb::LeaseKeepAliveRequest { id } = decode(message.clone())?;
+    let asker = node.require_user(caller).await;
+    let permitted = asker.and_then(|asker| Ok(node.auth().check_lease_write(&asker, node.lessor(), LeaseId(id))?));
+    if permitted.is_err() {
+        node.audit_stream(Method::LeaseKeepAlive, caller, &message, &permitted);
+    }
+    permitted?;
     // The header is as of before the renewal: what is told of the lease is true at that revision.
     let header = Some(node.header(0));
     let ttl = node.renew(LeaseId(id)).await?;

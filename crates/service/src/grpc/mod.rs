@@ -31,8 +31,8 @@ use http2::{BoxFuture, CallEvent, Context, Encoded, MessageReceiver, MessageSend
 use prost::{Message, Name};
 
 use crate::auth::Caller;
-use crate::node::Node;
 pub use crate::node::storage_version;
+use crate::node::{AuditedCall, Node};
 pub use ::gateway::grpc::{count, route};
 use inner::Inner;
 pub use member::methods::{Entry, METHODS, Method, Shape};
@@ -55,6 +55,7 @@ impl Services {
     fn answer(&self, number: usize, caller: Caller, message: Bytes) -> Reply {
         let entry = &METHODS[number];
         if let Err(status) = self.admit(entry, &caller, Some(&message)) {
+            self.node.record_call(entry, &caller, &message, Some(&status), None);
             return Reply::Ready(Err(to_transport(status)));
         }
         dispatch(&self.node, entry, caller, message)
@@ -176,6 +177,7 @@ fn dispatch(node: &Arc<Node>, entry: &'static Entry, caller: Caller, message: By
         Method::Report => later(watched, for_root(own(), caller, diagnostics::report(own()))),
         Method::Traffic => later(watched, for_root(own(), caller, diagnostics::traffic(own(), message))),
         Method::Space => later(watched, for_root(own(), caller, diagnostics::space(own(), message))),
+        Method::Quotas => later(watched, for_root(own(), caller, diagnostics::quotas(own(), message))),
         Method::HealthCheck => ready(watched, health::check(message)),
         Method::HealthList => ready(watched, health::list()),
         Method::Lock => later(watched, lock::lock(inner(caller), message)),
@@ -226,7 +228,9 @@ async fn serve_stream(
         Method::LeaseKeepAlive => lease::keep_alive(node, caller, requests, answers).await,
         Method::RangeStream => kv::range_stream(node, caller, requests, answers).await,
         Method::Snapshot => {
-            node.require_root(&caller).await?;
+            let permitted = node.require_root(&caller).await;
+            node.audit_stream(method, &caller, &Bytes::new(), &permitted);
+            permitted?;
             maintenance::snapshot(node, caller, requests, answers).await
         }
         Method::HealthWatch => health::watch(requests, answers).await,
@@ -239,7 +243,7 @@ async fn serve_stream(
 fn serves_as_learner(method: Method, message: Option<&Bytes>) -> bool {
     match method {
         Method::Status | Method::Snapshot | Method::BackupStatus | Method::BackupSnapshot => true,
-        Method::Report | Method::Traffic | Method::Space => true,
+        Method::Report | Method::Traffic | Method::Space | Method::Quotas => true,
         Method::HealthCheck | Method::HealthList | Method::HealthWatch => true,
         // What can't be read is refused by its handler.
         Method::Range => {
@@ -255,8 +259,8 @@ fn ready(watched: Watched, result: Result<Encoded, Status>) -> Reply {
     Reply::Ready(result.map_err(to_transport))
 }
 
-fn later(watched: Watched, future: impl Future<Output = Result<Encoded, Status>> + Send + 'static) -> Reply {
-    Reply::later(async move {
+fn later(mut watched: Watched, future: impl Future<Output = Result<Encoded, Status>> + Send + 'static) -> Reply {
+    Reply::later(AuditedCall::scope(watched.audited.take(), async move {
         let result = future.await;
         if result.as_ref().is_err_and(|status| status.unprocessed) {
             // Else the client would come back at once, by another connection.
@@ -264,7 +268,7 @@ fn later(watched: Watched, future: impl Future<Output = Result<Encoded, Status>>
         }
         watched.done(&result);
         result.map_err(to_transport)
-    })
+    }))
 }
 
 /// Decodes a request, or says what grpc-go says.

@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use api::Status;
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::response_op::Response;
-use api::{Code, Status};
 use bytes::{Buf, Bytes};
 use compat::requests;
 use http2::Encoded;
@@ -19,8 +19,8 @@ use recorder::{Client, Exchange};
 use telemetry::log::{self, Level, field};
 use telemetry::metrics::RequestType;
 
-use crate::auth::Caller;
-use crate::node::Node;
+use crate::auth::{Caller, given_up};
+use crate::node::{AuditedCall, Node};
 use crate::report::applied::{self, TooLong};
 use crate::tracing::Traced;
 
@@ -39,6 +39,8 @@ pub(super) struct Watched {
     /// Of a read that is answered from here: etcd counts it as applied.
     read: Option<RequestType>,
     ended: bool,
+    /// Until the handler's task takes it.
+    pub audited: Option<AuditedCall>,
 }
 
 impl Drop for Watched {
@@ -49,18 +51,10 @@ impl Drop for Watched {
     }
 }
 
-/// How a call ends that nobody waits for any more.
-fn given_up(deadline: Option<Instant>) -> Status {
-    if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
-        Status::new(Code::DeadlineExceeded, "context deadline exceeded")
-    } else {
-        Status::new(Code::Canceled, "context canceled")
-    }
-}
-
 impl Watched {
     pub(super) fn new(node: Arc<Node>, entry: &'static Entry, message: Bytes, caller: &Caller) -> Watched {
         Watched {
+            audited: AuditedCall::begin(&node, entry, caller, &message),
             remote: caller.remote(),
             address: caller.address(),
             client: node.traffic_client(caller),
@@ -88,6 +82,15 @@ impl Watched {
     /// The request is answered.
     pub(super) fn done(mut self, answer: &Result<Encoded, Status>) {
         self.ended = true;
+        let is_read_txn = self.entry.method == Method::Txn && self.read.is_some();
+        let audit = |call: &AuditedCall| {
+            let read = answer.as_ref().ok().filter(|_| is_read_txn);
+            call.end(answer.as_ref().err(), read.map(|answer| number(answer.clone(), SUCCEEDED) != 0));
+        };
+        match &self.audited {
+            Some(call) => audit(call),
+            None => AuditedCall::with_current(audit),
+        }
         self.tell(answer);
     }
 

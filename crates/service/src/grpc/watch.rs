@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api::pb::etcdserverpb::watch_request::RequestUnion;
 use api::pb::etcdserverpb::{ResponseHeader, WatchRequest};
 use api::{Code, Error, Status};
 use host::failpoint;
@@ -56,8 +57,12 @@ pub async fn serve(node: Arc<Node>, caller: Caller, mut requests: Requests, answ
                     if let Some(tracer) = node.tracer() {
                         tracer.note(&caller, Method::Watch, &message);
                     }
-                    let request = decode::<WatchRequest>(message)?;
-                    match outlet.rights.check(&node, &request).await {
+                    let request = decode::<WatchRequest>(message.clone())?;
+                    let permitted = outlet.rights.check(&node, &request).await;
+                    if matches!(request.request_union, Some(RequestUnion::CreateRequest(_))) {
+                        node.audit_stream(Method::Watch, &caller, &message, &permitted);
+                    }
+                    match permitted {
                         Ok(()) => stream.handle(request),
                         Err(status) => stream.refuse(&status.to_string()),
                     }

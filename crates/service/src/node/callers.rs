@@ -46,13 +46,27 @@ impl Node {
 
     /// A name for accounting, not for authorization: the token's user, else the certificate's common name, else empty.
     pub(crate) fn user_name(&self, caller: &Caller) -> String {
-        let token = caller.token().and_then(|token| std::str::from_utf8(token).ok());
-        let user = token.and_then(|token| match &*self.proofs.tokens {
+        self.user_of_token(caller)
+            .unwrap_or_else(|| caller.common_name().unwrap_or_default().to_owned())
+    }
+
+    /// The user that [`Node::identify`] would find without waiting; empty if there is none.
+    pub(super) fn current_user(&self, caller: &Caller) -> String {
+        match caller.token() {
+            _ if !self.auth().is_enabled() => None,
+            Some(_) => self.user_of_token(caller),
+            None => caller.common_name().filter(|_| self.proofs.certificates).map(str::to_owned),
+        }
+        .unwrap_or_default()
+    }
+
+    fn user_of_token(&self, caller: &Caller) -> Option<String> {
+        let token = std::str::from_utf8(caller.token()?).ok()?;
+        match &*self.proofs.tokens {
             Tokens::Simple => self.auth().user_of_token(token, self.now()),
             Tokens::Jwt(jwt) => jwt.verify(token, unix_seconds()).map(|asker| asker.username),
             Tokens::None => None,
-        });
-        user.unwrap_or_else(|| caller.common_name().unwrap_or_default().to_owned())
+        }
     }
 
     /// A token names the entry behind which it is known. This member may not have come to it yet.

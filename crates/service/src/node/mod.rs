@@ -3,6 +3,7 @@
 //! Shared by all connection threads. It drives the state machines of single requests, and never applies an entry or
 //! writes a file.
 
+mod audit;
 mod callers;
 mod committer;
 mod diagnostics;
@@ -11,11 +12,13 @@ mod learners;
 mod leases;
 mod members;
 mod propose;
+mod quotas;
 mod read;
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use ::audit::Audit;
 use api::pb::etcdserverpb::ResponseHeader;
 use api::pb::quorate::BackupStatusResponse;
 use api::{ClusterId, MemberId, Status};
@@ -40,6 +43,7 @@ use crate::peer_client::Peers;
 use crate::queues::{Combiner, LogCommand, Pools, Queues, RaftCommand};
 use crate::tracing::Tracer;
 
+pub(crate) use self::audit::AuditedCall;
 use committer::Committer;
 use diagnostics::Diagnostics;
 use leadership::Leadership;
@@ -47,6 +51,7 @@ pub(crate) use leadership::watch_for_loss;
 use learners::LearnerLimit;
 pub(crate) use members::to_pb;
 use propose::Proposals;
+pub(crate) use quotas::excess_action;
 use read::Reads;
 
 /// What the flags say about requests.
@@ -112,6 +117,8 @@ pub struct Node {
     metrics: Arc<Metrics>,
     recorder: Recorder,
     diagnostics: Diagnostics,
+    audit: Option<Arc<Audit>>,
+    quota_warnings: quotas::Warnings,
     proofs: Proofs,
     peers: Peers,
     /// It refers back to this node, so it is detached at shutdown.
@@ -154,6 +161,7 @@ getters! {
     pub alarms: member::alarms::Alarms = state.alarms;
     pub auth: member::auth::Auth = state.auth;
     pub quota: member::quota::Quota = state.quota;
+    pub prefix_quotas: member::prefix_quota::PrefixQuotas = state.prefix_quotas;
     pub ids: RequestIds = state.ids;
     pub progress: Arc<member::stats::Progress> = state.progress;
     pub limits: Limits = limits;
@@ -178,6 +186,7 @@ impl Node {
         clock: OsClock,
         peers: Peers,
         queues: &Queues,
+        audit: Option<Audit>,
     ) -> Node {
         let metrics = Metrics::new(config.metrics == "extensive");
         Node {
@@ -185,6 +194,8 @@ impl Node {
             limits: Limits::of(config),
             recorder: Recorder::new(&metrics, clock.now()),
             diagnostics: Diagnostics::new(config),
+            audit: audit.map(Arc::new),
+            quota_warnings: quotas::Warnings::default(),
             clock,
             metrics,
             proofs,
@@ -235,6 +246,11 @@ impl Node {
 
     pub(crate) fn set_tracer(&self, tracer: Tracer) {
         self.tracer.get_or_init(|| tracer);
+    }
+
+    /// Only with `--audit-log`.
+    pub(crate) fn audit(&self) -> Option<&Arc<Audit>> {
+        self.audit.as_ref()
     }
 
     /// Only with `--backup-to`.

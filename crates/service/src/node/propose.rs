@@ -6,6 +6,7 @@ use std::time::Instant;
 use api::pb::etcdserverpb::RequestHeader;
 use api::{Error, Status};
 use bytes::Bytes;
+use member::admission::Content;
 use member::admission::gate::{Space, check_space};
 use member::apply::Response;
 use member::driver::ApplyCommand;
@@ -13,7 +14,7 @@ use member::propose::{Body, Waiters};
 use member::replicate::{EntryKind, Input, Proposal, ProposalId};
 use telemetry::metrics::Metrics;
 
-use super::{Node, Registered};
+use super::{AuditedCall, Node, Registered};
 use crate::auth::Caller;
 use crate::queues::{RaftCommand, Waiter};
 
@@ -90,6 +91,9 @@ impl Node {
         };
         let timeout = caller.deadline().map(|deadline| deadline.saturating_duration_since(Instant::now()));
         let write = gate.submission(self.now(), origin, timeout, (header, body, raw))?;
+        if let Content::Request(header, ..) = &write.content {
+            AuditedCall::with_current(|call| call.submit(id, Some(body), &header.username));
+        }
         self.await_applied(id, RaftCommand::Submit(write)).await
     }
 
@@ -101,6 +105,7 @@ impl Node {
             data,
             of_leader: false,
         };
+        AuditedCall::with_current(|call| call.submit(id, None, ""));
         self.await_applied(id, RaftCommand::Propose(proposal)).await
     }
 

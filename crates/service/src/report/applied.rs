@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::{Error, Status};
+use audit::Audit;
 use compat::requests;
 use member::apply::{Applied, Observer, Response};
-use member::propose::Body;
+use member::propose::{Body, RequestIds};
 use prost::Message;
 use telemetry::log::{self, error_field, field};
 use telemetry::metrics::{Histogram, Kept, Metrics};
 
+use crate::node::Node;
 use crate::report::facts;
 
 /// Watches the applier.
@@ -21,13 +23,17 @@ pub struct Told {
     /// When the last request was done.
     last: Instant,
     took: [[Kept<Histogram>; 2]; Body::ALL.len() + 1],
+    audit: Option<Arc<Audit>>,
+    ids: Arc<RequestIds>,
 }
 
 impl Told {
-    pub fn new(metrics: Arc<Metrics>, warning: Duration) -> Told {
+    pub fn new(node: &Node) -> Told {
         Told {
-            metrics,
-            warning,
+            metrics: node.metrics().clone(),
+            warning: node.limits().warning_apply,
+            audit: node.audit().cloned(),
+            ids: node.state().ids.clone(),
             last: Instant::now(),
             took: Default::default(),
         }
@@ -39,7 +45,14 @@ impl Observer for Told {
         self.last = Instant::now();
     }
 
+    fn applied_conf_change(&mut self, id: u64, result: &Result<Response, Status>) {
+        self.audit.iter().for_each(|audit| audit.applied_conf_change(id, result));
+    }
+
     fn applied(&mut self, request: &Applied<'_>) {
+        if let Some(audit) = self.audit.as_ref().filter(|_| self.ids.is_own(request.id)) {
+            audit.applied(request);
+        }
         let now = Instant::now();
         let took = now - std::mem::replace(&mut self.last, now);
         let family = &self.metrics.server_apply_duration_seconds;

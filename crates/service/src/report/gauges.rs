@@ -60,6 +60,12 @@ fn refresh(metrics: &Metrics, node: &Node) {
     metrics.write_queue_bytes.set(progress.queued_write_bytes() as i64);
     metrics.write_window_bytes.set(progress.write_window_bytes() as i64);
     raise(&metrics.log_dropped_lines_total, telemetry::log::dropped_lines());
+    super::quotas::refresh(metrics, &node.prefix_quotas().table());
+    if let Some(counts) = node.audit().map(|audit| audit.counts()) {
+        raise(&metrics.audit_written_records_total, counts.written);
+        raise(&metrics.audit_dropped_records_total, counts.dropped);
+        metrics.audit_queued_records.set(counts.queued as i64);
+    }
     let leader = progress.leader();
     metrics.server_has_leader.set(i64::from(leader != 0));
     metrics.server_is_leader.set(i64::from(leader == node.member_id().0));

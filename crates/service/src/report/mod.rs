@@ -4,6 +4,7 @@ pub mod applied;
 pub mod facts;
 mod gauges;
 mod pages;
+pub mod quotas;
 
 pub use gauges::register;
 pub use pages::MemberPages;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use api::MemberId;
+use audit::Audit;
 use config::Config;
 use config::startup::Prepared;
 use member::bootstrap::{self, Note, OpenError};
@@ -108,8 +109,28 @@ fn take_apart(
         committer: opened.committer,
         unfinished_compaction: opened.unfinished_compaction,
     };
-    let node = Node::new(state, config, proofs, clock, peers, queues);
+    let audit = open_audit_log(config, state.member_id).map_err(std::io::Error::other)?;
+    let node = Node::new(state, config, proofs, clock, peers, queues, audit);
     Ok((Arc::new(node), machines))
+}
+
+fn open_audit_log(config: &Config, member: MemberId) -> Result<Option<Audit>, String> {
+    let Some((policy, rotation)) = config.audit()? else {
+        return Ok(None);
+    };
+    let fields = [
+        field("path", &config.audit_log),
+        field("audit-level", &config.audit_level),
+        field("exclude-identities", policy.excluded_identities.clone()),
+        field("prefixes", policy.prefixes.clone()),
+        field("exclude-prefixes", policy.excluded_prefixes.clone()),
+    ];
+    let audit = Audit::open(&config.audit_log, rotation, policy, member).map_err(|error| {
+        let reason = compat::errno::at_path("open", config.audit_log.as_ref(), &error);
+        format!("--audit-log: {reason}; name a file that this user can read and write")
+    })?;
+    log::info("writing an audit log", &fields);
+    Ok(Some(audit))
 }
 
 fn tell_start(id: MemberId, cluster: &Cluster) {

@@ -9,7 +9,8 @@ use crossbeam_channel::Sender;
 use member::apply::{Applier, ApplyError, ApplyOutcome, is_short};
 use member::driver::{ApplyCommand, ApplyEffect, ApplyStage};
 use member::duties::Duties;
-use member::replicate::Input;
+use member::replicate::{Input, Proposal};
+use member::request::{self, Request};
 use member::snapshot::Incoming;
 use telemetry::log::{self, field};
 use tokio::sync::{oneshot, watch};
@@ -18,7 +19,7 @@ use super::compact::Upcoming;
 use super::fatal;
 use crate::node::Node;
 use crate::queues::{CommitCommand, Machine, RaftCommand, Wakeups};
-use crate::report::facts;
+use crate::report::{facts, quotas};
 
 /// Entries that are applied in place; more of them are a load, and loads have a thread of their own.
 const SHORT_ENTRIES: usize = 16;
@@ -47,10 +48,17 @@ pub(crate) fn apply_at_once(node: &Node, step: impl FnOnce()) {
     }
 }
 
+/// A member itself revokes only leases that have expired.
+fn is_expiry(own: &Proposal) -> bool {
+    request::decode(own.data.clone()).is_ok_and(|entry| matches!(entry.request, Request::LeaseRevoke(_)))
+}
+
 pub(super) struct ApplyMachine {
     pub applier: Applier,
     pub duties: Duties,
     pub outcome: ApplyOutcome,
+    /// The revision of the prefix quotas that were logged last.
+    pub logged_quotas: i64,
     pub outputs: Outputs,
 }
 
@@ -88,6 +96,10 @@ impl Machine for ApplyMachine {
 impl ApplyMachine {
     fn run(&mut self, command: ApplyCommand) -> Result<(), ApplyError> {
         let node = self.outputs.node.clone();
+        if matches!(command, ApplyCommand::Duty) {
+            quotas::log_change(&node.prefix_quotas().table(), &mut self.logged_quotas);
+            node.audit().iter().for_each(|audit| audit.tick(node.now()));
+        }
         let mut stage = ApplyStage {
             applier: &mut self.applier,
             duties: &mut self.duties,
@@ -142,7 +154,13 @@ impl Outputs {
             ApplyEffect::MemberChanged(id) => self.update_peer(id),
             // `Notify` follows, and steps the replicator after the callers are woken.
             ApplyEffect::Replicate(input @ Input::Applied(..)) => node.raft().enqueue(RaftCommand::Input(input)),
-            ApplyEffect::Replicate(input) => node.raft().execute(RaftCommand::Input(input)),
+            ApplyEffect::Replicate(input) => {
+                if let (Input::Propose(proposals), Some(audit)) = (&input, node.audit()) {
+                    let expiries = proposals.iter().filter(|proposal| is_expiry(proposal));
+                    expiries.for_each(|proposal| audit.track_expiry(proposal.id.0));
+                }
+                node.raft().execute(RaftCommand::Input(input));
+            }
             ApplyEffect::Answer(answer) => {
                 if let Some(waiter) = node.take_proposer(answer.id) {
                     if !std::mem::replace(&mut self.has_answered, true) {

@@ -120,8 +120,7 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
         node.begin_compaction();
         compactions.add(unfinished);
     }
-    let observer = Told::new(node.metrics().clone(), node.limits().warning_apply);
-    machines.applier.observe(Box::new(observer));
+    machines.applier.observe(Box::new(Told::new(&node)));
 
     let raft_machine = RaftMachine {
         node: node.clone(),
@@ -157,6 +156,7 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
         applier: machines.applier,
         duties: machines.duties,
         outcome: ApplyOutcome::default(),
+        logged_quotas: 0,
         outputs: Outputs {
             node: node.clone(),
             commit,
@@ -225,6 +225,7 @@ impl Threads {
             let message = "failed to record the clean shutdown; the next startup will read its files from the disk";
             telemetry::log::warn(message, &[field("error", error.to_string())]);
         }
+        node.audit().iter().for_each(|audit| audit.close());
         node.raft().close();
         node.log().close();
     }

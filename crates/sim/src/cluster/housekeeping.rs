@@ -43,6 +43,30 @@ impl Cluster {
         if self.options.quota > 0 {
             self.make_room();
         }
+        if self.options.prefix_quotas && self.calm_since.is_none() && self.chance.one_in(3) {
+            self.set_prefix_quotas();
+        }
+    }
+
+    /// Leaves the registers unlimited, because writes to them show that a member has recovered.
+    fn set_prefix_quotas(&mut self) {
+        let mut settings = quotas::Settings::default();
+        for prefix in ["u/", "u/1", "lease/", "lease/1"] {
+            let limits = quotas::Limits {
+                bytes: Some(self.chance.between(8, 80)),
+                keys: Some(self.chance.between(1, 8)),
+                warn: self.chance.one_in(6),
+            };
+            if !self.chance.one_in(4) {
+                settings.0.insert(prefix.into(), limits);
+            }
+        }
+        let put = pb::PutRequest {
+            key: quotas::KEY.into(),
+            value: settings.encode().into(),
+            ..Default::default()
+        };
+        self.propose(vec![(Body::Put, put.encode_to_vec())]);
     }
 
     /// Has some member propose this.

@@ -108,6 +108,8 @@ pub struct Options {
     pub settings_change: bool,
     /// The most bytes that a database may have; 0: more than it gets.
     pub quota: u64,
+    /// An operator sets tight prefix quotas, and changes them now and then.
+    pub prefix_quotas: bool,
     /// When authentication is switched on.
     pub auth_from: Option<Micros>,
     /// When a downgrade begins, which is cancelled soon after.
@@ -168,6 +170,8 @@ impl Options {
             compaction_batch: c.pick(&[3, 20, 1_000]),
             settings_change: c.one_in(3),
             quota: settings.quota.unwrap_or(c.pick(&[0, 0, 0, 0, 0, 0, 256 << 10])),
+            // Not drawn, so that the other seeds keep their runs.
+            prefix_quotas: seed % 8 == 5,
             auth_from: c.one_in(6).then(|| c.between(2, 8) * SECOND),
             downgrade_from: c.one_in(8).then(|| c.between(2, 8) * SECOND),
             upgrade_from: (members > 1 && c.one_in(8)).then(|| c.between(2, 8) * SECOND),

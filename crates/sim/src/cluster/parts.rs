@@ -5,7 +5,7 @@ use super::policies::{FastFailover, Policies};
 use super::{Failure, run};
 
 /// Parts that a run can do without, the coarse ones first.
-pub const PARTS: [&str; 39] = [
+pub const PARTS: [&str; 40] = [
     "faults",
     "operations",
     "policies",
@@ -22,6 +22,7 @@ pub const PARTS: [&str; 39] = [
     "compactions",
     "watchers",
     "quota",
+    "prefix-quotas",
     "auth",
     "downgrade",
     "upgrade",
@@ -68,6 +69,7 @@ impl Options {
             "compactions" => self.compact_percent = 0,
             "watchers" => self.watchers = 0,
             "quota" => self.quota = 0,
+            "prefix-quotas" => self.prefix_quotas = false,
             "auth" => self.auth_from = None,
             "downgrade" => self.downgrade_from = None,
             "upgrade" => self.upgrade_from = None,

@@ -206,6 +206,9 @@ list! {
     snap_db_fsync_duration_seconds: histogram(&FROM_1MS) = "etcd_snap_db_fsync_duration_seconds", "The latency distributions of fsyncing .snap.db file";
     snap_db_save_total_duration_seconds: histogram(&SNAP_DB) = "etcd_snap_db_save_total_duration_seconds", "The total latency distributions of v3 snapshot save";
     snap_fsync_duration_seconds: histogram(&FROM_1MS) = "etcd_snap_fsync_duration_seconds", "The latency distributions of fsync called by snap.";
+    audit_dropped_records_total: counter = "quorate_audit_dropped_records_total", "The total number of audit records lost because the audit log was blocked or failed.";
+    audit_queued_records: gauge = "quorate_audit_queued_records", "The number of audit records that wait to be written.";
+    audit_written_records_total: counter = "quorate_audit_written_records_total", "The total number of records written to the audit log.";
     backup_behind_seconds: gauge(&["target"]) = "quorate_backup_behind_seconds", "The age in seconds of the oldest acknowledged write that may not be restorable from the backup.";
     backup_failures_total: counter(&["target"]) = "quorate_backup_failures_total", "The total number of failed backup operations and of data losses detected at the backup target.";
     backup_snapshot_overdue_seconds: gauge(&["target"]) = "quorate_backup_snapshot_overdue_seconds", "The number of seconds by which the next backup snapshot is overdue; 0 if it is not.";
@@ -215,6 +218,13 @@ list! {
     election_duration_seconds: histogram(&["cause"], &FROM_1MS) = "quorate_election_duration_seconds", "The time from the cause of an election until this member knew the new leader.";
     elections_total: counter(&["cause"]) = "quorate_elections_total", "The total number of elections whose winner this member learned of.";
     log_dropped_lines_total: counter = "quorate_log_dropped_lines_total", "The total number of log lines lost because an output was blocked or failed.";
+    prefix_quota_exceeded_total: counter(&["action", "prefix"]) = "quorate_prefix_quota_exceeded_total", "The total number of writes beyond a prefix quota: rejected, or accepted because the quota only warns.";
+    prefix_quota_limit_bytes: gauge(&["prefix"]) = "quorate_prefix_quota_limit_bytes", "A prefix quota's limit on the size of live keys plus values.";
+    prefix_quota_limit_keys: gauge(&["prefix"]) = "quorate_prefix_quota_limit_keys", "A prefix quota's limit on the number of keys.";
+    prefix_quota_used_bytes: gauge(&["prefix"]) = "quorate_prefix_quota_used_bytes", "The size of live keys plus values under a prefix with a quota.";
+    prefix_quota_used_keys: gauge(&["prefix"]) = "quorate_prefix_quota_used_keys", "The number of keys under a prefix with a quota.";
+    prefix_quotas: gauge = "quorate_prefix_quotas", "The number of prefix quotas that this member has loaded.";
+    prefix_quotas_unreadable: gauge = "quorate_prefix_quotas_unreadable", "1 if the key of the prefix quotas is unreadable, so that none is enforced.";
     stage_duration_seconds: histogram(&["stage"], &FROM_100US) = "quorate_stage_duration_seconds", "The time that a batch spends in each stage: queue, fsync, quorum, apply, send and commit. The stage scheduling is how late a sleeping thread wakes.";
     write_queue_bytes: gauge = "quorate_write_queue_bytes", "Bytes of writes that wait for admission to the Raft log.";
     write_retries_total: counter = "quorate_write_retries_total", "The total number of writes proposed again after a leader change, because their earlier attempt could never commit.";

@@ -133,8 +133,10 @@ impl<T> Family<T> {
     /// When there are more or fewer values than labels.
     pub fn with(&self, labels: &[&str]) -> Arc<T> {
         assert_eq!(labels.len(), self.labels.len(), "a value for each of {:?}", self.labels);
+        // A short search saves building the key.
+        const SEARCHED: usize = 64;
         let known = |have: &&Vec<String>| have.iter().zip(labels).all(|(a, b)| a == b);
-        if let Some((_, value)) = self.values.read().iter().find(|(have, _)| known(have)) {
+        if let Some((_, value)) = self.values.read().iter().take(SEARCHED).find(|(have, _)| known(have)) {
             return value.clone();
         }
         let key = labels.iter().map(|l| (*l).to_owned()).collect();

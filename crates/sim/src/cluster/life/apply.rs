@@ -117,6 +117,7 @@ impl Life {
             let (RaftIndex(index), Term(term)) = self.parts.applier.applied();
             if index.is_multiple_of(HASH_EVERY) && index > self.held {
                 out.hashes.push((index, term, self.state_hash()?));
+                self.check_meters(out)?;
             }
         }
         Ok(())

@@ -10,6 +10,7 @@ mod compact;
 mod leases;
 mod log;
 mod maintenance;
+mod quotas;
 mod receive;
 mod requests;
 mod state;
@@ -85,6 +86,8 @@ pub enum Work {
     Lease(u64, call::Event),
     Forwarded(Forward),
     AutoCompact,
+    /// A write is checked against the prefix quotas again.
+    Quota(quotas::Unchecked),
     /// The next event of a round of the corruption check.
     Check(u64, corruption::Event),
 }
@@ -396,6 +399,7 @@ impl Life {
             Work::Step(input) => self.step(input, out),
             Work::Lease(token, event) => self.resume_lease_call(token, event, out),
             Work::Forwarded(forward) => self.serve_forwarded(forward, out),
+            Work::Quota(write) => self.check_quotas(write, out),
             Work::AutoCompact => self.auto_compact(out),
             Work::Check(round, event) => self.check(round, event, out),
             Work::ReadWal(request) => self.read_wal(request, out),

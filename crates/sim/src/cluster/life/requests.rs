@@ -12,16 +12,19 @@ use member::cluster::MemberChange;
 use member::cluster::guards::Guards;
 use member::lessor::call::Event;
 use member::maintenance::corruption;
+use member::prefix_quota::{Reservation, View};
 use member::propose::Body;
 use member::replicate::{EntryKind, Input, Proposal, ProposalId, ReadContext};
 
 use super::super::planted::Planted;
 use super::super::requests::{Reply, Request, read};
+use super::quotas::Unchecked;
 use super::{Actor, Life, Out, Stop, Work, stop};
 
 /// The caller that waits for a proposal or a read index.
 pub(super) enum Waiter {
-    Write(u64),
+    Write(u64, Reservation),
+    Quota(Unchecked),
     Read(u64, Request),
     /// The lease call with the same token.
     Lease,
@@ -35,12 +38,26 @@ impl Life {
         let id = self.parts.ids.next();
         match request {
             Request::Propose { body, raw } => {
-                self.waiters.insert(id, Waiter::Write(operation));
                 let cost = member::request::Request::read(body, raw.clone().into()).map_err(stop)?.cost();
                 match check_space(&self.handles, cost) {
-                    Space::Fits => return self.propose(id, body, &raw, out),
-                    Space::Full => self.finish(id, Reply::NotDone, out),
-                    Space::RaiseAlarm => self.give_apply(member::driver::ApplyCommand::Full(id), out),
+                    Space::Fits => {
+                        let (view, pauses) = (View::Local, 0);
+                        return self.check_quotas(
+                            Unchecked {
+                                operation,
+                                body,
+                                raw,
+                                view,
+                                pauses,
+                            },
+                            out,
+                        );
+                    }
+                    Space::Full => out.replies.push((operation, Reply::NotDone)),
+                    Space::RaiseAlarm => {
+                        self.waiters.insert(id, Waiter::Write(operation, Reservation::default()));
+                        self.give_apply(member::driver::ApplyCommand::Full(id), out);
+                    }
                 }
                 Ok(())
             }
@@ -92,6 +109,7 @@ impl Life {
                 }
                 // Handlers run on other threads, so the member may move on first.
                 Some(Waiter::Lease) => out.work.push((Work::Lease(id, Event::Continue), Actor::Apply)),
+                Some(Waiter::Quota(write)) => out.work.push((Work::Quota(write), Actor::Other(0))),
                 Some(Waiter::CorruptionCheck(round)) => {
                     out.work.push((Work::Check(round, corruption::Event::CaughtUp), Actor::Apply));
                 }
@@ -169,7 +187,17 @@ impl Life {
         };
         let succeeded = result.is_some_and(|result| result.as_ref().err().is_none_or(|e| e.is(Error::Compacted)));
         match self.waiters.remove(&id) {
-            Some(Waiter::Write(operation) | Waiter::Read(operation, _)) => out.replies.push((operation, reply)),
+            Some(Waiter::Write(operation, reservation)) => {
+                if matches!(reply, Reply::Unknown) {
+                    self.handles
+                        .prefix_quotas
+                        .abandon(reservation, self.now + self.gate.election_timeout);
+                }
+                out.replies.push((operation, reply));
+            }
+            Some(Waiter::Read(operation, _) | Waiter::Quota(Unchecked { operation, .. })) => {
+                out.replies.push((operation, reply));
+            }
             Some(Waiter::Lease) => {
                 let event = if succeeded { Event::Continue } else { Event::Failed };
                 out.work.push((Work::Lease(id, event), Actor::Apply));

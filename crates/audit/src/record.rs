@@ -1,0 +1,115 @@
+//! The fields that every record has.
+
+use std::net::SocketAddr;
+
+use api::{Code, Error, Status};
+use member::apply::Response;
+use member::methods::Method;
+
+use crate::json::Fields;
+use crate::subject::Subject;
+
+/// Empty where unknown.
+#[derive(Clone, Debug, Default)]
+pub struct Identity {
+    pub user: String,
+    /// The common name of the client certificate.
+    pub certificate: String,
+    pub address: Option<SocketAddr>,
+}
+
+/// Whether a call failed for its credentials or permissions.
+pub fn is_denial(error: &Status) -> bool {
+    matches!(error.code, Code::PermissionDenied | Code::Unauthenticated)
+        || [Error::UserEmpty, Error::AuthFailed].into_iter().any(|denial| error.is(denial))
+}
+
+pub(crate) struct Outcome<'e> {
+    error: Option<&'e Status>,
+    /// The call has ended with that error, and may take effect nevertheless.
+    is_unknown: bool,
+    revision: Option<i64>,
+}
+
+impl<'e> Outcome<'e> {
+    pub fn of_applied(result: &'e Result<Response, Status>, revision: Option<i64>) -> Outcome<'e> {
+        Outcome {
+            error: result.as_ref().err(),
+            is_unknown: false,
+            revision,
+        }
+    }
+
+    /// Of a call that submitted an entry, and ended before the entry was applied here.
+    pub fn of_unapplied(error: &'e Status) -> Outcome<'e> {
+        let is_rejection =
+            error.unprocessed || error.is(Error::RequestTooManyRequests) || error.is(Error::LeaderChanged);
+        Outcome {
+            error: Some(error),
+            is_unknown: !is_rejection,
+            revision: None,
+        }
+    }
+
+    /// Of a call without an entry of its own.
+    pub fn of_call(method: Method, error: Option<&'e Status>) -> Outcome<'e> {
+        use Method::*;
+        let outlives_caller = matches!(method, MemberPromote | MoveLeader | Downgrade | Defragment | BackupSnapshot);
+        let is_interrupted =
+            |error: &api::Status| matches!(error.code, Code::Canceled | Code::DeadlineExceeded | Code::Unavailable);
+        Outcome {
+            error,
+            is_unknown: outlives_caller && error.is_some_and(is_interrupted),
+            revision: None,
+        }
+    }
+
+    pub fn is_unknown(&self) -> bool {
+        self.is_unknown
+    }
+
+    fn result(&self) -> &'static str {
+        match self.error {
+            None => "ok",
+            Some(_) if self.is_unknown => "unknown",
+            Some(error) if is_denial(error) => "denied",
+            Some(_) => "failed",
+        }
+    }
+}
+
+pub(crate) struct Record<'r> {
+    pub identity: &'r Identity,
+    pub op: &'static str,
+    pub subject: &'r Subject,
+    pub outcome: Outcome<'r>,
+    /// Links the record of an unknown result to a later one.
+    pub request_id: Option<u64>,
+}
+
+impl Record<'_> {
+    /// The line after the fields that the queue adds.
+    pub fn encode(&self) -> Vec<u8> {
+        let (identity, subject) = (self.identity, self.subject);
+        let mut line = Fields(Vec::with_capacity(256 + subject.details.0.len()));
+        line.text("user", &identity.user).text("certificate", &identity.certificate);
+        match identity.address {
+            Some(address) => line.plain("address", SocketAddr::new(address.ip().to_canonical(), address.port())),
+            None => line.text("address", ""),
+        };
+        line.text("op", self.op)
+            .text("key", &subject.key)
+            .text("range_end", &subject.range_end);
+        line.number("revision", self.outcome.revision.unwrap_or(0));
+        line.text("result", self.outcome.result());
+        if let Some(error) = self.outcome.error {
+            line.text("error", &*error.message);
+        }
+        if let Some(id) = self.request_id {
+            line.id("request_id", id);
+        }
+        line.0.extend_from_slice(&subject.details.0);
+        line.close("}\n");
+        line.0
+    }
+}

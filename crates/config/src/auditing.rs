@@ -1,0 +1,75 @@
+//! The settings of the audit log.
+
+use audit::{Level, Policy};
+use compat::strconv::quote;
+use telemetry::log::Rotation;
+
+use crate::Config;
+
+impl Config {
+    /// `None` without `--audit-log`.
+    ///
+    /// # Errors
+    /// The text names the invalid flag.
+    pub fn audit(&self) -> Result<Option<(Policy, Rotation)>, String> {
+        let level = Level::parse(&self.audit_level).ok_or_else(|| {
+            format!("--audit-level must be admin, writes or all (set to {})", quote(&self.audit_level))
+        })?;
+        let path = self.audit_log.as_str();
+        if path.is_empty() {
+            return Ok(None);
+        } else if path.starts_with("--") {
+            return Err(format!("--audit-log needs a path, and is followed by {}", quote(path)));
+        } else if ["stderr", "default", "systemd/journal"].contains(&path)
+            || self.log_outputs.iter().any(|log| log == path)
+        {
+            return Err(format!(
+                "--audit-log={path} would mix it with the member's log; use an output of its own"
+            ));
+        }
+        let policy = Policy {
+            level,
+            excluded_identities: entries(&self.audit_exclude_identities),
+            prefixes: entries(&self.audit_prefixes),
+            excluded_prefixes: entries(&self.audit_exclude_prefixes),
+        };
+        let rotation = Rotation::parse_strict(&self.audit_log_rotation_config_json)
+            .map_err(|error| format!("invalid --audit-log-rotation-config-json: {error}"))?;
+        Ok(Some((policy, rotation)))
+    }
+}
+
+/// An empty entry, as a trailing comma leaves it, would exclude every key or every anonymous caller.
+fn entries(list: &[String]) -> Vec<String> {
+    list.iter()
+        .map(|entry| entry.trim().to_owned())
+        .filter(|entry| !entry.is_empty())
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slips_that_would_lose_records_or_fill_the_disk_are_rejected() {
+        for (flag, value, reason) in [
+            ("audit-level", "write", "admin, writes or all"),
+            ("audit-log", "--audit-level=all", "needs a path"),
+            ("audit-log", "stderr", "would mix"),
+            ("log-outputs", "stderr,audit.log", "would mix"),
+            (
+                "audit-log-rotation-config-json",
+                r#"{"MaxSize":1,"max_backups":1}"#,
+                "unknown field `max_backups`",
+            ),
+        ] {
+            let mut config = Config::new();
+            config.audit_log = "audit.log".to_owned();
+            assert!(config.audit().is_ok_and(|audit| audit.is_some()));
+            crate::flags::find(flag).unwrap().set(&mut config, value).unwrap();
+            let error = config.audit().unwrap_err();
+            assert!(error.contains(reason), "{error}");
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Prefix quotas, as the members' metrics show them.
+
+use compat::sizes;
+use compat::strconv::parse_escaped;
+use quotas::KEY;
+
+use super::{finding, warning};
+use crate::cluster::{Cluster, Member};
+use crate::{Finding, Severity};
+
+/// As in the alert `EtcdPrefixQuotaNearlyFull`.
+const NEARLY_FULL: f64 = 0.8;
+const MAX_FINDINGS: usize = 5;
+const LOADED: &str = "quorate_prefix_quotas";
+
+pub(super) fn nearly_full(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let has_quotas = |member: &&Member<'_>| member.last(LOADED).is_some_and(|count| count > 0.0);
+    let Some(scrape) = cluster.responding().find(has_quotas).and_then(|member| member.scrapes().last()) else {
+        return Vec::new();
+    };
+    let mut full = Vec::new();
+    for (unit, suffix) in [("bytes", ""), ("keys", " keys")] {
+        let text = |value: f64| {
+            if unit == "bytes" {
+                sizes::text(value as u64)
+            } else {
+                value.to_string()
+            }
+        };
+        for (labels, limit) in scrape.each(&format!("quorate_prefix_quota_limit_{unit}")) {
+            let used = scrape
+                .series
+                .get(&format!("quorate_prefix_quota_used_{unit}{labels}"))
+                .copied()
+                .unwrap_or(0.0);
+            let label = labels.strip_prefix("{prefix=\"").and_then(|rest| rest.strip_suffix("\"}"));
+            let Some(label) = label.filter(|_| used / limit >= NEARLY_FULL) else {
+                continue;
+            };
+            let accepted = format!("quorate_prefix_quota_exceeded_total{{action=\"accepted\",prefix=\"{label}\"}}");
+            let only_warns = scrape.series.contains_key(&accepted);
+            let evidence = format!(
+                "{} uses {:.0}% of its quota ({} of {}{suffix}){}.",
+                String::from_utf8_lossy(&parse_escaped(label)),
+                used / limit * 100.0,
+                text(used),
+                text(limit),
+                if only_warns { ", which only warns" } else { "" }
+            );
+            full.push((only_warns, used / limit, evidence));
+        }
+    }
+    full.sort_by(|a, b| a.0.cmp(&b.0).then(b.1.total_cmp(&a.1)));
+    let omitted = full.len().saturating_sub(MAX_FINDINGS);
+    full.truncate(MAX_FINDINGS);
+    if let Some((.., evidence)) = full.last_mut().filter(|_| omitted > 0) {
+        *evidence += &format!(" Further limits at 80% or more: {omitted}.");
+    }
+    let advice = "Find the writer with `etcdctl top --by=address --prefix=PREFIX`. Then delete keys, or raise the limit \
+                  with `etcdctl quota set`. `etcdctl quota list` shows all quotas.";
+    full.iter()
+        .map(|(.., evidence)| finding("prefix-quota", Severity::Warning, None, evidence, advice))
+        .collect()
+}
+
+pub(super) fn not_enforced(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let exist = cluster.evidence.probes.iter().any(|probe| probe.has_prefix_quotas)
+        || cluster
+            .responding()
+            .any(|member| member.last(LOADED).is_some_and(|count| count > 0.0));
+    let describe = |member: &Member<'_>| {
+        let (evidence, advice) = if member.last("quorate_prefix_quotas_unreadable") == Some(1.0) {
+            (
+                format!("It cannot read the key {KEY}, so it enforces no prefix quota."),
+                "`etcdctl quota list` shows the error. Correct or delete the key, or upgrade the member.",
+            )
+        } else if exist && !member.scrapes().is_empty() && member.last(LOADED).is_none() {
+            (
+                "It runs etcd or an earlier release, so writes through it pass the prefix quotas.".to_owned(),
+                "Upgrade the member or keep clients off it. If the quotas are obsolete, use `etcdctl quota remove`.",
+            )
+        } else {
+            return None;
+        };
+        Some(warning("quota-not-enforced", member, &evidence, advice))
+    };
+    cluster.responding().filter_map(describe).collect()
+}

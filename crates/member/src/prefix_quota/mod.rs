@@ -1,0 +1,273 @@
+//! Prefix quotas: the check of a write before it enters the Raft log. docs/quotas.md states the rules.
+//!
+//! Invariants:
+//!
+//! - No quota affects apply, so members without quotas stay identical.
+//! - A write is rejected only if it exceeds a limit in a state that a read index has confirmed. Estimates and writes in
+//!   flight can only delay it.
+//! - A write that adds no key and no byte to a prefix is never rejected by that prefix's quota.
+//! - A member has one write in flight, or at most its [`share`]. Its reservations end only after it has applied those
+//!   writes and all before them, so the overshoot is at most the sum of the shares, even if members lag.
+
+mod charges;
+mod table;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{AcqRel, Release};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use api::{Code, Status};
+use mvcc::MvccError;
+use parking_lot::{Mutex, RwLock};
+use smallvec::SmallVec;
+
+use crate::handles::Handles;
+use crate::request::Request;
+pub use charges::reaches_settings;
+use charges::{Charge, Charges};
+pub use table::{Table, Usage};
+
+const REJECTED: &str = "etcdserver: prefix quota exceeded";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resource {
+    Bytes,
+    Keys,
+}
+
+/// A limit that a write would exceed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Excess {
+    pub prefix: Vec<u8>,
+    pub resource: Resource,
+    pub limit: u64,
+    /// The limit plus the headroom of this kind of write.
+    pub ceiling: u64,
+    pub used: u64,
+    pub requested: u64,
+}
+
+pub enum Verdict {
+    /// Submit the write, and keep the reservation until it has a result. The list is of quotas that only warn.
+    Admit(Reservation, Vec<Excess>),
+    /// Writes in flight may need the room. Check again soon.
+    Wait,
+    /// Wait for a read index, then check with [`View::Confirmed`].
+    Confirm,
+    Reject(Excess),
+}
+
+/// What is known about the store that a check reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum View {
+    /// It may be stale. The check takes constant time per put.
+    Local,
+    /// It has every write that completed before this request arrived. The check may read a transaction's ranges.
+    Confirmed,
+}
+
+/// Room that a write in flight may take. Dropping it releases the room.
+#[derive(Debug, Default)]
+pub struct Reservation {
+    /// `None` if nothing is reserved.
+    table: Option<Arc<Table>>,
+    /// Per quota and [`Resource`].
+    amounts: SmallVec<[(usize, [u64; 2]); 1]>,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        let Some(table) = &self.table else { return };
+        for (quota, amounts) in &self.amounts {
+            let reserved = table.accounts[*quota].reserved.iter().zip(amounts);
+            reserved.for_each(|(reserved, amount)| _ = reserved.fetch_sub(*amount, Release));
+        }
+    }
+}
+
+/// A shared handle to a member's quotas. The applier keeps it equal to the settings key.
+#[derive(Clone, Debug, Default)]
+pub struct PrefixQuotas {
+    inner: Arc<Inner>,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    /// Spares clusters without quotas the lock.
+    has_quotas: AtomicBool,
+    table: RwLock<Arc<Table>>,
+    has_abandoned: AtomicBool,
+    abandoned: Mutex<VecDeque<(Duration, Reservation)>>,
+}
+
+impl PrefixQuotas {
+    pub fn table(&self) -> Arc<Table> {
+        self.inner.table.read().clone()
+    }
+
+    /// Reads the settings key, which has just changed or comes with a database. The writer must be between batches.
+    pub(crate) fn load(&self, writer: &mut mvcc::Writer, has_changed: bool) {
+        let table = Table::load(writer, &self.table(), has_changed);
+        let has_quotas = table.quotas().len() > 0;
+        *self.inner.table.write() = Arc::new(table);
+        self.inner.has_quotas.store(has_quotas, Release);
+    }
+
+    /// Whether a request may change or delete the settings key as it exists now.
+    pub fn changes_settings(&self, request: &Request) -> bool {
+        match request {
+            Request::LeaseRevoke(revoke) => revoke.id != 0 && revoke.id == self.inner.table.read().lease,
+            _ => reaches_settings(request, || self.inner.table.read().revision != 0),
+        }
+    }
+
+    /// Keeps the reservation of a write whose caller has left, because the write can still commit.
+    pub fn abandon(&self, reservation: Reservation, until: Duration) {
+        if reservation.table.is_some() {
+            let mut abandoned = self.inner.abandoned.lock();
+            abandoned.push_back((until, reservation));
+            self.inner.has_abandoned.store(true, Release);
+        }
+    }
+
+    fn release_abandoned(&self, now: Duration) {
+        let mut abandoned = self.inner.abandoned.lock();
+        while abandoned.pop_front_if(|(until, _)| *until <= now).is_some() {}
+        self.inner.has_abandoned.store(!abandoned.is_empty(), Release);
+    }
+
+    /// # Errors
+    /// The store cannot be read.
+    pub fn check(
+        &self,
+        member: &Handles,
+        request: &Request,
+        view: View,
+        now: impl FnOnce() -> Duration,
+    ) -> Result<Verdict, MvccError> {
+        if self.inner.has_abandoned.load(Ordering::Acquire) {
+            self.release_abandoned(now());
+        }
+        if !self.inner.has_quotas.load(Ordering::Acquire) {
+            return Ok(Verdict::Admit(Reservation::default(), Vec::new()));
+        }
+        let members = member.cluster.read(|state| state.members.len()).max(1) as u64;
+        decide(&self.table(), &member.store, members, request, view)
+    }
+}
+
+fn decide(
+    table: &Arc<Table>,
+    store: &mvcc::Store,
+    members: u64,
+    request: &Request,
+    view: View,
+) -> Result<Verdict, MvccError> {
+    let charges = match view {
+        View::Local => Charges::estimate(table, store, members, request),
+        View::Confirmed => Charges::exact(table, store, request)?,
+    };
+    let (mut reservation, mut warnings, mut must_wait) = (Reservation::default(), Vec::new(), false);
+    for (quota, charge) in charges.0 {
+        match reserve(table, quota, charge, members, &mut reservation) {
+            Ok(has_share) => must_wait |= !has_share,
+            Err(excess) if table.accounts[quota].limits.warn => warnings.push(excess),
+            Err(_) if view == View::Local => return Ok(Verdict::Confirm),
+            Err(excess) => return Ok(Verdict::Reject(excess)),
+        }
+    }
+    Ok(if must_wait {
+        Verdict::Wait
+    } else {
+        Verdict::Admit(reservation, warnings)
+    })
+}
+
+/// How much a member may have in flight. Others can fill the room meanwhile, so all shares together are also capped at 4%
+/// of the limit. The cap has a floor, because it would serialize the writers of a small quota.
+fn share(resource: Resource, limit: u64, room: u64, members: u64) -> u64 {
+    let floor = match resource {
+        _ if members == 1 => room,
+        Resource::Bytes => 256 << 10,
+        Resource::Keys => 32,
+    };
+    (room / members).min(floor.max(limit / 25 / members))
+}
+
+/// Returns whether this member's writes in flight, with this one, stay within its share of the room.
+fn reserve(
+    table: &Arc<Table>,
+    quota: usize,
+    charge: Charge,
+    members: u64,
+    into: &mut Reservation,
+) -> Result<bool, Excess> {
+    let account = &table.accounts[quota];
+    let (mut taken, mut result) = ([0; 2], Ok(true));
+    for resource in [Resource::Keys, Resource::Bytes] {
+        let requested = charge.of(resource);
+        let Some(limit) = account.limit(resource).filter(|_| requested > 0 && result.is_ok()) else {
+            continue;
+        };
+        // Before the usage is read: a write that has released its reservation is then part of the usage.
+        let others = if account.limits.warn {
+            0
+        } else {
+            taken[resource as usize] = requested;
+            account.reserved[resource as usize].fetch_add(requested, AcqRel)
+        };
+        let used = table.used(quota, resource);
+        let ceiling = account.ceiling(resource, charge, used);
+        let room = ceiling.saturating_sub(used);
+        if requested > room {
+            result = Err(Excess {
+                prefix: table.meters.prefix(quota).to_vec(),
+                resource,
+                limit,
+                ceiling,
+                used,
+                requested,
+            });
+        } else if others > 0 && others + requested > share(resource, limit, room, members) {
+            result = Ok(false);
+        }
+    }
+    if taken != [0; 2] {
+        into.table.get_or_insert_with(|| table.clone());
+        into.amounts.push((quota, taken));
+    }
+    result
+}
+
+impl Excess {
+    /// The client's error. `escape` makes the prefix printable, and `size` a number of bytes readable.
+    pub fn status(&self, escape: fn(&[u8]) -> String, size: fn(u64) -> String) -> Status {
+        let Excess {
+            limit, used, requested, ..
+        } = *self;
+        let headroom = match self.ceiling {
+            ceiling if ceiling > limit => format!(" (such an update may reach {ceiling})"),
+            _ => String::new(),
+        };
+        let limit = match self.resource {
+            Resource::Bytes if limit >= 1000 => format!("{} ({limit} bytes)", size(limit)),
+            Resource::Bytes => format!("{limit} bytes"),
+            Resource::Keys => format!("{limit} key{}", if limit == 1 { "" } else { "s" }),
+        };
+        let text = format!(
+            "{REJECTED}: \"{}\" is limited to {limit}, has {used}, and this write adds {requested}{headroom}; delete \
+             keys there, or raise the limit with etcdctl quota set",
+            escape(&self.prefix)
+        );
+        Status::new(Code::ResourceExhausted, text)
+    }
+}
+
+/// Whether an error is from [`Excess::status`].
+pub fn is_rejection(status: &Status) -> bool {
+    status.message.starts_with(REJECTED)
+}

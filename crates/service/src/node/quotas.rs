@@ -1,0 +1,158 @@
+//! Writes on keys: drives `member::prefix_quota` before they are proposed.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::{Code, Error, Status};
+use bytes::Bytes;
+use compat::sizes;
+use compat::strconv::escape;
+use member::apply::Response;
+use member::prefix_quota::{Excess, Reservation, Verdict, View, reaches_settings};
+use member::request::Request;
+use parking_lot::Mutex;
+use telemetry::log::{self, field};
+
+use super::audit::AuditedCall;
+use super::{Node, store_error};
+use crate::auth::Caller;
+
+/// The backoff of a write that waits for others near a limit.
+const FIRST_PAUSE: Duration = Duration::from_millis(1);
+const MAX_PAUSE: Duration = Duration::from_millis(32);
+/// Between two log lines about one prefix.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// When each prefix was last warned about.
+#[derive(Default)]
+pub(super) struct Warnings(Mutex<HashMap<Vec<u8>, Duration>>);
+
+/// What happens to a write beyond a quota, in metrics and in the log.
+pub(crate) fn excess_action(only_warns: bool) -> &'static str {
+    if only_warns { "accepted" } else { "rejected" }
+}
+
+/// Keeps a reservation beyond a call that ends without the write's result.
+struct Held<'n> {
+    node: &'n Node,
+    reservation: Option<Reservation>,
+}
+
+impl Drop for Held<'_> {
+    fn drop(&mut self) {
+        if let Some(reservation) = self.reservation.take() {
+            self.node
+                .prefix_quotas()
+                .abandon(reservation, self.node.now() + self.node.limits.election);
+        }
+    }
+}
+
+impl Node {
+    /// Proposes a client's put, delete, transaction or lease revocation. `raw` is `request` as the client encoded it.
+    pub(crate) async fn write_keys(&self, caller: &Caller, request: Request, raw: Bytes) -> Result<Response, Status> {
+        let body = request.body().expect("a write has a body");
+        AuditedCall::with_current(|call| call.select(&request));
+        if self.auth().is_enabled() {
+            self.protect_settings(caller, &request).await?;
+        }
+        let reservation = match self.check_quotas(&request, View::Local)? {
+            Verdict::Admit(reservation, warnings) if warnings.is_empty() => reservation,
+            verdict => Box::pin(self.await_room(caller, request, verdict)).await?,
+        };
+        let mut held = Held {
+            node: self,
+            reservation: Some(reservation),
+        };
+        let result = self.propose_shared(caller, body, raw).await;
+        if !result
+            .as_ref()
+            .is_err_and(|error| matches!(error.code, Code::Unavailable | Code::DeadlineExceeded))
+        {
+            held.reservation = None;
+        }
+        result
+    }
+
+    /// Only root changes the quotas, whatever permissions another role has on their key.
+    async fn protect_settings(&self, caller: &Caller, request: &Request) -> Result<(), Status> {
+        if !reaches_settings(request, || true) && !self.prefix_quotas().changes_settings(request) {
+            return Ok(());
+        }
+        if self.require_root(caller).await.is_ok() {
+            return Ok(());
+        }
+        // A delete of a wide range is fine while there are no quotas, but this member may not have seen them yet.
+        self.read_index().await?;
+        if !self.prefix_quotas().changes_settings(request) {
+            return Ok(());
+        }
+        // An expired token keeps its own error, on which clients log in again.
+        self.require_user(caller).await?;
+        let denied = Error::PermissionDenied;
+        let text = format!("{}: only root may change or delete the quotas in {}", denied.message(), quotas::KEY);
+        Err(Status::new(denied.code(), text))
+    }
+
+    fn check_quotas(&self, request: &Request, view: View) -> Result<Verdict, Status> {
+        self.prefix_quotas()
+            .check(&self.state, request, view, || self.now())
+            .map_err(store_error)
+    }
+
+    async fn await_room(&self, caller: &Caller, request: Request, mut verdict: Verdict) -> Result<Reservation, Status> {
+        let (request, deadline) = (Arc::new(request), self.now() + self.limits.request_timeout);
+        let (mut view, mut pause) = (View::Local, FIRST_PAUSE);
+        loop {
+            match verdict {
+                Verdict::Admit(reservation, warnings) => {
+                    warnings.iter().for_each(|excess| self.report_excess(excess, true));
+                    return Ok(reservation);
+                }
+                Verdict::Reject(excess) => {
+                    self.report_excess(&excess, false);
+                    return Err(excess.status(escape, sizes::text));
+                }
+                Verdict::Wait if self.now() >= deadline => return Err(Error::RequestTooManyRequests.into()),
+                Verdict::Wait => {
+                    tokio::time::sleep(pause).await;
+                    pause = MAX_PAUSE.min(2 * pause);
+                }
+                Verdict::Confirm => {
+                    self.read_index().await?;
+                    // A rejection reveals the quota, and the result of a transaction's comparisons.
+                    self.auth().check_applied(&self.identify(caller).await?, &request, self.lessor())?;
+                    view = View::Confirmed;
+                }
+            }
+            verdict = if view == View::Confirmed && matches!(*request, Request::Txn(_)) {
+                let (member, request, now) = (self.state.clone(), request.clone(), self.now());
+                let check = move || member.prefix_quotas.check(&member, &request, view, || now);
+                self.pools.reads.run(caller.client(), check).await?.map_err(store_error)?
+            } else {
+                self.check_quotas(&request, view)?
+            };
+        }
+    }
+
+    fn report_excess(&self, excess: &Excess, is_accepted: bool) {
+        let (prefix, now) = (escape(&excess.prefix), self.now());
+        let action = excess_action(is_accepted);
+        self.metrics.prefix_quota_exceeded_total.with(&[action, &prefix]).inc();
+        let mut warned = self.quota_warnings.0.lock();
+        if warned.get(&excess.prefix).is_some_and(|at| now < *at + WARNING_INTERVAL) {
+            return;
+        }
+        warned.retain(|_, at| now < *at + WARNING_INTERVAL);
+        warned.insert(excess.prefix.clone(), now);
+        let fields = [
+            field("prefix", prefix),
+            field("action", action),
+            field("resource", format!("{:?}", excess.resource).to_lowercase()),
+            field("limit", excess.limit),
+            field("used", excess.used),
+        ];
+        log::warn("writes exceed a prefix quota", &fields);
+    }
+}

@@ -1,0 +1,85 @@
+//! Drives `member::prefix_quota` as the server's handlers do, and checks its meters.
+
+use api::pb::etcdserverpb::RangeRequest;
+use member::prefix_quota::{Verdict, View};
+use member::propose::Body;
+use member::replicate::{Input, ReadContext};
+use member::request::{Operation, Request};
+
+use super::super::requests::Reply;
+use super::requests::Waiter;
+use super::{Actor, Life, Out, Stop, Work, stop};
+
+const PAUSE_MICROS: u64 = 8_000;
+const MAX_PAUSES: u32 = 100;
+
+/// A write that has not passed the quotas yet.
+#[derive(Clone, Debug)]
+pub struct Unchecked {
+    pub operation: u64,
+    pub body: Body,
+    pub raw: Vec<u8>,
+    pub view: View,
+    pub pauses: u32,
+}
+
+impl Life {
+    pub(super) fn check_quotas(&mut self, mut write: Unchecked, out: &mut Out) -> Result<(), Stop> {
+        let id = self.parts.ids.next();
+        let request = Request::read(write.body, write.raw.clone().into()).map_err(stop)?;
+        let verdict = self.handles.prefix_quotas.check(&self.handles, &request, write.view, || self.now);
+        match verdict.map_err(stop)? {
+            Verdict::Admit(reservation, _) => {
+                self.waiters.insert(id, Waiter::Write(write.operation, reservation));
+                return self.propose(id, write.body, &write.raw, out);
+            }
+            Verdict::Confirm => {
+                write.view = View::Confirmed;
+                return self.confirm(id, Waiter::Quota(write), Input::Read(ReadContext(id)), out);
+            }
+            Verdict::Wait if write.pauses < MAX_PAUSES => {
+                out.reached.push("a write waited for room in a prefix quota");
+                write.pauses += 1;
+                out.work.push((Work::Quota(write), Actor::Other(PAUSE_MICROS)));
+                return Ok(());
+            }
+            Verdict::Wait => {}
+            Verdict::Reject(excess) => {
+                out.reached.push("a prefix quota rejected a write");
+                let mut puts_there = false;
+                request.each_operation(&mut |operation| {
+                    puts_there |= matches!(operation, Operation::Put(put) if put.key.starts_with(&excess.prefix));
+                });
+                if !puts_there || write.view != View::Confirmed {
+                    out.violation = Some(format!("rejects {request:?} for {excess:?}"));
+                }
+            }
+        }
+        out.replies.push((write.operation, Reply::NotDone));
+        Ok(())
+    }
+
+    /// The loaded quotas are those of the store, and their usage equals a scan.
+    pub(super) fn check_meters(&self, out: &mut Out) -> Result<(), Stop> {
+        let (table, store) = (self.handles.prefix_quotas.table(), &self.parts.store);
+        if table.revision != store.mod_revision(quotas::KEY.as_bytes()) {
+            out.violation = Some(format!("has the outdated quotas of revision {}", table.revision));
+        }
+        for quota in table.quotas() {
+            let onwards = RangeRequest {
+                key: quota.prefix.to_vec().into(),
+                range_end: vec![0].into(),
+                ..RangeRequest::default()
+            };
+            let pairs = store.range(&onwards).and_then(mvcc::RangeAnswer::into_message).map_err(stop)?.kvs;
+            let inside = pairs.iter().take_while(|pair| pair.key.starts_with(quota.prefix));
+            let scanned = inside.fold((0, 0), |(keys, bytes), pair| {
+                (keys + 1, bytes + (pair.key.len() + pair.value.len()) as u64)
+            });
+            if scanned != (quota.keys, quota.bytes) {
+                out.violation = Some(format!("meters {quota:?}, and a scan finds {scanned:?}"));
+            }
+        }
+        Ok(())
+    }
+}

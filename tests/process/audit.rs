@@ -1,0 +1,361 @@
+//! The audit log of real members.
+
+use std::cell::Cell;
+use std::io::BufRead as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use api::pb::etcdserverpb as pb;
+use api::pb::etcdserverpb::request_op::Request as Op;
+use futures_util::future::join_all;
+use http2::Metadata;
+use http2::client::Client;
+use serde_json::{Value, json};
+
+use crate::cluster::{Cluster, MEMBER_ADD, MOVE_LEADER, PUT, RANGE};
+use crate::harness::{Member, Plan, call, connect, free_port};
+use crate::requests::{DELETE, GRANT, TXN, delete, metric, otherwise, put, send};
+use crate::wait::{so, until};
+use crate::{auth, tls};
+
+/// The complete lines of a file that may be growing.
+fn read(path: &Path) -> Vec<Value> {
+    let text = std::fs::read(path).unwrap_or_default();
+    let lines = text.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n"));
+    lines.map(|line| serde_json::from_slice(line).unwrap()).collect()
+}
+
+fn audited(plan: Plan, path: &Path, flags: &[&str]) -> Plan {
+    plan.with(&[&format!("--audit-log={}", path.display()), "--bcrypt-cost=4"])
+        .with(flags)
+}
+
+/// Some fields of each record, separated by spaces.
+fn summary(lines: &[Value], fields: &[&str]) -> Vec<String> {
+    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    lines
+        .iter()
+        .map(|line| fields.iter().map(|field| text(&line[field])).collect::<Vec<_>>().join(" "))
+        .collect()
+}
+
+fn range(key: &'static str) -> pb::RangeRequest {
+    pb::RangeRequest {
+        key: key.into(),
+        ..Default::default()
+    }
+}
+
+/// Opens a stream, and waits for its first response or its failure.
+async fn open_stream(client: &Client, token: &str, path: &'static str, request: &impl prost::Message) {
+    let mut metadata = Metadata::new();
+    if !token.is_empty() {
+        metadata.push("token", token.to_owned());
+    }
+    let (requests, mut responses) = client.stream(path, &metadata, None).unwrap();
+    // A denied stream may be closed already.
+    let _ = requests.send(http2::Encoded::message(request)).await;
+    let _ = responses.message().await;
+}
+
+#[tokio::test]
+async fn records_name_the_author_and_hold_no_secret() {
+    let (folder, authority) = (tempfile::tempdir().unwrap(), tls::authority());
+    let path = folder.path().join("audit.log");
+    let member = tls::start(&audited(tls::asking(folder.path(), &authority), &path, &[]), &authority).await;
+    let alice = tls::grpc(&member.endpoint, authority.client(Some("alice"))).await.unwrap();
+    tls::post(&member.endpoint, authority.client(Some("alice"))).await.unwrap();
+    auth::set_up(&alice).await;
+    auth::ask(&alice, "Auth/Authenticate", &json!({"name": "root", "password": "planted"}), None).await;
+    let root = auth::login(&alice).await;
+    auth::ask(&alice, "Auth/UserAdd", &json!({"name": "bob", "password": "planted"}), Some(&root)).await;
+    auth::ask(
+        &alice,
+        "Auth/UserChangePassword",
+        &json!({"name": "bob", "password": "planted"}),
+        Some(&root),
+    )
+    .await;
+    send(&alice, "planted.1", PUT, &put("a", "planted")).await.unwrap_err();
+
+    send(&alice, "", PUT, &put(b"a\n\"\xff", "planted")).await.unwrap();
+    send(&alice, "", PUT, &put("z", "planted")).await.unwrap_err();
+    send(&alice, "", RANGE, &range("a")).await.unwrap();
+    send(&alice, "", RANGE, &range("z")).await.unwrap_err();
+    let watch = pb::WatchRequest {
+        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(pb::WatchCreateRequest {
+            key: "z".into(),
+            ..Default::default()
+        })),
+    };
+    open_stream(&alice, "", "/etcdserverpb.Watch/Watch", &watch).await;
+    let nested = otherwise(
+        vec![Op::RequestPut(put("a-not", "planted"))],
+        vec![Op::RequestDeleteRange(delete("a", "a0"))],
+    );
+    let ran = vec![Op::RequestPut(put("a1", "planted")), Op::RequestTxn(nested.into())];
+    send(&alice, "", TXN, &otherwise(vec![Op::RequestPut(put("a-not", ""))], ran))
+        .await
+        .unwrap();
+    send(&alice, "", DELETE, &delete("a-missing", "")).await.unwrap();
+    for token in ["", &root] {
+        open_stream(&alice, token, "/etcdserverpb.Maintenance/Snapshot", &pb::SnapshotRequest {}).await;
+    }
+    let add = pb::MemberAddRequest {
+        peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_port())],
+        is_learner: true,
+    };
+    send(&alice, &root, MEMBER_ADD, &add).await.unwrap();
+    drop(alice);
+    member.terminate();
+
+    let text = std::fs::read_to_string(&path).unwrap();
+    assert!(!text.contains("planted") && !text.contains(&root) && !text.contains("$2"), "{text}");
+    let mut lines = read(&path);
+    assert!(
+        lines
+            .iter()
+            .zip(1..)
+            .all(|(line, seq)| line["seq"] == seq && line["certificate"] == "alice"),
+        "{text}"
+    );
+    assert!(lines.iter().all(|line| line["address"].as_str().unwrap().starts_with("127.0.0.1:")));
+    // Starting the member wrote `k`.
+    lines.retain(|line| line["key"] != "k");
+    let expected = [
+        "Put  foo ok",
+        "UserAdd   ok",
+        "UserGrantRole   ok",
+        "UserAdd   ok",
+        "RoleAdd   ok",
+        "UserGrantRole   ok",
+        "RoleGrantPermission  a ok",
+        "AuthEnable   ok",
+        "Authenticate root  denied",
+        "Authenticate root  ok",
+        "UserAdd root  ok",
+        "UserChangePassword root  ok",
+        "Put  a denied",
+        "Put alice a\n\"\u{fffd} ok",
+        "Put alice z denied",
+        "Range alice z denied",
+        "Watch alice z denied",
+        "Txn alice a1 ok",
+        "DeleteRange alice a-missing ok",
+        "Snapshot alice  denied",
+        "Snapshot root  ok",
+        "MemberAdd root  ok",
+    ];
+    assert_eq!(summary(&lines, &["op", "user", "key", "result"]), expected);
+    let (put, txn) = (&lines[13], &lines[17]);
+    assert_eq!(
+        [&lines[11]["target_user"], &put["key_base64"], &txn["branch"]],
+        ["bob", "YQoi/w==", "failure"]
+    );
+    assert_eq!(
+        [&txn["revision"], &lines[18]["revision"]],
+        [put["revision"].as_u64().unwrap() + 1, 0]
+    );
+    let ops = json!([{"op": "Put", "key": "a1", "range_end": ""}, {"op": "DeleteRange", "key": "a", "range_end": "a0", "deleted": 1}]);
+    assert_eq!(txn["ops"], ops);
+}
+
+#[tokio::test]
+async fn levels_and_filters_never_hide_administration() {
+    let authority = tls::authority();
+    let admin = ["Put /quorate/quotas", "Compact "];
+    for (flags, others) in [
+        (&["--audit-level=admin"][..], &[][..]),
+        (&["--audit-level=all", "--audit-exclude-identities=other, alice"], &[]),
+        (
+            &["--audit-prefixes=/a/", "--audit-exclude-prefixes=/a/x/,"],
+            &["Put /a/1", "DeleteRange /"],
+        ),
+        (
+            &["--audit-level=all", "--audit-prefixes=/a/1"],
+            &["Put /a/1", "Range /a/1", "DeleteRange /"],
+        ),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("audit.log");
+        let member = tls::start(&audited(tls::asking(folder.path(), &authority), &path, flags), &authority).await;
+        let alice = tls::grpc(&member.endpoint, authority.client(Some("alice"))).await.unwrap();
+        for key in ["/a/1", "/a/x/1", "/b"] {
+            send(&alice, "", PUT, &put(key, "")).await.unwrap();
+        }
+        send(&alice, "", RANGE, &range("/a/1")).await.unwrap();
+        send(&alice, "", DELETE, &delete("/", "0")).await.unwrap();
+        send(&alice, "", PUT, &put("/quorate/quotas", "")).await.unwrap();
+        let compact = pb::CompactionRequest {
+            revision: 2,
+            physical: false,
+        };
+        send(&alice, "", "/etcdserverpb.KV/Compact", &compact).await.unwrap();
+        drop(alice);
+        member.terminate();
+        assert_eq!(summary(&read(&path), &["op", "key"]), [others, &admin].concat(), "{flags:?}");
+    }
+}
+
+/// `QUORATE_AUDIT_WRITES` raises the number of writes.
+#[tokio::test]
+async fn each_revision_is_in_exactly_one_members_log() {
+    let writes: u64 = std::env::var("QUORATE_AUDIT_WRITES").map_or(1500, |count| count.parse().unwrap());
+    let folder = tempfile::tempdir().unwrap();
+    let paths: Vec<PathBuf> = (0..3).map(|place| folder.path().join(format!("audit-{place}.log"))).collect();
+    let mut cluster = Cluster::start(folder.path(), None);
+    for (place, path) in paths.iter().enumerate() {
+        cluster.kill(place);
+        let variables = [
+            ("ETCD_AUDIT_LOG", path.to_str().unwrap()),
+            ("ETCD_AUDIT_LOG_ROTATION_CONFIG_JSON", r#"{"maxsize":9999}"#),
+        ];
+        cluster.plans[place]
+            .environment
+            .extend(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        cluster.restart(place);
+    }
+    let mut clients = Vec::new();
+    for place in 0..3 {
+        cluster.put(place, "ready", "").await;
+        clients.push(cluster.client(place).await.unwrap());
+    }
+    let (sent, transfers) = (Cell::new(0), Cell::new(0));
+    let write = async |worker: usize| {
+        let client = &clients[worker % 3];
+        while sent.get() < writes || transfers.get() < 3 {
+            let n = sent.replace(sent.get() + 1);
+            let mut request = put(format!("k{}", n % 100), "");
+            if n % 25 == 0 {
+                let lease =
+                    call::<pb::LeaseGrantResponse>(client, GRANT, &pb::LeaseGrantRequest { id: 0, ttl: 1 }).await;
+                (request.key, request.lease) = (format!("leased{n}").into(), lease.map_or(0, |lease| lease.id));
+            }
+            let patience = Duration::from_millis(if n % 2 == 0 { n % 5 } else { 60_000 });
+            let _ = tokio::time::timeout(patience, send(client, "", PUT, &request)).await;
+        }
+    };
+    let transfer = async {
+        loop {
+            let leader = cluster.leader().await;
+            let target_id = cluster.status((leader + 1) % 3).await.header.unwrap().member_id;
+            let moved = send(&clients[leader], "", MOVE_LEADER, &pb::MoveLeaderRequest { target_id }).await;
+            transfers.set(transfers.get() + u32::from(moved.is_ok()));
+            // Each transfer extends the leases, so some intervals have to outlast them.
+            tokio::time::sleep(Duration::from_millis(if transfers.get() % 4 == 3 { 4000 } else { 100 })).await;
+        }
+    };
+    tokio::select! {
+        _ = join_all((0..12).map(write)) => {}
+        never = transfer => never,
+    }
+    let expired = async || {
+        let leases: pb::LeaseLeasesResponse =
+            cluster.ask(0, "/etcdserverpb.Lease/LeaseLeases", &pb::LeaseLeasesRequest {}).await;
+        so(leases.leases.is_empty(), "leases are left")
+    };
+    until(expired, String::new).await;
+    cluster.put(0, "last", "").await;
+    let newest = cluster.status(0).await.header.unwrap().revision;
+    let complete = async || {
+        let lines: Vec<Value> = paths.iter().flat_map(|path| read(path)).collect();
+        let mut revisions: Vec<i64> = lines
+            .iter()
+            .filter_map(|line| line["revision"].as_i64().filter(|n| *n > 0))
+            .collect();
+        revisions.sort_unstable();
+        let count = revisions.len();
+        revisions
+            .into_iter()
+            .eq(2..=newest)
+            .then_some(lines)
+            .ok_or(format!("{count} records for revisions 2 to {newest}"))
+    };
+    let lines = until(complete, String::new).await;
+    let count = |wanted: fn(&Value) -> bool| lines.iter().filter(|line| line["revision"] != 0 && wanted(line)).count();
+    let expiries =
+        count(|line| line["op"] == "LeaseExpire" && line["ops"][0]["key"].as_str().unwrap().starts_with("leased"));
+    let cancelled = count(|line| line["request_id"].is_string());
+    println!(
+        "{} revisions: {cancelled} of cancelled calls, {expiries} expiries; {} transfers",
+        newest - 1,
+        transfers.get()
+    );
+    assert!(expiries > 0);
+}
+
+/// Every put succeeds. Their keys are long, so that the records take about 4 kB each.
+async fn put_many(member: &Member, count: u64) {
+    let client = connect(&member.endpoint).await.unwrap();
+    let worker = async |_| {
+        for _ in 0..count / 50 {
+            send(&client, "", PUT, &put("k".repeat(4000), "")).await.unwrap();
+        }
+    };
+    join_all((0..50).map(worker)).await;
+}
+
+/// The written and the dropped records, once none is queued.
+async fn settled(member: &Member) -> [u64; 2] {
+    let count = |name: &str| metric(&member.endpoint, &format!("quorate_audit_{name}")).unwrap();
+    until(
+        async || so(count("queued_records") == 0, "records are queued"),
+        || member.log_text(),
+    )
+    .await;
+    [count("written_records_total"), count("dropped_records_total")]
+}
+
+fn accounted(lines: &[Value]) -> [u64; 2] {
+    let puts = lines.iter().filter(|line| line["op"] == "Put").count() as u64;
+    [puts, lines.iter().filter_map(|line| line["dropped"].as_u64()).sum()]
+}
+
+#[tokio::test]
+async fn an_unread_pipe_fails_no_write_and_counts_every_drop() {
+    const WRITES: u64 = 5000;
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("pipe");
+    assert!(std::process::Command::new("mkfifo").arg(&path).status().unwrap().success());
+    let member = audited(Plan::new(folder.path()), &path, &[]).start();
+    put_many(&member, WRITES).await;
+    let pipe = std::io::BufReader::new(std::fs::File::open(&path).unwrap());
+    let reader = std::thread::spawn(|| {
+        pipe.lines()
+            .map(|line| serde_json::from_str(&line.unwrap()).unwrap())
+            .collect::<Vec<_>>()
+    });
+    let [written, dropped] = settled(&member).await;
+    member.terminate();
+    assert!(dropped > 0 && written + dropped == WRITES);
+    assert_eq!(accounted(&reader.join().unwrap()), [written, dropped]);
+}
+
+#[tokio::test]
+async fn a_removed_file_is_created_again() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("audit.log");
+    let member = audited(Plan::new(folder.path()), &path, &[]).start();
+    for total in [100, 200] {
+        put_many(&member, 100).await;
+        assert_eq!((settled(&member).await, accounted(&read(&path))), ([total, 0], [100, 0]));
+        std::fs::remove_file(&path).unwrap();
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs permission to mount"]
+async fn needs_mount_a_full_audit_disk_fails_no_write_and_tears_no_line() {
+    let folder = tempfile::tempdir().unwrap();
+    let mount = crate::disk::Mount::new(folder.path().join("disk"), "2m");
+    let (path, ballast) = (mount.0.join("audit.log"), mount.0.join("ballast"));
+    std::fs::write(&ballast, vec![1; 1 << 20]).unwrap();
+    let member = audited(Plan::new(folder.path()), &path, &[]).start();
+    put_many(&member, 1000).await;
+    let [written, dropped] = settled(&member).await;
+    assert!(dropped > 0 && written + dropped == 1000);
+    std::fs::remove_file(ballast).unwrap();
+    put_many(&member, 100).await;
+    member.terminate();
+    assert_eq!(accounted(&read(&path)), [written + 100, dropped]);
+}

@@ -1,0 +1,68 @@
+//! `etcdctl quota`, and the quotas in `top` and `doctor`.
+
+use serde_json::json;
+
+use super::begin;
+use super::diagnose::{json, run};
+use super::harness::Plan;
+
+pub fn check() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = Plan::new(folder.path()).start();
+    let text = |line: &str| run(&member, &line.split(' ').collect::<Vec<_>>());
+    for (line, status) in [
+        ("quota set /a/", 128),
+        ("quota set  --keys=1", 128),
+        ("quota set /a/ --bytes=0", 128),
+        ("quota set /a/ --bytes=lots", 128),
+        ("quota set /a/ --bytes=-1", 128),
+        ("quota set /a/ --bytes= --keys=1", 128),
+        ("quota set /a/ --keys=1.5", 128),
+        ("quota remove /a/", 1),
+        ("quota sett", 128),
+    ] {
+        assert_eq!(text(line).0, Some(status), "{line}");
+    }
+    for (size, bytes) in [
+        ("100MB", 100_000_000),
+        ("1Gi", 1 << 30),
+        ("1.5 GiB", 3 << 29),
+        ("64k", 64_000),
+        ("512", 512),
+    ] {
+        assert_eq!(
+            json(&member, &["quota", "set", "/a/", "--bytes", size])["quotas"][0]["maxBytes"],
+            bytes
+        );
+    }
+    text("put /a/1 value");
+    assert_eq!(
+        text("quota set /a/ --keys=1").1,
+        "Quota of /a/ set to 1 key (was 512 B); 100% used\n"
+    );
+    assert!(text("put /a/2 value").1.contains("\"/a/\" is limited to 1 key"));
+    let listed = json!({"prefix": "/a/", "bytes": 9, "maxBytes": null, "keys": 1, "maxKeys": 1, "usedPercent": 100, "warn": false});
+    assert_eq!(json(&member, &["quota", "list"])["quotas"], json!([listed]));
+    let top = json(&member, &["top", "--once", "--interval=100ms"]);
+    let row = top["rows"].as_array().unwrap().iter().find(|row| row["name"] == "/a/").unwrap();
+    assert_eq!(row["quotaPercent"].as_f64(), Some(100.0));
+    assert!(text("doctor").1.contains("/a/ uses 100% of its quota"));
+
+    let concurrent: Vec<_> = (0..8)
+        .map(|n| begin(&member, &["quota", "set", &format!("/\x1b{n}"), "--keys=1"]))
+        .collect();
+    assert!(
+        concurrent
+            .into_iter()
+            .all(|child| child.wait_with_output().unwrap().status.success())
+    );
+    assert_eq!(text("quota list").1.matches(r"/\x1b").count(), 8);
+    assert_eq!(json(&member, &["quota", "list"])["quotas"][0]["prefix"], "/\x1b0");
+    for prefix in (0..8).map(|n| format!(r"/\x1b{n}")).chain(["/a/".to_owned()]) {
+        assert_eq!(text(&format!("quota remove {prefix}")).0, Some(0));
+    }
+    assert_eq!(text("get /quorate/ --prefix").1, "");
+
+    text("put /quorate/quotas {\"version\":2}");
+    assert!(text("quota set /a/ --keys=1").1.contains("format version 2 is not supported"));
+}

@@ -1,0 +1,64 @@
+//! Short ways to build and send requests on keys.
+
+use api::pb::etcdserverpb as pb;
+use api::pb::etcdserverpb::request_op::Request as Op;
+use bytes::Bytes;
+use http2::client::Client;
+use http2::{Encoded, Metadata, Status};
+use prost::Message;
+
+use crate::harness::http;
+
+pub const TXN: &str = "/etcdserverpb.KV/Txn";
+pub const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
+pub const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
+pub const REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
+
+pub fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> pb::PutRequest {
+    pb::PutRequest {
+        key: Bytes::copy_from_slice(key.as_ref()),
+        value: Bytes::copy_from_slice(value.as_ref()),
+        ..Default::default()
+    }
+}
+
+pub fn delete(key: &str, range_end: &str) -> pb::DeleteRangeRequest {
+    pb::DeleteRangeRequest {
+        key: key.to_owned().into(),
+        range_end: range_end.to_owned().into(),
+        prev_kv: false,
+    }
+}
+
+/// A transaction whose comparison is false, so that it runs `failure`.
+pub fn otherwise(success: Vec<Op>, failure: Vec<Op>) -> pb::TxnRequest {
+    let ops = |ops: Vec<Op>| ops.into_iter().map(|op| pb::RequestOp { request: Some(op) }).collect();
+    pb::TxnRequest {
+        compare: vec![pb::Compare {
+            key: "absent".into(),
+            target_union: Some(pb::compare::TargetUnion::Version(1)),
+            ..Default::default()
+        }],
+        success: ops(success),
+        failure: ops(failure),
+    }
+}
+
+/// A call with a token, unless that is empty.
+pub async fn send(client: &Client, token: &str, path: &'static str, request: &impl Message) -> Result<Bytes, Status> {
+    let mut metadata = Metadata::new();
+    if !token.is_empty() {
+        metadata.push("token", token.to_owned());
+    }
+    client
+        .unary(path, &metadata, None, Encoded::message(request))
+        .await
+        .map_err(|error| error.status)
+}
+
+/// The value of a series, named with its labels.
+pub fn metric(endpoint: &str, series: &str) -> Option<u64> {
+    let page = http(endpoint, "GET /metrics HTTP/1.0")?;
+    let value = page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '))?;
+    value.parse::<f64>().ok().map(|value| value as u64)
+}
