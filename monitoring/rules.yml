@@ -124,6 +124,31 @@ groups:
           summary: "Member {{ $labels.server_id }} has an active {{ $labels.alarm_type }} alarm: {{ $labels.job }} rejects writes"
           action: "NOSPACE: compact, defragment, then run etcdctl alarm disarm. CORRUPT: compare the members' hashes, replace the corrupt member, then disarm."
           runbook_url: "docs/runbooks.md#etcdalarmraised"
+      - alert: EtcdPrefixQuotaNearlyFull
+        expr: >-
+          max by (job, prefix) (quorate_prefix_quota_used_bytes / quorate_prefix_quota_limit_bytes) >= 0.8
+          or max by (job, prefix) (quorate_prefix_quota_used_keys / quorate_prefix_quota_limit_keys) >= 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The prefix {{ $labels.prefix }} of {{ $labels.job }} uses {{ $value | humanizePercentage }} of its quota"
+          action: "Find the writer with etcdctl top. Delete keys, or raise the limit with etcdctl quota set."
+          runbook_url: "docs/runbooks.md#etcdprefixquotanearlyfull"
+      - alert: EtcdPrefixQuotasUnreadable
+        expr: quorate_prefix_quotas_unreadable == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot read the prefix quotas, and enforces none"
+          action: "Run etcdctl quota list to see the error. Correct or delete the key /quorate/quotas."
+          runbook_url: "docs/runbooks.md#etcdprefixquotasunreadable"
+      - alert: EtcdAuditRecordsDropped
+        expr: increase(quorate_audit_dropped_records_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has dropped about {{ $value | printf \"%.0f\" }} audit records in 10 minutes"
+          action: "Check the free space and permissions of --audit-log, or the reader of its pipe."
+          runbook_url: "docs/runbooks.md#etcdauditrecordsdropped"
       - alert: EtcdBackupBehind
         expr: min by (job, target) (quorate_backup_behind_seconds) > 60
         for: 1m

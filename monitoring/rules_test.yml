@@ -9,6 +9,9 @@ tests:
       - {series: 'up{job="etcd", instance="b"}', values: "1x240"}
       - {series: 'up{job="etcd", instance="c"}', values: "1x240"}
       - {series: 'quorate_certificate_expiry_time_seconds{job="etcd", instance="a", flag="cert-file"}', values: "2592000x240"}
+      - {series: 'quorate_prefix_quota_used_bytes{job="etcd", instance="a", prefix="/a/"}', values: "79x240"}
+      - {series: 'quorate_prefix_quota_limit_bytes{job="etcd", instance="a", prefix="/a/"}', values: "100x240"}
+      - {series: 'quorate_audit_dropped_records_total{job="etcd", instance="a"}', values: "5x240"}
       # Other jobs are ignored.
       - {series: 'up{job="web", instance="d"}', values: "0x240"}
       - {series: 'etcd_server_has_leader{job="etcd", instance="a"}', values: "1x240"}
@@ -83,6 +86,10 @@ tests:
       - {series: 'quorate_backup_snapshot_overdue_seconds{job="etcd", instance="a", target="s3://b"}', values: "0+60x240"}
       - {series: 'quorate_backup_failures_total{job="etcd", instance="a", target="s3://b"}', values: "0+1x240"}
       - {series: 'quorate_certificate_expiry_time_seconds{job="etcd", instance="a", flag="cert-file"}', values: "864000x240"}
+      - {series: 'quorate_prefix_quota_used_keys{job="etcd", instance="a", prefix="/a/"}', values: "80x240"}
+      - {series: 'quorate_prefix_quota_limit_keys{job="etcd", instance="a", prefix="/a/"}', values: "100x240"}
+      - {series: 'quorate_prefix_quotas_unreadable{job="etcd", instance="b"}', values: "1x240"}
+      - {series: 'quorate_audit_dropped_records_total{job="etcd", instance="a"}', values: "0+1x240"}
       - {series: 'os_fd_used{job="etcd", instance="a"}', values: "900x240"}
       - {series: 'os_fd_limit{job="etcd", instance="a"}', values: "1024x240"}
     promql_expr_test:
@@ -91,6 +98,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="EtcdAlarmRaised"}', value: 1}
           - {labels: '{alertname="EtcdAppliesSlow"}', value: 1}
+          - {labels: '{alertname="EtcdAuditRecordsDropped"}', value: 1}
           - {labels: '{alertname="EtcdBackupBehind"}', value: 1}
           - {labels: '{alertname="EtcdBackupFailing"}', value: 1}
           - {labels: '{alertname="EtcdBackupSnapshotOverdue"}', value: 1}
@@ -104,6 +112,8 @@ tests:
           - {labels: '{alertname="EtcdNoLeader"}', value: 1}
           - {labels: '{alertname="EtcdPeerDisconnected"}', value: 1}
           - {labels: '{alertname="EtcdPeerSlow"}', value: 1}
+          - {labels: '{alertname="EtcdPrefixQuotaNearlyFull"}', value: 1}
+          - {labels: '{alertname="EtcdPrefixQuotasUnreadable"}', value: 1}
           - {labels: '{alertname="EtcdProposalsFail"}', value: 1}
           - {labels: '{alertname="EtcdQuorumAtRisk"}', value: 1}
           - {labels: '{alertname="EtcdQuotaNearlyUsed"}', value: 1}
