@@ -60,6 +60,9 @@ func startCluster(r run, size int) *cluster {
 			"--listen-client-urls="+m.endpoint, "--advertise-client-urls="+m.endpoint, "--listen-metrics-urls="+m.health,
 			"--listen-peer-urls="+scheme+listening, "--initial-advertise-peer-urls="+scheme+advertised)
 		m.command = append(m.command, flags...)
+		for _, flag := range r.flags {
+			m.command = append(m.command, strings.ReplaceAll(flag, "NAME", fmt.Sprint("m", n)))
+		}
 		c.members = append(c.members, m)
 		c.start(m)
 	}

@@ -13,15 +13,17 @@ import (
 )
 
 var (
-	etcdDir    = flag.String("go", "", "directory with etcd's binaries")
-	quorateDir = flag.String("ours", "", "directory with Quorate's binaries")
-	wrapper    = flag.String("production", "", "the binary of tests/production; by default the one in -ours")
-	rounds     = flag.Int("rounds", 5, "runs of each scenario on each side")
-	dataDir    = flag.String("dir", "", "directory for the members' data; writes are counted on its block device, so nothing else should use that")
-	chartFile  = flag.String("chart", "", "write the ratios of the first scenario to this SVG file")
+	etcdDir     = flag.String("go", "", "directory with etcd's binaries")
+	quorateDir  = flag.String("ours", "", "directory with Quorate's binaries")
+	wrapper     = flag.String("production", "", "the binary of tests/production; by default the one in -ours")
+	rounds      = flag.Int("rounds", 5, "runs of each scenario on each side")
+	dataDir     = flag.String("dir", "", "directory for the members' data; writes are counted on its block device, so nothing else should use that")
+	chartFile   = flag.String("chart", "", "write the ratios of the first scenario to this SVG file")
+	overheadFor = flag.Duration("overhead", 0, "instead of scenarios, measure what quotas and the audit log cost, with this much load on each per round")
 )
 
 const usage = `usage: goclient -go DIR -ours DIR [FLAG...] SCENARIO[,OPTION...]...
+       goclient -ours DIR -overhead DURATION [FLAG...]
 
 Scenarios, with their default options:
   kubernetes,rate=600,seconds=18  the requests of three API servers, per second
@@ -46,6 +48,8 @@ type figure struct {
 type run struct {
 	binaries, dir string
 	options       map[string]string
+	// Further flags of the members, with NAME for the member's name.
+	flags []string
 }
 
 var scenarios = map[string]struct {
@@ -99,6 +103,10 @@ func main() {
 		flag.PrintDefaults()
 	}
 	flag.Parse()
+	if *overheadFor >= turnLength && *quorateDir != "" && *rounds > 0 {
+		overhead(*overheadFor)
+		return
+	}
 	if *etcdDir == "" || *quorateDir == "" || flag.NArg() == 0 || *rounds < 1 {
 		refuse("-go, -ours, a scenario and at least one round are required")
 	}

@@ -80,8 +80,10 @@ async function views() {
   await page.keyboard.press("5");
   await sees("Restorable window");
   await screenshot("backup");
+  cluster.etcdctl("quota", "set", "/registry/pods/", "--keys=500", "--warn");
   await page.keyboard.press("4");
   await sees(`/${MARKUP}/`);
+  await page.getByRole("row").filter({ hasText: "/registry/pods/" }).getByText(/^\d+%$/).waitFor();
   await screenshot("space");
 }
 

@@ -24,6 +24,10 @@ func main() {
 		failover(os.Args[2])
 		return
 	}
+	if os.Getenv("QUOTA") != "" {
+		quota(os.Args[2])
+		return
+	}
 	if len(os.Args) == 4 {
 		compare(os.Args[2], os.Args[3])
 		return

@@ -232,15 +232,21 @@ func (s *story) metric(name string) float64 {
 	return value
 }
 
-func (s *story) custom() string {
+// defineQuorums creates a custom resource, and waits until it is served.
+func (c *cluster) defineQuorums() dynamic.ResourceInterface {
 	definition := &unstructured.Unstructured{}
 	must(definition.UnmarshalJSON([]byte(`{"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": "quorums.example.com"},
 		"spec": {"group": "example.com", "scope": "Namespaced", "names": {"plural": "quorums", "singular": "quorum", "kind": "Quorum"}, "versions": [
 			{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}}}]}}`)))
-	_, err := s.kube.Resource(crds).Create(background, definition, metav1.CreateOptions{})
+	_, err := c.kube.Resource(crds).Create(background, definition, metav1.CreateOptions{})
 	must(err)
-	objects := s.kube.Resource(quorums).Namespace("default")
+	objects := c.kube.Resource(quorums).Namespace("default")
 	await("quorums are served", func() bool { _, err := objects.List(background, metav1.ListOptions{}); return err == nil })
+	return objects
+}
+
+func (s *story) custom() string {
+	objects := s.defineQuorums()
 	follower := follow(objects, "made=first", now(objects))
 	defer follower.watch.Stop()
 	createMany(objects, quorums, 200, "made", "first")
