@@ -172,6 +172,10 @@ impl Tree {
             self.rebalance_under(child, threshold)?;
         }
         self.drop_empty_children(id);
+        self.merge_small_children(id, threshold)
+    }
+
+    fn merge_small_children(&mut self, id: NodeId, threshold: usize) -> Result<(), PageError> {
         let mut index = 0;
         while let Some((child, siblings)) = self.child_at(id, index) {
             let too_small = |node: &crate::tree::Node| {
@@ -183,6 +187,9 @@ impl Tree {
                 Child::Node(child) if siblings > 1 && too_small(&self.nodes[child]) => {
                     let left = index.saturating_sub(1);
                     self.merge(id, left)?;
+                    // An only child has siblings now. It may have one child itself, and bbolt panics on such a branch.
+                    let merged = self.child_node(id, left)?;
+                    self.merge_small_children(merged, threshold)?;
                     index = left;
                 }
                 _ => index += 1,

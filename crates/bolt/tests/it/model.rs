@@ -128,3 +128,29 @@ proptest! {
         run(4096, freelist_sync, &steps);
     }
 }
+
+/// bbolt panics when it rebalances the only child of a branch.
+#[test]
+fn a_large_delete_leaves_no_branch_with_one_child() {
+    const PAGE: usize = 1024;
+    let key = |n: u32| format!("{n:0150}").into_bytes();
+    for deleted in (1..40).map(|n| n..n + 300 + 7 * n) {
+        let disk = SimDisk::new();
+        let db = open(&disk.dyn_disk(), PAGE, true);
+        let mut tx = db.begin_write();
+        let bucket = tx.create_bucket(&[b"key"]).unwrap();
+        (0..700).for_each(|n| tx.put(bucket, &key(n), b"value").unwrap());
+        tx.commit().unwrap();
+        let mut tx = db.begin_write();
+        let bucket = tx.bucket(&[b"key"]).unwrap().unwrap();
+        deleted.clone().for_each(|n| assert!(tx.delete(bucket, &key(n)).unwrap()));
+        tx.commit().unwrap();
+        let report = db.begin_read().check();
+        let file = disk.read_file(common::PATH.as_ref()).unwrap();
+        let used = file.chunks(PAGE).zip(0..).filter(|(_, id)| !report.free.contains(id));
+        // A header is the page's ID, its type and its number of elements.
+        let children: Vec<u8> = used.filter(|(page, _)| page[8] == 1).map(|(page, _)| page[10]).collect();
+        assert_eq!(children.len() as u64, report.pages.branch);
+        assert!(report.is_clean() && !children.contains(&1), "{deleted:?}");
+    }
+}
