@@ -8,6 +8,7 @@ mod codec;
 mod error;
 mod names;
 mod open;
+mod overwritten;
 mod purge;
 mod received;
 mod records;

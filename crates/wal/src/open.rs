@@ -11,6 +11,7 @@ use world::{DiskFile, DynDisk, OpenMode};
 use crate::codec::Encoder;
 use crate::error::At;
 use crate::names::{SegmentName, choose, exists, segments};
+use crate::overwritten::Overwritten;
 use crate::records::Records;
 use crate::replay::Replay;
 use crate::segment::{DIR_MODE, SEGMENT_MODE, lock, prepare_sparse, tmp_path};
@@ -84,6 +85,7 @@ impl Wal {
         let tail = Tail {
             hard_state: HardState::default(),
             last_index: 0,
+            overwritten: Overwritten::default(),
             crc: encoder.running_crc(),
             written_to,
             filled_to: written_to,
@@ -195,6 +197,7 @@ impl Scanned {
         let tail = Tail {
             hard_state: replay.hard_state,
             last_index: replay.last_index.max(self.start_index),
+            overwritten: replay.overwritten,
             crc,
             written_to,
             filled_to: written_to,

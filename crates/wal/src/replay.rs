@@ -12,6 +12,7 @@ use world::recovery::{Way, takes};
 use crate::WalError;
 use crate::codec::kind;
 use crate::names::{choose, segments};
+use crate::overwritten::Overwritten;
 use crate::records::{Record, Records};
 
 /// What reading found, without changing anything.
@@ -165,6 +166,9 @@ pub(crate) struct Replay {
     pub(crate) snapshots: Vec<walpb::Snapshot>,
     /// The index of the last entry record, even one at or below the start.
     pub(crate) last_index: u64,
+    pub(crate) overwritten: Overwritten,
+    /// The term of the entry at the start's index, from which `entries` continue.
+    term_at_start: Option<u64>,
 }
 
 impl Replay {
@@ -178,6 +182,8 @@ impl Replay {
             start_found: false,
             snapshots: Vec::new(),
             last_index: 0,
+            overwritten: Overwritten::default(),
+            term_at_start: None,
         }
     }
 
@@ -223,6 +229,10 @@ impl Replay {
                         });
                     }
                     self.start_found = true;
+                    if self.term_at_start.take().is_some_and(|own| own != term) {
+                        // A leader's snapshot has replaced the history that these entries continue.
+                        self.entries.clear();
+                    }
                 }
                 self.snapshots.push(snapshot);
             }
@@ -239,7 +249,10 @@ impl Replay {
         let entry = entry_of(record, records)?;
         let (index, term) = (entry.index.unwrap_or(0), entry.term.unwrap_or(0));
         self.last_index = index;
+        self.overwritten.note(&entry);
         if index <= self.start_index {
+            self.term_at_start = (index == self.start_index).then_some(term);
+            self.entries.clear();
             return Ok(());
         }
         let position = index - self.start_index - 1;

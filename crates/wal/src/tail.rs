@@ -59,7 +59,15 @@ impl Tail {
     pub fn read(&mut self, applied: (u64, u64), most: usize) -> Result<Vec<Entry>, WalError> {
         let (mut records, segments) = self.records()?;
         let mut found = Found::new(self.next, most);
-        while let Some(record) = next_record(&mut records)? {
+        loop {
+            let record = match records.next() {
+                Ok(Some(record)) => record,
+                Ok(None) => break,
+                Err(error @ WalError::Disk { .. }) => return Err(error),
+                // The end of the last segment may be in the middle of a write, but an applied entry is complete.
+                Err(_) if records.in_last_file() && (self.next > applied.0 || !found.entries.is_empty()) => break,
+                Err(error) => return Err(error),
+            };
             match record.kind {
                 kind::ENTRY => {
                     let place = Place {
@@ -99,15 +107,6 @@ impl Tail {
         let place = self.place.filter(|place| place.segment == names[0]);
         let (offset, crc) = place.map_or((0, 0), |place| (place.offset, place.crc));
         Ok((Records::live(&self.disk, &self.dir, &names, offset, crc)?, names))
-    }
-}
-
-/// The next record. What can't be read at the end of the last segment is being written.
-fn next_record(records: &mut Records) -> Result<Option<Record>, WalError> {
-    match records.next() {
-        Err(WalError::Disk { call, path, source }) => Err(WalError::Disk { call, path, source }),
-        Err(_) if records.in_last_file() => Ok(None),
-        read => read,
     }
 }
 

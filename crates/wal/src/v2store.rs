@@ -237,6 +237,11 @@ pub fn decode(json: &[u8]) -> Result<Membership, DecodeError> {
     Ok(membership)
 }
 
+/// Whether clients of the v2 API have stored keys, which nothing else in a data directory holds.
+pub fn has_keys(json: &[u8]) -> bool {
+    serde_json::from_slice(json).is_ok_and(|top: Value| children(child(&top["Root"], "1")).next().is_some())
+}
+
 fn decode_member(id: &str, node: &Value) -> Result<Member, DecodeError> {
     let mut member = Member {
         id: parse_id(id)?,

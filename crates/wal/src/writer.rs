@@ -15,6 +15,7 @@ use world::{DiskFile, DynDisk, fail};
 use crate::codec::Encoder;
 use crate::error::At;
 use crate::names::SegmentName;
+use crate::overwritten::Overwritten;
 use crate::segment::{PrepareJob, Prepared, prepare_sparse, tmp_path, write_zeros};
 use crate::{Options, WalError};
 
@@ -61,6 +62,7 @@ pub struct Wal {
     /// The last one saved.
     hard_state: HardState,
     last_index: u64,
+    overwritten: Overwritten,
     encoder: Encoder,
     /// In the newest segment: the end of the records, the end of the synced ones, the end of what exists on the disk.
     written_to: u64,
@@ -79,6 +81,7 @@ pub struct Wal {
 pub(crate) struct Tail {
     pub(crate) hard_state: HardState,
     pub(crate) last_index: u64,
+    pub(crate) overwritten: Overwritten,
     pub(crate) crc: u32,
     pub(crate) written_to: u64,
     pub(crate) filled_to: u64,
@@ -103,6 +106,7 @@ impl Wal {
             segments: segments.into(),
             hard_state: tail.hard_state,
             last_index: tail.last_index,
+            overwritten: tail.overwritten,
             encoder: Encoder::new(tail.crc),
             written_to: tail.written_to,
             synced_to: tail.written_to,
@@ -130,6 +134,7 @@ impl Wal {
         }
         if let Some(last) = batch.entries.last() {
             self.last_index = last.index.unwrap_or(0);
+            self.overwritten.note(last);
             self.needs_sync = true;
         }
         if let Some(state) = batch.hard_state.filter(|state| !is_empty(state)) {
@@ -142,7 +147,7 @@ impl Wal {
         }
         self.write_encoded()?;
         if self.written_to >= self.options.segment_bytes {
-            self.guarded(Wal::cut)?;
+            self.guarded(|wal| wal.cut(wal.last_index + 1, None))?;
         }
         Ok(())
     }
@@ -177,11 +182,35 @@ impl Wal {
         if index > 0 && snapshot.conf_state.is_none() {
             return Err(WalError::SnapshotWithoutConfState { index });
         }
+        if let Some(last) = self.overwritten.last_entry_at(index) {
+            self.hide_overwritten(index, Some(&last))?;
+        }
         self.encoder.clear();
         self.encoder.snapshot(snapshot);
         self.write_encoded()?;
         self.last_index = self.last_index.max(index);
         self.guarded(Wal::sync_tail)
+    }
+
+    /// As [`Wal::save_snapshot`], for a leader's snapshot, which replaces all entries.
+    ///
+    /// # Errors
+    /// As [`Wal::save_snapshot`].
+    pub fn save_received_snapshot(&mut self, snapshot: &walpb::Snapshot) -> Result<(), WalError> {
+        self.alive()?;
+        if self.overwritten.has_records_above(snapshot.index()) {
+            self.hide_overwritten(snapshot.index(), None)?;
+        }
+        self.save_snapshot(snapshot)
+    }
+
+    /// Starts the segment from which a replay after a snapshot at `index` reads. A segment's name promises that no
+    /// earlier segment is needed for the entry at that index, so a valid one is `repeated` there.
+    fn hide_overwritten(&mut self, index: u64, repeated: Option<&Entry>) -> Result<(), WalError> {
+        takes(Way::OverwrittenHidden);
+        self.guarded(|wal| wal.cut(index, repeated))?;
+        self.overwritten = Overwritten::default();
+        Ok(())
     }
 
     /// Lets go of the locks of segments not needed to read from this index on, so that they may be purged.
@@ -249,7 +278,7 @@ impl Wal {
     }
 
     /// Poisons the log if the step fails.
-    fn guarded(&mut self, step: fn(&mut Wal) -> Result<(), WalError>) -> Result<(), WalError> {
+    fn guarded(&mut self, step: impl FnOnce(&mut Wal) -> Result<(), WalError>) -> Result<(), WalError> {
         let result = step(self);
         self.poisoned |= result.is_err();
         result
@@ -333,7 +362,7 @@ impl Wal {
     /// Goes on to the next segment. The full one is cut to its records and synced first, the new one is complete and
     /// synced before it gets its name, and its name is durable before anything more is written: so only the last
     /// segment ever ends torn.
-    fn cut(&mut self) -> Result<(), WalError> {
+    fn cut(&mut self, index: u64, repeated: Option<&Entry>) -> Result<(), WalError> {
         let tail = self.tail();
         tail.file.set_len(self.written_to).at("cut", &self.path_of(tail))?;
         self.synced_to = 0; // the new length too is to be synced, even if no record is
@@ -341,7 +370,7 @@ impl Wal {
 
         let name = SegmentName {
             sequence: self.tail().name.sequence + 1,
-            index: self.last_index + 1,
+            index,
         };
         let prepared = self.take_prepared()?;
         self.encoder.clear();
@@ -351,6 +380,9 @@ impl Wal {
         if !is_empty(&self.hard_state) {
             let state = self.hard_state;
             self.encoder.hard_state(&state);
+        }
+        if let Some(entry) = repeated {
+            self.encoder.entry(entry);
         }
         let head = self.encoder.bytes();
         let path = self.dir.join(name.to_string());

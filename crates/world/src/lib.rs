@@ -7,6 +7,7 @@
 
 mod disk;
 pub mod fail;
+pub mod interleave;
 pub mod os;
 pub mod recovery;
 #[cfg(any(test, feature = "sim"))]

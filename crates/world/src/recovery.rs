@@ -46,6 +46,7 @@ ways! {
                                member";
     VoterCorrected: "member", "a voter that the database calls a learner is corrected";
     LeaseMissing: "member", "keys name a lease that is not there: they stay without one";
+    OverwrittenHidden: "wal", "a new segment hides overwritten entries above a snapshot from etcd's replay";
     LeadershipGivenAway: "member", "a leader that was removed, or whose disk stands still, has another one elected";
 }
 

@@ -127,7 +127,7 @@ impl Incoming {
         fail::point("raftBeforeSaveSnap");
         snap::save_telling(disk, snap_dir, &self.snapshot, done)?;
         fail::point("raftBeforeWALSaveSnaphot");
-        wal.save_snapshot(&self.record())?;
+        wal.save_received_snapshot(&self.record())?;
         fail::point("raftAfterSaveSnap");
         wal.append(batch)?;
         wal.sync()?;

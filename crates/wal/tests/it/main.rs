@@ -5,6 +5,7 @@ mod damage;
 mod go_dirs;
 mod go_logs;
 mod history;
+mod overwritten;
 mod power_cut;
 mod real_disk;
 mod tail;

@@ -10,22 +10,22 @@ use world::DynDisk;
 use world::sim::SimDisk;
 
 const OPTIONS: Options = Options { segment_bytes: 20_000 };
-const DIR: &str = "/wal";
+pub const DIR: &str = "/wal";
 
-struct Log {
-    disk: DynDisk,
-    wal: Wal,
+pub struct Log {
+    pub disk: DynDisk,
+    pub wal: Wal,
 }
 
 impl Log {
-    fn new() -> Log {
+    pub fn new() -> Log {
         let disk = SimDisk::new().dyn_disk();
         let wal = Wal::create_with(&disk, Path::new(DIR), b"metadata", OPTIONS).unwrap();
         Log { disk, wal }
     }
 
     /// Appends entries; the log says of those up to `commit` that they are committed.
-    fn append(&mut self, term: u64, indexes: std::ops::RangeInclusive<u64>, commit: u64) {
+    pub fn append(&mut self, term: u64, indexes: std::ops::RangeInclusive<u64>, commit: u64) {
         let entries: Vec<Entry> = indexes.map(|index| entry(term, index)).collect();
         let state = HardState {
             term: Some(term),
@@ -39,7 +39,7 @@ impl Log {
         self.wal.append(&batch).unwrap();
     }
 
-    fn tail(&self, next: u64) -> Tail {
+    pub fn tail(&self, next: u64) -> Tail {
         Tail::new(&self.disk, Path::new(DIR), next)
     }
 }
@@ -54,7 +54,7 @@ fn entry(term: u64, index: u64) -> Entry {
 }
 
 /// Term and index of each entry read.
-fn read(tail: &mut Tail, applied: (u64, u64), most: usize) -> Vec<(u64, u64)> {
+pub fn read(tail: &mut Tail, applied: (u64, u64), most: usize) -> Vec<(u64, u64)> {
     let entries = tail.read(applied, most).unwrap();
     entries.iter().map(|entry| (entry.term.unwrap(), entry.index.unwrap())).collect()
 }
@@ -133,4 +133,16 @@ fn a_leaders_snapshot_does_not_commit_the_entries_that_it_replaces() {
         log.append(2, index + 1..=index + 1, index + 1);
         assert!(matches!(log.tail(6).read((index + 1, 2), 1 << 20), Err(WalError::Gap { .. })));
     }
+}
+
+#[test]
+fn a_corrupt_applied_entry_in_the_last_segment_is_an_error() {
+    let mut log = Log::new();
+    log.append(1, 1..=5, 5);
+    let name = wal::segments(&log.disk, Path::new(DIR)).unwrap()[0].to_string();
+    let file = log.disk.open(&Path::new(DIR).join(name), world::OpenMode::ReadWrite).unwrap();
+    file.write_at(&[9], 1_400).unwrap();
+    let mut tail = log.tail(3);
+    assert_eq!(read(&mut tail, (2, 1), 1 << 20), [], "it may be a write in progress");
+    assert!(tail.read((5, 1), 1 << 20).is_err());
 }
