@@ -45,6 +45,8 @@ pub struct CompactJob {
     phase: Phase,
     /// Entries deleted so far.
     deleted: u64,
+    /// A key was found that exists at the revision.
+    has_keys: bool,
 }
 
 enum Phase {
@@ -65,6 +67,7 @@ impl CompactJob {
             remember,
             phase: Phase::Waiting,
             deleted: 0,
+            has_keys: false,
         }
     }
 
@@ -132,7 +135,9 @@ impl CompactJob {
                 odd = Some(key.to_vec());
                 return ControlFlow::Break(());
             };
-            if !keep.contains(at.revision) {
+            if keep.contains(at.revision) {
+                self.has_keys |= !at.tombstone;
+            } else {
                 deletes.push(at);
                 // Startup has parsed every older record, and the writer has encoded the others.
                 if let Ok(kv) = Kv::parse(value) {
@@ -181,7 +186,7 @@ impl CompactJob {
             compact_revision: self.previous,
         };
         if self.remember {
-            self.core.hashes.remember(hash);
+            self.core.hashes.remember(hash, self.has_keys);
         }
         self.phase = Phase::Done(hash);
     }

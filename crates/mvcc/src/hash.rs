@@ -71,25 +71,33 @@ impl<'k> Hasher<'k> {
 /// The remembered hashes of compactions, by revision.
 #[derive(Default)]
 pub(crate) struct Hashes {
-    by_revision: Mutex<Vec<HashKv>>,
+    /// Each with whether a key existed at its revision.
+    by_revision: Mutex<Vec<(HashKv, bool)>>,
 }
 
 impl Hashes {
-    pub fn remember(&self, hash: HashKv) {
+    pub fn remember(&self, hash: HashKv, has_keys: bool) {
         let mut all = self.by_revision.lock();
-        let at = all.partition_point(|h| h.revision < hash.revision);
-        all.insert(at, hash);
+        let at = all.partition_point(|(h, _)| h.revision < hash.revision);
+        all.insert(at, (hash, has_keys));
         if all.len() > REMEMBERED {
             all.remove(0);
         }
     }
 
     pub fn find(&self, revision: i64) -> Option<HashKv> {
-        self.by_revision.lock().iter().find(|h| h.revision == revision).copied()
+        self.by_revision.lock().iter().map(|(h, _)| *h).find(|h| h.revision == revision)
+    }
+
+    pub fn had_keys_at(&self, revision: i64) -> bool {
+        self.by_revision
+            .lock()
+            .iter()
+            .any(|(h, has_keys)| h.revision == revision && *has_keys)
     }
 
     pub fn newest_first(&self) -> Vec<HashKv> {
-        self.by_revision.lock().iter().rev().copied().collect()
+        self.by_revision.lock().iter().rev().map(|(h, _)| *h).collect()
     }
 }
 

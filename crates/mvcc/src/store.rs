@@ -207,7 +207,16 @@ impl Store {
         Ok(operations)
     }
 
-    /// Whether no key exists at this revision. False for a compacted revision.
+    /// Whether a key is known to have existed at this revision. Of compacted revisions, that is known only for
+    /// [`Store::compaction_hashes`].
+    pub fn had_keys_at(&self, revision: i64) -> bool {
+        let core = self.inner.core.load();
+        core.hashes.had_keys_at(revision)
+            || core.index.count(KeyRange::of(b"\0", b"\0"), revision) > 0 && core.compacted() <= revision
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "false for a compacted revision; use `had_keys_at`")]
     pub fn is_empty_at(&self, revision: i64) -> bool {
         let core = self.inner.core.load();
         core.index.count(KeyRange::of(b"\0", b"\0"), revision) == 0 && core.compacted() <= revision

@@ -18,7 +18,7 @@ use api::pb::mvccpb::KeyValue;
 use api::{LeaseId, RaftIndex, Revision, Term};
 use backend::{Backend, Batch, Bucket, ReadView, RevisionKey, schema};
 use bytes::{Bytes, BytesMut};
-use world::fail;
+use world::{fail, interleave};
 
 use crate::MvccError;
 use crate::compact::CompactJob;
@@ -239,8 +239,17 @@ impl Writer {
         let core = restored.core.clone();
         let store = self.store.clone();
         *self = Writer::new(store, restored);
-        self.store.inner.core.store(core.clone());
-        self.store.inner.hub.restored(core.revision(), core.compacted());
+        let inner = &self.store.inner;
+        interleave::point();
+        // First: a watcher that reads the new history must already find out which part of it is compacted.
+        inner.hub.compacted(core.compacted());
+        interleave::point();
+        let replaced = inner.core.swap(core.clone());
+        interleave::point();
+        inner.hub.restored(core.revision(), core.compacted());
+        interleave::point();
+        // Freeing a large key index takes long.
+        drop(replaced);
         Ok(())
     }
 

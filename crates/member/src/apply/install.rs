@@ -85,6 +85,7 @@ impl Applier {
             .writer
             .restore(received.clone(), &mut |lease, key| leases.attach(lease, &key))?;
         parts.backend.replace(&received);
+        world::interleave::point();
         parts.alarms.replace(&alarms);
         parts.cluster.change(|now| *now = state);
         Ok(())

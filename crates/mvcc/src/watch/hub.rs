@@ -3,7 +3,7 @@
 //! Two locks: the log's, held for moments, is all that apply ever waits for; the hub's guards the watchers. A queue's
 //! lock is taken inside the hub's, never the other way round. The shell is woken with no lock held.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
@@ -83,8 +83,6 @@ pub(super) struct Watcher {
     pub target: Target,
     /// What the client asked for.
     pub start: i64,
-    /// The first revision that it had to see.
-    pub begin: i64,
     /// The next revision it has to see.
     pub next: i64,
     pub filters: Filters,
@@ -337,41 +335,6 @@ impl WatchHub {
         if watcher.queue.stir() {
             wake.push(watcher.queue.clone());
         }
-    }
-
-    /// Takes the events back that wait for a stream: its watchers catch up from there when it is polled again.
-    pub(super) fn take_back(&self, stream: u32, queue: &Queue) {
-        let mut wake = Vec::new();
-        let mut state = self.state.lock();
-        let (given, events) = queue.give_back();
-        self.counters.pending_events.fetch_sub(events, Ordering::Relaxed);
-        let mut seen = HashSet::new();
-        for (watch_id, revision) in given {
-            if !seen.insert(watch_id) {
-                continue;
-            }
-            let Some(number) = state.streams.at(stream).ids.get(&watch_id).copied() else {
-                continue;
-            };
-            let watcher = state.watchers.at_mut(number);
-            // The events of one that had the same id before it are no business of its.
-            let revision = revision.max(watcher.begin);
-            match watcher.place {
-                Place::Synced => {
-                    watcher.next = revision;
-                    state.router.remove(number);
-                    self.fall_behind(&mut state, number, &mut wake);
-                }
-                Place::Behind(_) => {
-                    watcher.next = revision;
-                    state.streams.at_mut(stream).behind.left += 1;
-                    state.join(number);
-                }
-                Place::Compacted => {}
-            }
-        }
-        drop(state);
-        wake_all(wake);
     }
 
     /// Has every synced watcher that wants anything up to `head` catch up by itself.

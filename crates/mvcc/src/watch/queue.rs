@@ -143,26 +143,6 @@ impl Queue {
         Some(taken)
     }
 
-    /// Takes the events out, by watcher and first revision, and their number. Answers to requests stay, but no progress
-    /// behind events: it would not be true any more.
-    pub fn give_back(&self) -> (Vec<(i64, i64)>, u64) {
-        let mut state = self.state.lock();
-        let (mut given, mut events) = (Vec::new(), 0);
-        if state.answers == 0 {
-            return (given, events);
-        }
-        state.items.retain(|(item, _)| match item {
-            Item::Control(answer) => given.is_empty() || answer.created || answer.canceled,
-            Item::Events(item) => {
-                given.push((item.watch_id, item.list.first_revision()));
-                events += item.list.len() as u64;
-                false
-            }
-        });
-        (state.answers, state.bytes) = (0, 0);
-        (given, events)
-    }
-
     /// Empties the queue; gives the number of events that were in it.
     pub fn drain(&self) -> u64 {
         let items = std::mem::take(&mut self.state.lock().items);

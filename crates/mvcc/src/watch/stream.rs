@@ -89,11 +89,9 @@ impl WatchStream {
         self.queue.behind.load(Ordering::Relaxed) > 0
     }
 
-    /// For a client that does not read: forgets the events that wait for it. [`WatchStream::poll`] reads them again.
-    /// Not while it polls.
-    pub fn give_back(&self) {
-        self.hub.take_back(self.number, &self.queue);
-    }
+    #[doc(hidden)]
+    #[deprecated(note = "does nothing: queued events stay in the stream's bounded queue")]
+    pub fn give_back(&self) {}
 
     fn create(&self, request: WatchCreateRequest) {
         // All that is appended counts as seen: the watcher starts above it.
@@ -142,7 +140,6 @@ impl WatchStream {
             id,
             target: target.clone(),
             start,
-            begin: next,
             next,
             filters: Filters {
                 no_put: request.filters.contains(&(FilterType::Noput as i32)),

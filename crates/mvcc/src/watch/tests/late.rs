@@ -41,41 +41,23 @@ fn a_slow_stream_falls_behind_and_catches_up() {
     assert_eq!(slow.receive(&store).len(), 1, "synced again");
 }
 
-/// What waits for a client that does not read is held by nobody, and nothing of it is lost.
 #[test]
-fn a_client_that_does_not_read_is_served_when_it_does() {
+fn a_reused_watch_id_gets_its_own_history_after_the_queued_events() {
     let mut store = Store::new(1 << 20);
     let client = store.stream();
-    client.create(watch(b"a", b"b"));
-    client.create(watch(b"x", b""));
-    client.receive(&store);
-    for n in 0..10 {
-        store.put(format!("a{n}").as_bytes(), b"v");
-    }
-    client.progress();
-    client.create(watch(b"y", b""));
-    assert_eq!(store.hub.metrics().pending_events, 10);
-    client.stream.give_back();
-    let metrics = store.hub.metrics();
-    assert_eq!((metrics.slow_watchers, metrics.pending_events), (1, 0));
-    store.put(b"a", b"later");
-    assert_eq!(store.hub.metrics().pending_events, 0, "nothing is kept for it");
-    store.put(b"x", b"1");
-    let answers = client.receive(&store);
-    assert!(answers[0].created, "answers to requests stay");
-    let revisions = |id: i64| {
-        let of = answers.iter().filter(move |answer| answer.watch_id == id);
-        let events = of.flat_map(|answer| &answer.events);
-        events.map(|event| event.kv.as_ref().unwrap().mod_revision).collect::<Vec<_>>()
+    let from = |start_revision| WatchCreateRequest {
+        watch_id: 7,
+        start_revision,
+        ..watch(b"a", b"")
     };
-    assert_eq!(revisions(0), (2..=12).collect::<Vec<_>>());
-    assert_eq!(revisions(1), [13]);
-    assert!(
-        answers.iter().all(|answer| answer.watch_id != NO_WATCHER),
-        "the progress was not true any more"
-    );
-    let metrics = store.hub.metrics();
-    assert_eq!((metrics.slow_watchers, metrics.pending_events), (0, 0));
+    store.put(b"a", b"old");
+    client.create(from(0));
+    store.put(b"a", b"new");
+    client.cancel(7);
+    client.create(from(2));
+    let answers = shorts(&client.receive(&store));
+    assert_eq!(answers[1], "7 a=new@3 rev 3");
+    assert_eq!(answers[4..], ["7 a=old@2 a=new@3 rev 3"]);
 }
 
 #[test]

@@ -61,8 +61,6 @@ enum Act {
     Poll(u8),
     Drain(u8),
     Progress(u8),
-    /// The client does not read for long.
-    GiveBack(u8),
     Restore,
 }
 
@@ -79,7 +77,6 @@ fn act() -> impl Strategy<Value = Act> {
         4 => any::<u8>().prop_map(Act::Poll),
         2 => any::<u8>().prop_map(Act::Drain),
         2 => any::<u8>().prop_map(Act::Progress),
-        2 => any::<u8>().prop_map(Act::GiveBack),
         1 => Just(Act::Restore),
     ]
 }
@@ -208,7 +205,6 @@ impl World {
                 self.take(pick(n), answers);
             }
             Act::Progress(n) => self.clients[pick(n)].progress(),
-            Act::GiveBack(n) => self.clients[pick(n)].stream.give_back(),
             Act::Restore => {
                 self.store.hub.restored(self.store.revision, self.store.compacted);
             }
