@@ -34,6 +34,7 @@ impl Peer {
     pub fn start(shared: &Arc<Shared>, id: MemberId, urls: Vec<PeerUrl>) -> Peer {
         let urls = Arc::new(Urls::new(urls));
         let status = Arc::new(Status::new(shared.clone(), id));
+        let message = Arc::new(Slot::new(StreamKind::Message));
         let reader = |kind| {
             let reader = Reader {
                 shared: shared.clone(),
@@ -41,6 +42,7 @@ impl Peer {
                 kind,
                 urls: urls.clone(),
                 status: status.clone(),
+                inbound: message.clone(),
             };
             Task::spawn(shared, reader.run())
         };
@@ -53,7 +55,7 @@ impl Peer {
             urls,
             status,
             msgapp: Arc::new(Slot::new(StreamKind::MsgApp)),
-            message: Arc::new(Slot::new(StreamKind::Message)),
+            message,
             stop: watch::Sender::new(false),
         }
     }

@@ -7,7 +7,7 @@ use api::MemberId;
 use api::pb::raftpb::{Message, MessageType};
 use bytes::{Bytes, BytesMut};
 use http::{HeaderValue, StatusCode};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::client::{self, Patience};
 use crate::codec::{CodecError, Frame, MessageDecoder, MsgAppDecoder, message_len};
@@ -18,7 +18,7 @@ use crate::shared::{Shared, Undelivered};
 use crate::status::Status;
 use crate::url::{PeerUrl, Urls};
 use crate::version;
-use crate::writer::StreamKind;
+use crate::writer::{Slot, StreamKind};
 
 /// The longest explanation of a refusal that is read, in bytes.
 const REASON_LIMIT: usize = 64 * 1024;
@@ -34,6 +34,8 @@ pub(crate) struct Reader {
     pub kind: StreamKind,
     pub urls: Arc<Urls>,
     pub status: Arc<Status>,
+    /// The stream that the peer opens to this member.
+    pub inbound: Arc<Slot>,
 }
 
 /// Why a stream could not be opened.
@@ -93,9 +95,8 @@ impl Reader {
             let next_dial = Instant::now() + self.shared.config.timing.redial;
             let url = self.urls.pick();
             let result = self.dial_and_read(&url).await;
-            if std::mem::replace(&mut had_stream, result.is_ok()) && result.as_ref().is_err_and(DialError::is_refusal) {
-                self.shared.host.report_gone(self.peer);
-            }
+            let is_refused = result.as_ref().is_err_and(DialError::is_refusal);
+            had_stream = result.is_ok() || had_stream && is_refused;
             if let Err(error) = result {
                 self.urls.failed(&url);
                 if !matches!(error, DialError::Unsupported) {
@@ -103,6 +104,11 @@ impl Reader {
                     self.shared.metrics.dialled(self.peer, Some(&reason));
                     self.status.deactivate(self.kind.log_name(), "dial", &reason);
                 }
+            }
+            // A proxy that restarts refuses connections too. Only a peer that has exited also closes those that it opened.
+            if had_stream && is_refused && timeout_at(next_dial, self.inbound.closed()).await.is_ok() {
+                had_stream = false;
+                self.shared.host.report_gone(self.peer);
             }
             sleep_until(next_dial).await;
         }

@@ -12,6 +12,7 @@ use api::MemberId;
 use api::pb::raftpb::{Message, MessageType};
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use crate::codec::{MsgAppEncoder, put_link_heartbeat, put_msgapp_heartbeat, put_stream_message};
@@ -110,6 +111,7 @@ pub(crate) enum Unqueued {
 pub(crate) struct Slot {
     kind: StreamKind,
     attached: Mutex<Option<Arc<Connection>>>,
+    detached: Notify,
 }
 
 impl Slot {
@@ -117,6 +119,7 @@ impl Slot {
         Slot {
             kind,
             attached: Mutex::new(None),
+            detached: Notify::new(),
         }
     }
 
@@ -176,6 +179,17 @@ impl Slot {
 
     pub fn is_open(&self) -> bool {
         self.attached.lock().is_some()
+    }
+
+    /// Waits until the peer has no connection here.
+    pub async fn closed(&self) {
+        loop {
+            let detached = self.detached.notified();
+            if !self.is_open() {
+                return;
+            }
+            detached.await;
+        }
     }
 
     /// Ends the stream after what is queued.
@@ -249,6 +263,7 @@ impl Slot {
         let current = attached.as_ref().is_some_and(|attached| Arc::ptr_eq(attached, connection));
         if current {
             *attached = None;
+            self.detached.notify_waiters();
         }
         current
     }

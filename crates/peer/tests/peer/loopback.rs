@@ -147,6 +147,7 @@ fn a_member_comes_back_on_its_port() {
 struct Proxy {
     address: SocketAddr,
     passing: Arc<Mutex<Vec<AbortHandle>>>,
+    accepting: tokio::task::JoinHandle<()>,
 }
 
 impl Proxy {
@@ -155,7 +156,7 @@ impl Proxy {
         let address = listener.local_addr().unwrap();
         let passing: Arc<Mutex<Vec<AbortHandle>>> = Arc::default();
         let tasks = passing.clone();
-        tokio::spawn(async move {
+        let accepting = tokio::spawn(async move {
             while let Ok((mut near, _)) = listener.accept().await {
                 let task = tokio::spawn(async move {
                     let mut far = TcpStream::connect(target).await?;
@@ -165,7 +166,11 @@ impl Proxy {
                 tasks.lock().push(task.abort_handle());
             }
         });
-        Proxy { address, passing }
+        Proxy {
+            address,
+            passing,
+            accepting,
+        }
     }
 
     fn cut(&self) -> usize {
@@ -199,6 +204,28 @@ fn a_peer_is_reported_gone_when_its_stream_ends_and_it_accepts_no_other() {
             remote.kill().await;
             until("it is reported", || local.notes.gone.lock().len() == 2).await;
         }
+    });
+}
+
+#[test]
+fn a_peer_behind_a_stopped_proxy_is_not_gone_while_its_own_streams_are_open() {
+    run(async {
+        let members = [Member::start(1).await, Member::start(2).await];
+        let [local, remote] = &members;
+        let mut proxy = Proxy::start(remote.address).await;
+        remote.knows(local);
+        local.transport.add_peer(remote.id, &[format!("http://{}", proxy.address)]).unwrap();
+        linked(&members).await;
+        proxy.accepting.abort();
+        (&mut proxy.accepting).await.unwrap_err();
+        proxy.cut();
+        until("the streams are lost", || local.transport.active_since(remote.id).is_none()).await;
+        // No event marks a report that is not made. This time covers several refused dials.
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        assert!(local.notes.gone.lock().is_empty());
+        let [local, remote] = members;
+        remote.kill().await;
+        until("it is reported", || !local.notes.gone.lock().is_empty()).await;
     });
 }
 
