@@ -124,6 +124,13 @@ groups:
           summary: "Member {{ $labels.server_id }} has an active {{ $labels.alarm_type }} alarm: {{ $labels.job }} rejects writes"
           action: "NOSPACE: compact, defragment, then run etcdctl alarm disarm. CORRUPT: compare the members' hashes, replace the corrupt member, then disarm."
           runbook_url: "docs/runbooks.md#etcdalarmraised"
+      - alert: EtcdHashMismatch
+        expr: increase(quorate_hash_mismatches_total[1d]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} found that the members of {{ $labels.job }} hold different data"
+          action: "Compare the members with etcdctl endpoint hashkv --cluster, and replace the one that differs."
+          runbook_url: "docs/runbooks.md#etcdhashmismatch"
       - alert: EtcdPrefixQuotaNearlyFull
         expr: >-
           max by (job, prefix) (quorate_prefix_quota_used_bytes / quorate_prefix_quota_limit_bytes) >= 0.8

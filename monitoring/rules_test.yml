@@ -90,6 +90,7 @@ tests:
       - {series: 'quorate_prefix_quota_limit_keys{job="etcd", instance="a", prefix="/a/"}', values: "100x240"}
       - {series: 'quorate_prefix_quotas_unreadable{job="etcd", instance="b"}', values: "1x240"}
       - {series: 'quorate_audit_dropped_records_total{job="etcd", instance="a"}', values: "0+1x240"}
+      - {series: 'quorate_hash_mismatches_total{job="etcd", instance="a"}', values: "0+1x240"}
       - {series: 'os_fd_used{job="etcd", instance="a"}', values: "900x240"}
       - {series: 'os_fd_limit{job="etcd", instance="a"}', values: "1024x240"}
     promql_expr_test:
@@ -105,6 +106,7 @@ tests:
           - {labels: '{alertname="EtcdCertificateExpiring"}', value: 1}
           - {labels: '{alertname="EtcdCommitSlow"}', value: 1}
           - {labels: '{alertname="EtcdFilesNearlyUsed"}', value: 1}
+          - {labels: '{alertname="EtcdHashMismatch"}', value: 1}
           - {labels: '{alertname="EtcdHeartbeatsLate"}', value: 1}
           - {labels: '{alertname="EtcdLeaderChangesOften"}', value: 1}
           - {labels: '{alertname="EtcdLearnerForgotten"}', value: 1}

@@ -111,24 +111,52 @@ async fn with_a_corrupt_member(folder: &std::path::Path, flags: &[(&'static str,
     (cluster, corrupt, id)
 }
 
+/// Each member has to be there when a compaction is hashed, so one may not do.
+async fn write_and_compact(cluster: &mut Cluster) {
+    let leader = cluster.leader().await;
+    let _ = cluster.try_ask::<pb::PutResponse>(leader, PUT, &put("other", vec![1])).await;
+    let revision = cluster.status(leader).await.header.expect("a header").revision;
+    let compact = pb::CompactionRequest { revision, physical: true };
+    let _ = cluster.try_ask::<pb::CompactionResponse>(leader, COMPACT, &compact).await;
+    tokio::time::sleep(Duration::from_millis(500)).await;
+}
+
 #[tokio::test]
-async fn a_corrupt_member_is_found_when_history_is_compacted() {
+async fn the_default_hash_check_reports_a_corrupt_member_and_stops_no_write() {
     let folder = tempfile::tempdir().expect("a folder");
     let (mut cluster, corrupt, id) =
         with_a_corrupt_member(folder.path(), &[("compact-hash-check-time", "200ms")]).await;
+    cluster.restart(corrupt);
+    let begun = Instant::now();
+    let leader = loop {
+        assert!(begun.elapsed() < LIMIT, "no mismatch was counted");
+        write_and_compact(&mut cluster).await;
+        let leader = cluster.leader().await;
+        let endpoint = format!("127.0.0.1:{}", cluster.plans[leader].client_port);
+        let metrics = crate::harness::http(&endpoint, "GET /metrics").expect("metrics");
+        let count = metrics.lines().find_map(|line| line.strip_prefix("quorate_hash_mismatches_total "));
+        // After the second one, an alarm for the first would have been applied.
+        if count.expect("the counter").parse::<u64>().expect("a number") >= 2 {
+            break leader;
+        }
+    };
+    assert!(cluster.log(leader).contains(&format!(r#""member-ids":"{id:x}""#)));
+    assert!(cluster.status(leader).await.errors.is_empty());
+    cluster.put(leader, "k", "v").await;
+}
+
+#[tokio::test]
+async fn an_enabled_hash_check_raises_the_alarm() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let flags = [("compact-hash-check-time", "200ms"), ("feature-gates", "CompactHashCheck=true")];
+    let (mut cluster, corrupt, id) = with_a_corrupt_member(folder.path(), &flags).await;
     cluster.restart(corrupt);
     assert_eq!(cluster.get(corrupt, "k", false).await.as_deref(), Some(ROTTEN));
     let other = (corrupt + 1) % 3;
     let begun = Instant::now();
     while cluster.status(other).await.errors.is_empty() {
         assert!(begun.elapsed() < LIMIT, "no alarm:\n{}", cluster.log(other));
-        // Each member has to be there when a compaction is hashed, so one may not do.
-        let leader = cluster.leader().await;
-        cluster.put(leader, "other", "x").await;
-        let revision = cluster.status(leader).await.header.expect("a header").revision;
-        let compact = pb::CompactionRequest { revision, physical: true };
-        let _ = cluster.try_ask::<pb::CompactionResponse>(leader, COMPACT, &compact).await;
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        write_and_compact(&mut cluster).await;
     }
     assert_eq!(cluster.status(other).await.errors, [format!("memberID:{id}  alarm:CORRUPT")]);
     let closed = cluster.try_ask::<pb::PutResponse>(0, PUT, &put("k", vec![1])).await;

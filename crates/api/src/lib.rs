@@ -3,6 +3,7 @@
 //! The messages under [`pb`] are compiled from `proto/` by `cargo xtask codegen` and committed. Their `bytes` fields
 //! are [`bytes::Bytes`], so that decoding a request copies nothing.
 
+pub mod canonical;
 pub mod error;
 pub mod ids;
 pub mod limits;

@@ -152,16 +152,29 @@ async fn serve<S: http2::Service>(arrived: Arrived<S>, mut shutdown: watch::Rece
     let Some(guest) = arrival.greet(&door.admission, &mut shutdown).await else {
         return Ok(());
     };
-    let (stream, _place) = (guest.stream, guest.place);
-    if stream.is_tls_handshake() {
-        return hang_up(stream).await;
-    }
+    let (stream, mut place) = (guest.stream, guest.place);
     let peer = Peer {
         address: guest.address,
         tls: guest.is_tls,
         common_name: guest.identity.map(|identity| identity.common_name).filter(|name| !name.is_empty()),
         hung_up: None,
     };
+    tokio::select! {
+        biased;
+        result = converse(stream, peer, door, shutdown) => result,
+        () = place.evicted() => Ok(()),
+    }
+}
+
+async fn converse<S: http2::Service>(
+    stream: Stream,
+    peer: Peer,
+    door: Door<S>,
+    mut shutdown: watch::Receiver<bool>,
+) -> io::Result<()> {
+    if stream.is_tls_handshake() {
+        return hang_up(stream).await;
+    }
     // Without gRPC, HTTP/2 is what TLS has agreed on, or nothing.
     if stream.is_http2() && (door.config.grpc || peer.tls) {
         let stop = async move {

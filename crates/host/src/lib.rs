@@ -15,6 +15,8 @@ pub use self::throttling::throttled_time;
 pub const RESERVED_FILES: u64 = 150;
 /// How many of them connections of other members may take, when clients have taken all others.
 pub const FILES_FOR_PEERS: u64 = 50;
+/// How many of them are for the connections of metrics listeners, which take no others.
+pub const FILES_FOR_METRICS: u64 = 32;
 
 /// Tells the service manager that the server serves, if one asked for it with `NOTIFY_SOCKET`. `Ok(false)` when none
 /// did.

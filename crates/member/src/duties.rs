@@ -80,11 +80,13 @@ impl Duties {
         }
     }
 
-    /// Starts or stops counting the time of leases. Returns whether this member leads.
+    /// Starts or stops counting the time of leases. Returns whether this member leads, and has applied an entry of its
+    /// term: before that it can renew no lease, so none may expire.
     pub fn follow_leadership(&mut self, now: Duration) -> bool {
-        let leads = self.progress.leader() == self.cluster.local_id().0;
+        let term = self.progress.term();
+        let leads = self.progress.leader() == self.cluster.local_id().0 && self.progress.applied_term() == term;
         // While the applier was stalled, another member may have led and renewed leases.
-        let is_new_term = std::mem::replace(&mut self.term, self.progress.term()) != self.term;
+        let is_new_term = std::mem::replace(&mut self.term, term) != term;
         if leads != self.lessor.is_primary() || leads && is_new_term {
             if leads {
                 self.lessor.promote(now, self.config.election);
@@ -299,6 +301,24 @@ mod tests {
         };
         assert_eq!(left(1), Ok(3), "its time and an election");
         assert_eq!(lessor.expired(Duration::from_secs(5), 10), [LeaseId(7)]);
+    }
+
+    #[test]
+    fn a_new_leader_counts_lease_time_only_from_its_first_applied_entry() {
+        let (mut duties, lessor, progress) = duties();
+        let stored = api::pb::leasepb::Lease {
+            id: 7,
+            ttl: 5,
+            remaining_ttl: 0,
+        };
+        crate::lessor::LeaseWriter::new(lessor.clone()).restore(stored);
+        progress.set_term(api::Term(2));
+        progress.set_leader(1);
+        duties.step(Duration::ZERO, &mut Vec::new());
+        progress.set_applied(api::RaftIndex(9), api::Term(2), 1);
+        duties.step(Duration::from_secs(60), &mut Vec::new());
+        let left = lessor.lookup(LeaseId(7), Duration::from_secs(60), false);
+        assert_eq!(left.map(|lease| lease.remaining), Ok(6));
     }
 
     #[test]

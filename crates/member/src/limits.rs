@@ -44,9 +44,9 @@ pub const SNAPSHOT_BYTES: u64 = 64 * 1024 * 1024;
 pub const MEMORY_SHARE: u64 = 16;
 #[deprecated(note = "lagging followers are served from the WAL")]
 pub const LAGGING_FACTOR: u64 = 4;
-/// Between two checks for an early disk snapshot, which shortens the next startup.
+#[deprecated(note = "there are no early disk snapshots")]
 pub const SETTLED_INTERVAL: Duration = Duration::from_secs(15);
-/// It is taken after one part in this many of [`SNAPSHOT_BYTES`] (16 MiB).
+#[deprecated(note = "there are no early disk snapshots")]
 pub const SETTLED_SHARE: u64 = 4;
 /// Disk snapshots and log segments kept (`--max-snapshots`, `--max-wals`); 0 keeps all.
 pub const MAX_SNAPSHOTS: usize = 5;

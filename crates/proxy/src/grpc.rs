@@ -116,7 +116,8 @@ async fn serve(values: &Values) -> Result<(), String> {
             admission: Admission::of_clients(server_tls.filter(|_| metrics_address.starts_with("https"))),
             ..door.clone()
         };
-        tokio::spawn(workers.clone().listen(listen(metrics_address)?, door, places.clone()));
+        let places = Places::evicting(host::FILES_FOR_METRICS);
+        tokio::spawn(workers.clone().listen(listen(metrics_address)?, door, places));
         log::info("gRPC proxy listening for metrics", &[field("address", metrics_address)]);
     }
     tokio::spawn(workers.clone().listen(listener, door, places));

@@ -48,7 +48,8 @@ pub(super) const MEMBER: &[Flag] = &[
         "",
         "Feature gates, as NAME=true or NAME=false, comma-separated. FastLeaseKeepAlive, StopGRPCServiceOnDefrag and \
          TxnModeWriteWithSharedBuffer have no effect. Unless set to false, CompactHashCheck runs once every member is \
-         3.6 or newer. FastFailover, which etcd does not have, elects a new leader sooner and retries lost writes.",
+         3.6 or newer; it raises the CORRUPT alarm only if set to true. \
+         FastFailover, which etcd does not have, elects a new leader sooner and retries lost writes.",
     ),
     flag(
         "grpc-keepalive-interval",

@@ -115,7 +115,11 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
             // A part of the message is sent already: there is no place for a status.
             Poll::Ready(Err(status)) => {
                 let id = stream.id;
-                self.wire.reset(id, ErrorCode::ENHANCE_YOUR_CALM);
+                let code = match status.unprocessed {
+                    true => ErrorCode::REFUSED_STREAM,
+                    false => ErrorCode::ENHANCE_YOUR_CALM,
+                };
+                self.wire.reset(id, code);
                 self.give_up(slot, status);
                 false
             }

@@ -1,7 +1,7 @@
 //! A write as its caller sees it: the checks before the admission queue, and the wait for its result.
 //!
-//! Invariants: a write that is rejected here never enters the Raft log, and the outcome of a write that times out is
-//! unknown.
+//! Invariants: a write that is rejected here never enters the Raft log, one that passes is in its
+//! [canonical encoding](api::canonical), and the outcome of a write that times out is unknown.
 
 use std::time::Duration;
 
@@ -68,7 +68,7 @@ impl WriteGate {
     /// Prepares a request for the admission queue. `timeout` is the time that the caller has left.
     ///
     /// # Errors
-    /// `etcdserver: request is too large`
+    /// `etcdserver: request is too large`; `NotCapable` for bytes that are not a request, which no member could apply.
     pub fn submission(
         &self,
         now: Duration,
@@ -76,6 +76,7 @@ impl WriteGate {
         timeout: Option<Duration>,
         (header, body, raw): (RequestHeader, Body, Bytes),
     ) -> Result<Submission, Error> {
+        let raw = body.canonical(raw).map_err(|_| Error::NotCapable)?;
         if wrapped_len(&header, body, raw.len()) > self.max_request_bytes {
             return Err(Error::RequestTooLarge);
         }

@@ -125,10 +125,17 @@ impl Applier {
             problem: format!("storage version: {error}"),
         };
         let now = schema::detect(&self.parts.backend.view()).map_err(fail)?;
-        if now.is_some_and(|now| wanted < now) && self.newest_of_3_6.0 > self.parts.progress.snapshot_index() {
-            self.snapshot_forced = true;
-            return Ok(());
+        if now.is_some_and(|now| wanted < now) {
+            // The lower version must find no entry of the higher one after the WAL's newest snapshot.
+            let since = *self.lowering_since.get_or_insert(self.parts.consistent_index);
+            let needed = since.max(self.newest_of_3_6);
+            if needed.0 > self.parts.progress.snapshot_index() {
+                self.snapshot_forced |= needed > self.snapshot_at;
+                self.version_look = std::time::Duration::ZERO;
+                return Ok(());
+            }
         }
+        self.lowering_since = None;
         let mut batch = Batch::new();
         match schema::set_storage_version(&mut batch, now, wanted) {
             Ok(true) => self.parts.backend.append(batch),

@@ -24,7 +24,7 @@ use crate::auth::{Asker, Auth};
 use crate::cluster::{Cluster, MemberChange, Version};
 use crate::database::DatabaseFile;
 use crate::lessor::LeaseWriter;
-use crate::limits::{SETTLED_INTERVAL, SETTLED_SHARE, VERSION_INTERVAL};
+use crate::limits::VERSION_INTERVAL;
 use crate::prefix_quota::PrefixQuotas;
 use crate::propose::RequestIds;
 use crate::quota::Quota;
@@ -86,10 +86,10 @@ pub struct Applier {
     space: Space,
     /// When to look at the storage version next.
     version_look: Duration,
-    /// When to look next whether a disk snapshot would spare the next startup much of the WAL.
-    settled_look: Duration,
     /// The newest entry that a lower storage version could not hold.
     newest_of_3_6: RaftIndex,
+    /// The applied index when the storage version was first found above the cluster version.
+    lowering_since: Option<RaftIndex>,
     prefix_quotas: PrefixQuotas,
     /// The revision of the settings key that they were loaded from.
     quotas_revision: i64,
@@ -110,8 +110,8 @@ impl Applier {
             snapshot_forced: false,
             space: Space::default(),
             version_look: parts.started,
-            settled_look: parts.started + SETTLED_INTERVAL,
             newest_of_3_6: RaftIndex(0),
+            lowering_since: None,
             prefix_quotas: PrefixQuotas::default(),
             quotas_revision: 0,
             revoked_keys: Vec::new(),
@@ -330,19 +330,14 @@ impl Applier {
         done.snapshot = Some(self.parts.cluster.read(|state| DiskSnapshot::of(state, index, term)));
     }
 
-    /// Regular work between entries, about every 500 ms: the storage version follows the cluster version, many bytes of
-    /// entries come to a disk snapshot, an alarm that did not come through is asked for again, and one that has lost its
-    /// cause ends.
+    /// Regular work between entries, about every 500 ms: the storage version follows the cluster version, an alarm that
+    /// did not come through is asked for again, and one that has lost its cause ends.
     ///
     /// # Errors
     /// As [`Applier::apply`].
     pub fn tick(&mut self, now: Duration, done: &mut ApplyOutcome) -> Result<(), ApplyError> {
         if now >= self.version_look {
             self.look_at_version(now)?;
-        }
-        if now >= self.settled_look {
-            self.settled_look = now + SETTLED_INTERVAL;
-            self.snapshot_forced |= self.bytes_since > self.parts.snapshot_bytes / SETTLED_SHARE;
         }
         self.space.retry(&self.parts, now, done);
         self.space.relieve(&self.parts, now, done);

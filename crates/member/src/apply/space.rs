@@ -111,7 +111,8 @@ impl Space {
 /// Whose alarm may end: this member's once there is room again, and, where it leads, that of an ID which is no
 /// member: one that was removed, or that came with a restored database.
 fn without_cause(parts: &Parts) -> Option<MemberId> {
-    if !parts.alarms.no_space() {
+    // When NOSPACE ends, etcd 3.5 also stops rejecting writes for CORRUPT, and would diverge from the other members.
+    if !parts.alarms.no_space() || parts.alarms.corrupt() {
         return None;
     }
     let local = parts.cluster.local_id();

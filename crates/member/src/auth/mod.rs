@@ -96,7 +96,7 @@ impl Auth {
     /// Puts what another database says in the place of everything but tokens.
     pub(crate) fn replace(&self, stored: schema::StoredAuth) {
         let mut state = self.inner.state.write();
-        *state = State::of(stored);
+        *state = State::of(stored, &state);
         self.publish(&state);
         self.inner.changes.fetch_add(1, Ordering::Release);
     }
@@ -153,6 +153,21 @@ impl Auth {
     /// As `check_read` and `check_root`.
     pub fn check_applied(&self, asker: &Asker, request: &Request, leases: &Lessor) -> Result<(), Error> {
         self.check(asker, |permit| request.permitted(permit, leases))
+    }
+
+    /// Whether a JWT was issued since its user's last password change, and the user still exists. Apply cannot check
+    /// this, because etcd members would not.
+    ///
+    /// # Errors
+    /// `AuthOldRevision`, on which clients log in again.
+    pub fn check_token(&self, asker: &Asker) -> Result<(), Error> {
+        let state = self.inner.state.read();
+        // A user that this member does not know may be one that it has yet to apply.
+        let since = state.password_since.get(asker.username.as_bytes()).unwrap_or(&state.revision);
+        if asker.revision < *since {
+            return Err(Error::AuthOldRevision);
+        }
+        Ok(())
     }
 
     /// Whether a range may be read.

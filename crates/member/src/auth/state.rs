@@ -35,6 +35,9 @@ pub(super) struct State {
     pub revision: u64,
     pub users: BTreeMap<Bytes, Account>,
     pub roles: BTreeMap<Bytes, Role>,
+    /// For each user, a revision since which the password is unchanged. The database does not record it, so after a
+    /// restart it is the revision that was loaded.
+    pub password_since: BTreeMap<Bytes, u64>,
 }
 
 /// Names are keys of the database, and no longer than those may be. Go's members end on longer ones, so none may get
@@ -62,8 +65,17 @@ fn is_range(key: &[u8], range_end: &[u8]) -> bool {
 }
 
 impl State {
-    pub fn of(stored: schema::StoredAuth) -> State {
+    /// `previous` is the state that a leader's snapshot replaces.
+    pub fn of(stored: schema::StoredAuth, previous: &State) -> State {
+        // Hashes are salted, so setting the same password again changes them too.
+        let since = |user: &User| {
+            let is_same = |before: &Account| !user.password.is_empty() && before.stored.password == user.password;
+            let known = previous.users.get(&user.name).is_some_and(is_same);
+            let since = previous.password_since.get(&user.name).filter(|_| known);
+            (user.name.clone(), since.copied().unwrap_or(stored.revision))
+        };
         let mut state = State {
+            password_since: stored.users.iter().map(since).collect(),
             enabled: stored.enabled,
             revision: stored.revision,
             users: BTreeMap::new(),
@@ -114,6 +126,13 @@ impl State {
             .filter(|user| user.roles.iter().any(|other| other.as_bytes() == role))
             .cloned()
             .collect()
+    }
+
+    fn put_user_with_new_password(&mut self, user: User, batch: &mut Batch) {
+        let name = user.name.clone();
+        self.put_user(user, batch);
+        self.changed(batch);
+        self.password_since.insert(name, self.revision);
     }
 
     fn changed(&mut self, batch: &mut Batch) {
@@ -167,8 +186,7 @@ impl State {
             roles: Vec::new(),
             options: Some(options),
         };
-        self.put_user(user, batch);
-        self.changed(batch);
+        self.put_user_with_new_password(user, batch);
         Ok(())
     }
 
@@ -177,6 +195,7 @@ impl State {
             return Err(Error::InvalidAuthMgmt.into());
         }
         let gone = self.users.remove(name.as_bytes()).ok_or(Error::UserNotFound)?;
+        self.password_since.remove(name.as_bytes());
         batch.delete(Bucket::AuthUsers, gone.stored.name);
         self.changed(batch);
         Ok(())
@@ -191,8 +210,7 @@ impl State {
         let mut user = self.user(&request.name)?.clone();
         let options = user.options.unwrap_or_default();
         user.password = kept(&options, &request.password, &request.hashed_password, index)?;
-        self.put_user(user, batch);
-        self.changed(batch);
+        self.put_user_with_new_password(user, batch);
         Ok(())
     }
 

@@ -139,6 +139,23 @@ fn what_was_known_before_a_change_counts_no_more() {
 }
 
 #[test]
+fn a_jwt_ends_with_its_users_password_or_account_and_outlives_other_changes() {
+    let auth = enabled();
+    let (root, user) = (auth.asker("root".into()), auth.asker("user".into()));
+    let change = pb::AuthUserChangePasswordRequest {
+        name: "root".into(),
+        ..Default::default()
+    };
+    apply(&auth, AuthRequest::AuthUserChangePassword(change)).unwrap();
+    assert_eq!((auth.check_token(&root), auth.check_token(&user)), (Err(Error::AuthOldRevision), Ok(())));
+    assert_eq!(auth.check_token(&auth.asker("root".into())), Ok(()));
+    apply(&auth, AuthRequest::AuthUserDelete(pb::AuthUserDeleteRequest { name: "user".into() })).unwrap();
+    assert_eq!(auth.check_token(&user), Err(Error::AuthOldRevision));
+    add_user(&auth, "user");
+    assert_eq!(auth.check_token(&user), Err(Error::AuthOldRevision));
+}
+
+#[test]
 fn tokens_end_with_the_password_and_the_switch() {
     let auth = enabled();
     let authenticate = || {

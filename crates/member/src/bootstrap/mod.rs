@@ -101,6 +101,8 @@ pub enum Note {
     ForcedNewCluster { kept: usize, changed: usize },
     /// So many keys name a lease that is not there. Go only logs them, too.
     KeysWithoutLease(usize),
+    /// This `.snap` file of 3.5 holds keys of the v2 API.
+    V2Keys(PathBuf),
 }
 
 impl std::fmt::Display for Note {
@@ -119,6 +121,12 @@ impl std::fmt::Display for Note {
             ),
             Note::DatabaseSwapped { index } => write!(f, "Recovering from snapshot backend of raft index {index}"),
             Note::Swept(path) => write!(f, "deleted a leftover file: {}", path.display()),
+            Note::V2Keys(path) => write!(
+                f,
+                "{} holds keys of the v2 API, which this member neither serves nor keeps; if they are needed, stop it \
+                 and export them with etcd 3.5",
+                path.display()
+            ),
             Note::DatabaseMissing => f.write_str("there is no database: rebuilding it by replaying the WAL"),
             Note::PromotedVoter(id) => {
                 write!(f, "member {id} is a voter, but the database recorded it as a learner: corrected")

@@ -31,7 +31,7 @@ pub(super) fn reconcile(
     if database.state.storage_version.is_some_and(newer) {
         return Ok(());
     }
-    let (mut state, index) = match newest(disk, config, snapshot)? {
+    let (mut state, index) = match newest(disk, config, snapshot, notes)? {
         Some(found) => found,
         None => return Ok(()),
     };
@@ -57,7 +57,7 @@ pub(super) fn reconcile(
 }
 
 /// The membership in the newest `.snap` file, and its index: that of nobody at index 0 if the log goes back that far.
-fn newest(disk: &DynDisk, config: &Config, snapshot: &walpb::Snapshot) -> Result<Option<(State, u64)>, OpenError> {
+fn newest(disk: &DynDisk, config: &Config, snapshot: &walpb::Snapshot, notes: &mut Vec<Note>) -> Result<Option<(State, u64)>, OpenError> {
     if snapshot.index.unwrap_or(0) == 0 {
         return Ok(Some((State::default(), 0)));
     }
@@ -69,6 +69,7 @@ fn newest(disk: &DynDisk, config: &Config, snapshot: &walpb::Snapshot) -> Result
     };
     let index = loaded.snapshot.metadata.as_ref().and_then(|metadata| metadata.index).unwrap_or(0);
     let json = loaded.snapshot.data.unwrap_or_default();
+    notes.extend(v2store::has_keys(&json).then(|| Note::V2Keys(loaded.path.clone())));
     let v2 =
         v2store::decode(&json).map_err(|error| OpenError::Refused(format!("{}: {error}", loaded.path.display())))?;
     let members = v2.members.into_iter().map(|member| (member.id, Member::from(member)));

@@ -1,7 +1,7 @@
-//! The leader's comparison of all members' hashes, which raises the CORRUPT alarm.
+//! The leader's comparison of all members' hashes.
 //!
-//! Invariant: members with equal data never raise it, however far they lag or have compacted. A false alarm would stop
-//! all writes.
+//! Invariants: members with equal data never mismatch, however far they lag or have compacted. The CORRUPT alarm stops
+//! all writes, so only a check that the operator has enabled raises it.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -35,6 +35,13 @@ pub enum Kind {
     Compaction { forced: bool },
 }
 
+impl Kind {
+    /// Whether a mismatch raises the CORRUPT alarm, in addition to being logged and counted.
+    pub fn raises_alarm(self) -> bool {
+        self != Kind::Compaction { forced: false }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Hash the local store at its current revision.
@@ -43,7 +50,7 @@ pub enum Step {
     AskPeers(i64),
     /// Wait for a read index.
     ReadIndex,
-    /// The check is over. Raise the alarm for the members of the mismatch.
+    /// The check is over. Report the members of the mismatch; see [`Kind::raises_alarm`].
     Done {
         /// The peers (`Full`) or compactions that were compared; `None` if the check was not due.
         compared: Option<usize>,
@@ -133,7 +140,7 @@ impl CorruptionCheck {
     fn ask(&mut self, member: &Handles) -> Step {
         // With no key left at a revision, etcd's format hashes the compacted revisions too, except in the hash of a
         // compaction to that very revision. Healthy members then differ.
-        let is_ambiguous = |hash: &mut HashKv| hash.compact_revision > 0 && member.store.is_empty_at(hash.revision);
+        let is_ambiguous = |hash: &mut HashKv| hash.compact_revision > 0 && !member.store.had_keys_at(hash.revision);
         while self.hashes.pop_front_if(is_ambiguous).is_some() {}
         self.hashes
             .front()

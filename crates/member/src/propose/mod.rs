@@ -1,6 +1,6 @@
 //! Turns a client's request into a proposal and keeps who waits for its answer.
 //!
-//! Never looks into the client's bytes: they are framed, not encoded again.
+//! A request is framed as it is. [`crate::admission::gate`] has made a client's bytes canonical before.
 
 mod ids;
 mod waiters;

@@ -106,7 +106,9 @@ impl Replicator {
     }
 
     pub(super) fn release_lost_writes(&mut self) {
-        let timeout = (self.every.tick * self.every.election).max(2 * self.backlog.window.latency());
+        // A stall inflates the measured latency, and no caller waits beyond the request timeout.
+        let expected = (2 * self.backlog.window.latency()).min(self.every.tick * self.every.request as u32);
+        let timeout = expected.max(self.every.tick * self.every.election);
         if let Some(admitted_by) = self.now.checked_sub(timeout) {
             self.backlog.window.release_lost(admitted_by);
         }

@@ -173,10 +173,7 @@ impl Replicator {
             Input::FromPeer(message) => self.take_message(*message, effects),
             Input::Propose(proposals) => self.propose(proposals, effects),
             Input::Submit(writes) => self.submit(writes, effects),
-            Input::Cancel(id) => {
-                self.queue.cancel(id);
-                self.attempts.forget(id);
-            }
+            Input::Cancel(id) => self.cancel(id),
             Input::DatabaseStalled => self.database_stalled(),
             Input::LogSynced(ack) => self.synced(ack, effects),
             Input::Applied(index, conf_changes) => self.applied(index, &conf_changes, effects),

@@ -134,7 +134,7 @@ pub enum Input {
     FromPeer(Box<raftpb::Message>),
     /// A peer can be reached for the first time since the start: the wait for an election may be cut short.
     PeerActive,
-    /// This member's stream ended, and a new connection to it was refused or closed at once.
+    /// This member's streams ended in both directions, and a new connection to it was refused or closed at once.
     PeerGone(MemberId),
     /// The time of an [`Effect::WakeAfter`] has passed.
     Wake,

@@ -70,6 +70,16 @@ impl Replicator {
         self.keep(&message.entries);
     }
 
+    /// A proposal whose caller has left is dropped, unless a leader may have it already.
+    pub(super) fn cancel(&mut self, id: ProposalId) {
+        self.queue.cancel(id);
+        self.attempts.forget(id);
+        if let Some(at) = self.early.iter().position(|(_, proposal)| proposal.id == id) {
+            self.early.remove(at);
+            self.backlog.window.release(id);
+        }
+    }
+
     /// Keeps proposals that no leader has seen.
     pub(super) fn keep(&mut self, entries: &[raftpb::Entry]) {
         let kept: u64 = self.early.iter().map(|(_, proposal)| proposal.data.len() as u64).sum();

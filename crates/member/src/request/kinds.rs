@@ -1,12 +1,15 @@
 //! The one table of what an entry may ask for. All that tells a kind of request from others stands in its line, and is derived
 //! from it.
 
+use std::sync::LazyLock;
+
 use api::Error;
+use api::canonical::Layout;
 use api::pb::etcdserverpb as pb;
 use api::pb::membershippb::{ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use api::wire::decode;
 use bytes::Bytes;
-use prost::DecodeError;
+use prost::{DecodeError, Message};
 
 use super::short::{always, never, short_txn};
 use crate::auth::Permit;
@@ -65,6 +68,19 @@ macro_rules! kinds {
                     $(Body::$kind => Place::$kind as usize,)*
                     $(Body::$auth => Place::$auth as usize,)*
                 }
+            }
+
+            /// The bytes that enter the Raft log for a request: `raw` itself if that is its canonical encoding.
+            pub(crate) fn canonical(self, raw: Bytes) -> Result<Bytes, DecodeError> {
+                static LAYOUTS: LazyLock<Vec<Layout>> =
+                    LazyLock::new(|| vec![$(Layout::of::<$message>(),)* $(Layout::of::<$auth_message>(),)*]);
+                if LAYOUTS[self.place()].is_canonical(&raw) {
+                    return Ok(raw);
+                }
+                Ok(Bytes::from(match self {
+                    $(Body::$kind => decode::<$message>(raw)?.encode_to_vec(),)*
+                    $(Body::$auth => decode::<$auth_message>(raw)?.encode_to_vec(),)*
+                }))
             }
 
             #[cfg(test)]

@@ -175,4 +175,6 @@ fn read_header(mut header: Bytes) -> Result<(u64, Asker), DecodeError> {
 }
 
 #[cfg(test)]
+mod canonical_tests;
+#[cfg(test)]
 mod tests;

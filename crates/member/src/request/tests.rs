@@ -99,6 +99,8 @@ fn raw_requests_of_3_5() {
         (set.member_id, set.member_attributes.unwrap().name),
         (0x8633bdd0743213ae, "m0".into())
     );
+    let health = Bytes::from_static(b"\x08\x07\x12\x04QGET\x1a\x00");
+    assert!(matches!(decode(health).unwrap().request, Request::Nothing));
     let delete = b"\x08\x07\x12\x06DELETE\x1a\x02/1";
     assert!(matches!(decode(Bytes::from_static(delete)), Err(DecodeError::UnknownV2 { .. })));
 }

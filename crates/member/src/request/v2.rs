@@ -41,8 +41,8 @@ pub(super) fn decode(raw: Bytes) -> Result<Decoded, DecodeError> {
             Some(member_id) => attributes(member_id, &value)?,
             None => return Err(DecodeError::UnknownV2 { method, path }),
         },
-        // A sweep of the v2 store's own expired keys.
-        ("SYNC", _) => Request::Nothing,
+        // A sweep of the v2 store's own expired keys, and a read: with `--enable-v2`, `/health` proposes one.
+        ("SYNC" | "QGET", _) => Request::Nothing,
         _ => return Err(DecodeError::UnknownV2 { method, path }),
     };
     Ok(Decoded {

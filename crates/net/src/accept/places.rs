@@ -21,6 +21,8 @@ pub struct Places {
 struct Shared {
     state: Mutex<State>,
     freed: Notify,
+    /// Connections stay in `silent` after they have spoken.
+    evicts_any: bool,
 }
 
 #[derive(Default)]
@@ -37,6 +39,16 @@ impl Places {
             shared: Arc::default(),
             most,
         }
+    }
+
+    /// Slots that never keep a new connection waiting: the oldest one is closed for it. For probes, which are short,
+    /// and must get through however many connections a scraper leaks.
+    pub fn evicting(most: u64) -> Places {
+        let shared = Arc::new(Shared {
+            evicts_any: true,
+            ..Shared::default()
+        });
+        Places { shared, most }
     }
 
     /// The same places for a kind of listener that may take `more` than the others: these are kept for it.
@@ -93,11 +105,19 @@ impl Place {
             done = work => done,
             _ = &mut self.sent_away => return None,
         };
-        if self.shared.state.lock().silent.remove(&self.number).is_none() {
+        if !self.shared.evicts_any && self.shared.state.lock().silent.remove(&self.number).is_none() {
             // It has spoken in the last moment: who waits for its place has to send another one away.
             self.shared.freed.notify_waiters();
         }
         Some(done)
+    }
+
+    /// Completes when the connection must close to free a slot of [`Places::evicting`].
+    pub async fn evicted(&mut self) {
+        if !self.shared.evicts_any {
+            return std::future::pending().await;
+        }
+        let _ = (&mut self.sent_away).await;
     }
 }
 
@@ -168,5 +188,17 @@ mod tests {
         assert!(silent.await.is_err());
         assert_eq!(taken(&places), 0);
         assert!(places.shared.state.lock().silent.is_empty());
+    }
+
+    #[tokio::test]
+    async fn an_evicting_pool_closes_its_oldest_connection() {
+        let places = Places::evicting(1);
+        let mut place = places.take().await;
+        place.while_silent(ready(())).await;
+        let oldest = tokio::spawn(async move { place.evicted().await });
+        yield_now().await;
+        assert!(!oldest.is_finished());
+        let _newest = places.take().await;
+        oldest.await.unwrap();
     }
 }

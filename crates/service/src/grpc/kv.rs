@@ -97,10 +97,16 @@ async fn range_from_here(
                 .await
                 .flatten()
                 .map(Encoded::from_pieces)
-                .map_err(to_transport)
+                .map_err(to_retry)
         })
     });
     Ok(first.begins(missing, len, chunks))
+}
+
+/// gRPC clients cannot read a status in the middle of a message. A read has no effect, so the client is told to send it
+/// again, and then gets either the data or the real error, such as "compacted".
+fn to_retry(status: Status) -> http2::Status {
+    to_transport(status.unprocessed())
 }
 
 /// Exports have threads of their own, so that pages never wait for them.
@@ -128,7 +134,7 @@ fn again(
         Box::pin(async move {
             let here = node.clone();
             let made = node.pools().reads.run(client, move || make(&here)).await;
-            made.and_then(|made| made).map_err(to_transport)
+            made.and_then(|made| made).map_err(to_retry)
         })
     })
 }

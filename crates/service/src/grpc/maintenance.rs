@@ -64,7 +64,10 @@ pub async fn alarm(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<En
     let request: pb::AlarmRequest = decode(message.clone())?;
     match AlarmAction::try_from(request.action) {
         Ok(AlarmAction::Get) => drop(node.require_user(&caller).await?),
-        Ok(AlarmAction::Activate | AlarmAction::Deactivate) => node.require_root(&caller).await?,
+        Ok(AlarmAction::Activate | AlarmAction::Deactivate) => {
+            node.catch_up_for_jwt(&caller).await?;
+            node.require_root(&caller).await?;
+        }
         Err(_) => {
             let text = format!("quorate: no alarm action {}", request.action);
             return Err(Status::new(Code::InvalidArgument, text));

@@ -96,6 +96,7 @@ pub async fn update(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> 
 /// Answers a MemberPromote.
 pub async fn promote(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::MemberPromoteRequest = decode(message)?;
+    node.catch_up_for_jwt(&caller).await?;
     node.require_root(&caller).await?;
     let now = Instant::now();
     // The answer has to be there before the caller gives up.

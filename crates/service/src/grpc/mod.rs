@@ -148,18 +148,18 @@ fn dispatch(node: &Arc<Node>, entry: &'static Entry, caller: Caller, message: By
         Method::Put => later(watched, kv::put(own(), caller, message)),
         Method::DeleteRange => later(watched, kv::delete_range(own(), caller, message)),
         Method::Txn => kv::txn(node, watched, caller, message),
-        Method::Compact => later(watched, for_root(own(), caller, kv::compact(own(), message))),
+        Method::Compact => later(watched, change_as_root(own(), caller, kv::compact(own(), message))),
         Method::LeaseGrant => later(watched, lease::grant(own(), caller, message)),
         Method::LeaseRevoke => later(watched, lease::revoke(own(), caller, message)),
         Method::LeaseTimeToLive => later(watched, lease::time_to_live(own(), caller, message)),
         Method::LeaseLeases => later(watched, lease::leases(own(), caller, message)),
         Method::MemberList => later(watched, for_users(own(), caller, membership::list(own(), message))),
-        Method::MemberAdd => later(watched, for_root(own(), caller, membership::add(own(), message))),
+        Method::MemberAdd => later(watched, change_as_root(own(), caller, membership::add(own(), message))),
         Method::MemberPromote => later(watched, membership::promote(own(), caller, message)),
-        Method::MemberRemove => later(watched, for_root(own(), caller, membership::remove(own(), message))),
-        Method::MemberUpdate => later(watched, for_root(own(), caller, membership::update(own(), message))),
-        Method::MoveLeader => later(watched, for_root(own(), caller, maintenance::move_leader(own(), message))),
-        Method::Downgrade => later(watched, for_root(own(), caller, downgrade::downgrade(own(), message))),
+        Method::MemberRemove => later(watched, change_as_root(own(), caller, membership::remove(own(), message))),
+        Method::MemberUpdate => later(watched, change_as_root(own(), caller, membership::update(own(), message))),
+        Method::MoveLeader => later(watched, change_as_root(own(), caller, maintenance::move_leader(own(), message))),
+        Method::Downgrade => later(watched, change_as_root(own(), caller, downgrade::downgrade(own(), message))),
         Method::Status => later(watched, for_users(own(), caller, maintenance::status(own()))),
         Method::Alarm => later(watched, maintenance::alarm(own(), caller, message)),
         Method::Defragment => later(watched, for_root(own(), caller, maintenance::defragment(own()))),
@@ -205,6 +205,16 @@ async fn for_root(
 ) -> Result<Encoded, Status> {
     node.require_root(&caller).await?;
     answer.await
+}
+
+/// As [`for_root`], for a call that needs a quorum anyway.
+async fn change_as_root(
+    node: Arc<Node>,
+    caller: Caller,
+    answer: impl Future<Output = Result<Encoded, Status>>,
+) -> Result<Encoded, Status> {
+    node.catch_up_for_jwt(&caller).await?;
+    for_root(node, caller, answer).await
 }
 
 async fn for_users(

@@ -1,7 +1,7 @@
 //! Watch: a client's stream on one side, the hub's stream on the other.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use api::pb::etcdserverpb::watch_request::RequestUnion;
 use api::pb::etcdserverpb::{ResponseHeader, WatchRequest};
@@ -24,10 +24,6 @@ use crate::node::Node;
 /// While so many answers wait, no further request of the stream is read.
 const MOST_WAITING: usize = 1024;
 
-/// A client that takes nothing for so long reads what it has missed once it goes on: until then its events are not kept
-/// for it.
-const PATIENCE: Duration = Duration::from_secs(5);
-
 /// Events of this average size go to the socket without another copy.
 const SHARED_EVENT_BYTES: usize = 4096;
 
@@ -48,8 +44,6 @@ pub async fn serve(node: Arc<Node>, caller: Caller, mut requests: Requests, answ
         }
         let stuck = outlet.has_more() && !answers.is_ready();
         lagging = (stuck || stream.is_behind()).then(|| lagging.unwrap_or_else(|| node.mark_lagging(&stream, &caller)));
-        let kept_until =
-            stuck.then(|| *outlet.kept_until.get_or_insert_with(|| tokio::time::Instant::now() + PATIENCE));
         tokio::select! {
             biased;
             request = requests.next(), if !half_closed && stream.backlog() < MOST_WAITING => match request {
@@ -82,20 +76,9 @@ pub async fn serve(node: Arc<Node>, caller: Caller, mut requests: Requests, answ
                 outlet.more = true;
             }
             ready = answers.ready(), if stuck => ready.map_err(|_| Error::WatchCanceled)?,
-            () = until(kept_until), if stuck => {
-                outlet.kept_until = None;
-                stream.give_back();
-            }
             () = answers.closed() => return Err(Error::WatchCanceled.into()),
             () = std::future::ready(()), if outlet.has_more() && !stuck => {}
         }
-    }
-}
-
-async fn until(moment: Option<tokio::time::Instant>) {
-    match moment {
-        Some(moment) => tokio::time::sleep_until(moment).await,
-        None => std::future::pending().await,
     }
 }
 
@@ -112,8 +95,6 @@ struct Outlet<'s> {
     /// Taken from it, the next one last, and the header for them.
     taken: Vec<WatchAnswer>,
     header: ResponseHeader,
-    /// Until when events are kept for a client that takes none.
-    kept_until: Option<tokio::time::Instant>,
 }
 
 impl<'s> Outlet<'s> {
@@ -128,7 +109,6 @@ impl<'s> Outlet<'s> {
             more: false,
             taken: Vec::new(),
             header: ResponseHeader::default(),
-            kept_until: None,
         }
     }
 
@@ -136,7 +116,6 @@ impl<'s> Outlet<'s> {
     async fn send(&mut self) -> Result<(), Status> {
         let mut polled = false;
         while (self.more || !self.taken.is_empty()) && self.answers.is_ready() {
-            self.kept_until = None;
             let Some(answer) = self.taken.pop() else {
                 if std::mem::replace(&mut polled, true) && self.stream.is_behind() {
                     break;

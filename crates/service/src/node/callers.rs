@@ -23,7 +23,7 @@ impl Node {
     /// this is one relaxed load.
     ///
     /// # Errors
-    /// `InvalidAuthToken`.
+    /// `InvalidAuthToken`; `AuthOldRevision` for a JWT from before its user's password change or deletion.
     pub async fn identify(&self, caller: &Caller) -> Result<Asker, Status> {
         if !self.auth().is_enabled() {
             return Ok(Asker::default());
@@ -37,11 +37,28 @@ impl Node {
             (Tokens::Jwt(jwt), Ok(token)) => jwt.verify(token, unix_seconds()),
             _ => None,
         };
-        asker.ok_or_else(|| {
+        let Some(asker) = asker else {
             // Not the token itself: the log is read by more people than it was given to.
             log::warn("invalid auth token", &[]);
-            Error::InvalidAuthToken.into()
-        })
+            return Err(Error::InvalidAuthToken.into());
+        };
+        if self.has_jwt(caller) {
+            self.auth().check_token(&asker)?;
+        }
+        Ok(asker)
+    }
+
+    fn has_jwt(&self, caller: &Caller) -> bool {
+        matches!(*self.proofs.tokens, Tokens::Jwt(_)) && self.auth().is_enabled() && caller.token().is_some()
+    }
+
+    /// Precedes the check of a JWT that is to change the cluster, because a lagging member may not know that it is
+    /// outdated. Writes of keys need none: apply compares their token's revision.
+    pub(crate) async fn catch_up_for_jwt(&self, caller: &Caller) -> Result<(), Status> {
+        if self.has_jwt(caller) {
+            Box::pin(self.read_index()).await?;
+        }
+        Ok(())
     }
 
     /// A name for accounting, not for authorization: the token's user, else the certificate's common name, else empty.

@@ -160,8 +160,11 @@ impl Node {
     ///
     /// # Errors
     /// The membership's refusal, or a time-out.
-    pub async fn update_member(&self, member: Member) -> Result<Vec<Member>, Status> {
+    pub async fn update_member(&self, mut member: Member) -> Result<Vec<Member>, Status> {
         self.check_free(&member).await?;
+        // etcd before 3.5.37 and 3.6.18 takes this flag from the entry, and would count a learner as a voter.
+        self.read_index().await?;
+        member.is_learner = self.cluster().member(member.id()).is_some_and(|known| known.is_learner);
         self.change_members(MemberChange::Update(member)).await
     }
 

@@ -81,6 +81,9 @@ impl Node {
         let gate = self.limits.write_gate();
         gate.check_backlog(body, &self.state, || self.is_database_behind())
             .inspect_err(|_| self.metrics.server_proposals_failed_total.inc())?;
+        if !matches!(body, Body::Put | Body::DeleteRange | Body::Txn) {
+            self.catch_up_for_jwt(caller).await?;
+        }
         let asker = self.identify(caller).await?;
         let id = self.ids().next();
         let origin = caller.origin(&asker.username);

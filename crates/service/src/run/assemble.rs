@@ -150,7 +150,7 @@ fn tell_start(id: MemberId, cluster: &Cluster) {
 fn tell(notes: &[Note]) {
     for note in notes {
         log::info(&note.to_string(), &[]);
-        if let Note::ForcedNewCluster { .. } = note {
+        if let Note::ForcedNewCluster { .. } | Note::V2Keys(_) = note {
             log::warn(
                 "this member is now a cluster of its own: restart it without --force-new-cluster from now on. Never \
                  start the other members with their old data directories; move those aside. Then, one member at a \

@@ -66,6 +66,7 @@ impl Doors {
 
     /// Metrics and health, and nothing else.
     pub fn serve_metrics(&self, listeners: Listeners) {
+        let places = Places::evicting(host::FILES_FOR_METRICS);
         for (url, listener) in listeners {
             log::info("serving metrics", &[field("address", url.to_string())]);
             let door = Door {
@@ -75,7 +76,7 @@ impl Doors {
                 config: self.without_grpc.clone(),
                 ..self.usual.clone()
             };
-            tokio::spawn(self.workers.clone().listen(listener, door, self.places.clone()));
+            tokio::spawn(self.workers.clone().listen(listener, door, places.clone()));
         }
     }
 

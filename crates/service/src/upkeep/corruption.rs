@@ -137,8 +137,11 @@ async fn run_check(node: &Arc<Node>, check: &mut CorruptionCheck, kind: Kind) ->
             Kind::Full => log::warn(reason, &[field("member-id", ids), revision]),
             _ => log::error(reason, &[revision, field("leader-hash", hash.hash), field("member-ids", ids)]),
         }
-        for id in members {
-            raise(node, id).await;
+        node.metrics().hash_mismatches_total.inc();
+        if kind.raises_alarm() {
+            for id in members {
+                raise(node, id).await;
+            }
         }
     }
     match (compared, kind) {

@@ -7,8 +7,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use member::limits::SETTLED_INTERVAL;
-
 use crate::node::Node;
 
 /// Between two looks at what is held.
@@ -18,7 +16,7 @@ const PAUSE: u32 = 5;
 /// Looks after which memory that goes on growing is walked through all the same.
 const LONGEST_PAUSE: u32 = 30;
 /// Looks without a disk snapshot after which a burst of writes is over, or the WAL's replay at startup.
-const SETTLED: u64 = 2 * SETTLED_INTERVAL.as_secs() / INTERVAL.as_secs() + 3;
+const SETTLED: u64 = 33;
 /// About what an open watch stream, a watcher and a key take.
 const STREAM_BYTES: usize = 16 << 10;
 const WATCHER_BYTES: usize = 256;

@@ -141,15 +141,14 @@ impl Watcher {
         self.at = None;
     }
 
-    /// Asks how far it is, or makes the member forget what waits for it, as it does with those who do not read.
+    /// Asks how far it is, or has the member say so.
     pub fn disturb(&self, chance: &mut Chance) {
         let Some(stream) = &self.stream else { return };
         match chance.below(3) {
             0 => stream.handle(WatchRequest {
                 request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})),
             }),
-            1 => stream.notify_progress(),
-            _ => stream.give_back(),
+            _ => stream.notify_progress(),
         }
     }
 

@@ -217,6 +217,7 @@ list! {
     certificate_expiry_time_seconds: gauge(&["flag"]) = "quorate_certificate_expiry_time_seconds", "The Unix time at which the certificate file of a flag expires: the first certificate of a chain to do so, or the last of a CA bundle.";
     election_duration_seconds: histogram(&["cause"], &FROM_1MS) = "quorate_election_duration_seconds", "The time from the cause of an election until this member knew the new leader.";
     elections_total: counter(&["cause"]) = "quorate_elections_total", "The total number of elections whose winner this member learned of.";
+    hash_mismatches_total: counter = "quorate_hash_mismatches_total", "The total number of corruption checks in which this member, as the leader, found that members hold different data.";
     log_dropped_lines_total: counter = "quorate_log_dropped_lines_total", "The total number of log lines lost because an output was blocked or failed.";
     prefix_quota_exceeded_total: counter(&["action", "prefix"]) = "quorate_prefix_quota_exceeded_total", "The total number of writes beyond a prefix quota: rejected, or accepted because the quota only warns.";
     prefix_quota_limit_bytes: gauge(&["prefix"]) = "quorate_prefix_quota_limit_bytes", "A prefix quota's limit on the size of live keys plus values.";

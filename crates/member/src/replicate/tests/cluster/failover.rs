@@ -307,3 +307,29 @@ fn requests_that_skip_admission_leave_nothing_in_the_window() {
     assert_eq!(machines.ids(1), [7, 8]);
     assert!(machines.list.iter().all(|machine| machine.backlog.window.writes() == 0));
 }
+
+#[test]
+fn a_cancelled_request_that_waits_for_a_leader_is_never_proposed() {
+    let mut machines = Machines::new(3);
+    machines.step(0, request(1, Body::LeaseRevoke));
+    machines.step(0, request(2, Body::Compaction));
+    machines.step(0, Input::Cancel(ProposalId(1)));
+    machines.elect();
+    machines.tick();
+    let ids = machines.applied[0].iter().map(|data| crate::request::decode(data.clone()).unwrap().id);
+    assert_eq!(ids.collect::<Vec<_>>(), [2]);
+}
+
+#[test]
+fn a_stall_does_not_keep_lost_writes_in_the_window() {
+    let mut machines = cluster(3, |_| ());
+    let follower = &mut machines.list[0];
+    let stall = Duration::from_secs(600);
+    follower.backlog.window.admit(ProposalId(1), 100, Duration::ZERO);
+    follower.backlog.window.applied([(ProposalId(1), 100)].into_iter(), stall);
+    assert!(follower.backlog.window.latency() > Duration::from_secs(10));
+    follower.backlog.window.admit(ProposalId(2), 100, stall);
+    follower.set_time(stall + Duration::from_secs(8));
+    follower.release_lost_writes();
+    assert_eq!(follower.backlog.window.writes(), 0);
+}
