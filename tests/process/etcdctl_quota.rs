@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::begin;
 use super::diagnose::{json, run};
-use super::harness::Plan;
+use super::harness::{Member, Plan};
 
 pub fn check() {
     let folder = tempfile::tempdir().unwrap();
@@ -63,6 +63,52 @@ pub fn check() {
     }
     assert_eq!(text("get /quorate/ --prefix").1, "");
 
+    the_quota_key_stops_no_import_and_no_mirror(folder.path(), &member);
+
     text("put /quorate/quotas {\"version\":2}");
     assert!(text("quota set /a/ --keys=1").1.contains("format version 2 is not supported"));
+}
+
+fn the_quota_key_stops_no_import_and_no_mirror(folder: &std::path::Path, source: &Member) {
+    let text = |member: &Member, line: &str| run(member, &line.split(' ').collect::<Vec<_>>());
+    let file = folder.join("snapshot").display().to_string();
+    for line in [
+        "put /z/1 a",
+        "put /z/2 b",
+        "quota set /z/ --keys=1",
+        &format!("snapshot save {file}"),
+    ] {
+        assert_eq!(text(source, line).0, Some(0), "{line}");
+    }
+    let other = tempfile::tempdir().unwrap();
+    let standby = Plan::new(other.path()).start();
+    let is_copied = || text(&standby, "get --prefix /").1 == text(source, "get --prefix /").1;
+    assert_eq!(text(&standby, &format!("snapshot import {file} --prefix=/")).0, Some(0));
+    assert!(is_copied());
+    // A quota that the cluster already has does apply, but only to its own prefix.
+    text(&standby, "del /a /b");
+    text(&standby, "del --prefix /z/");
+    let (status, output) = text(&standby, &format!("snapshot import {file} --prefix=/"));
+    assert!(status == Some(1) && output.contains("skip (refused) /z/2"), "{output}");
+
+    let mut mirror = begin(source, &["make-mirror", &standby.endpoint]);
+    until("the mirror passes the quotas that it would copy", is_copied);
+    text(&standby, "quota set /own/ --keys=1");
+    text(source, "quota set /z/ --keys=9");
+    text(source, "put /last x");
+    until("the mirror goes on", || !text(&standby, "get /last").1.is_empty());
+    mirror.kill().unwrap();
+    assert!(
+        String::from_utf8(mirror.wait_with_output().unwrap().stderr)
+            .unwrap()
+            .contains("quotas of its own")
+    );
+    assert!(text(&standby, "quota list").1.contains("/own/"));
+}
+
+fn until(what: &str, is_so: impl Fn() -> bool) {
+    let begun = std::time::Instant::now();
+    while !is_so() {
+        assert!(begun.elapsed().as_secs() < 60, "{what}");
+    }
 }

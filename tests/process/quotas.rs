@@ -72,7 +72,9 @@ async fn every_way_in_is_limited_and_deletes_make_room() {
     send(&client, "", DELETE, &delete("/a/1", "")).await.unwrap();
     send(&client, "", PUT, &put("/a/2", "")).await.unwrap();
 
-    send(&client, "", PUT, &put(KEY, "{")).await.unwrap();
+    let invalid = send(&client, "", PUT, &settings(json!([{"prefix": "/a/", "bytes": "100MB"}]))).await;
+    assert_eq!(invalid.unwrap_err().code, Code::INVALID_ARGUMENT);
+    send(&client, "", PUT, &put(KEY, r#"{"version":2}"#)).await.unwrap();
     send(&client, "", PUT, &put("/a/3", "")).await.unwrap();
     logged(&member, "the prefix quotas are unreadable", 1).await;
     assert_eq!(metric(&member.endpoint, "quorate_prefix_quotas_unreadable"), Some(1));

@@ -267,6 +267,20 @@ fn limits(context: &Context) -> Result<Limits, Exit> {
     })
 }
 
+/// Whether a prefix covers the keys by which API servers announce themselves, under the default `--etcd-prefix` or
+/// under this one.
+async fn covers_api_servers(client: &Client, prefix: &[u8]) -> bool {
+    const DEFAULT: &[u8] = b"/registry/masterleases/";
+    let key = [prefix.strip_suffix(b"/").unwrap_or(prefix), b"/masterleases/"].concat();
+    let request = pb::RangeRequest {
+        range_end: crate::kv::prefix_end(&key),
+        key: key.into(),
+        count_only: true,
+        ..Default::default()
+    };
+    DEFAULT.starts_with(prefix) || client.range(&request).await.is_ok_and(|found| found.count > 0)
+}
+
 async fn set(mut context: Context) -> Result<(), Exit> {
     let prefix = context.arguments[0].as_bytes().to_vec();
     let limits = limits(&context)?;
@@ -282,6 +296,12 @@ async fn set(mut context: Context) -> Result<(), Exit> {
         }
         _ if row.keys == Some(0) => print::complain("Note: no key has this prefix yet\n"),
         _ => {}
+    }
+    if !limits.warn && covers_api_servers(&session.quick(), &prefix).await {
+        print::complain(
+            "Warning: the prefix covers the Kubernetes API servers' own keys under masterleases/. Once it is full, an \
+             API server that restarts drops out of the kubernetes Service. Set quotas on single resources instead\n",
+        );
     }
     if session.printer().format != Format::Simple {
         print_rows(session.printer(), &[row]);

@@ -85,6 +85,7 @@ impl Namespace {
         use request_op::Request;
         let (key, range_end) = match operation {
             Request::RequestRange(request) => (&mut request.key, Some(&mut request.range_end)),
+            Request::RequestPut(request) if request.key == quotas::KEY => return Err(NamespaceError::Quotas),
             Request::RequestPut(request) => (&mut request.key, None),
             Request::RequestDeleteRange(request) => (&mut request.key, Some(&mut request.range_end)),
             Request::RequestTxn(txn) => return txn.enter_mut(|txn| self.txn(txn)),
@@ -187,6 +188,10 @@ pub fn operation(method: Method, message: &Bytes) -> Result<Option<request_op::R
 pub enum NamespaceError {
     #[error("{}", Error::EmptyKey.message())]
     EmptyKey,
+    #[error(
+        "prefix quotas would have no effect under this proxy's --namespace; set them at a member, with full prefixes"
+    )]
+    Quotas,
     #[error("grpc: error unmarshalling request: {0}")]
     Decode(#[from] DecodeError),
 }
@@ -232,5 +237,15 @@ mod tests {
         assert_eq!(namespace.request(Method::Txn, &encoded("k")).unwrap(), encoded("pk"));
         let refused = namespace.request(Method::Txn, &encoded("")).unwrap_err();
         assert_eq!(refused.to_string(), "etcdserver: key is not provided");
+    }
+
+    #[test]
+    fn quotas_cannot_be_set_under_a_prefix() {
+        let put = PutRequest {
+            key: quotas::KEY.into(),
+            ..PutRequest::default()
+        };
+        let result = Namespace::new("a/").unwrap().request(Method::Put, &put.encode_to_vec().into());
+        assert!(matches!(result, Err(NamespaceError::Quotas)));
     }
 }

@@ -136,6 +136,7 @@ pub fn malformed(error: DecodeError) -> Status {
 pub fn refused(error: NamespaceError) -> Status {
     match error {
         NamespaceError::EmptyKey => transport(api::Error::EmptyKey.into()),
+        NamespaceError::Quotas => transport(api::Status::new(api::Code::FailedPrecondition, error.to_string())),
         NamespaceError::Decode(error) => malformed(error),
     }
 }

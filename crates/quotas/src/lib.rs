@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 
 /// The settings key. It counts against no quota.
 pub const KEY: &str = "/quorate/quotas";
+/// The start of the error for a write beyond a quota.
+pub const REJECTED: &str = "etcdserver: prefix quota exceeded";
 pub const MAX_QUOTAS: usize = 10_000;
 pub const MAX_PREFIX_BYTES: usize = 1024;
 const VERSION: u64 = 1;
@@ -52,6 +54,11 @@ struct StoredQuota {
     keys: Option<u64>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     warn: bool,
+}
+
+/// Whether a value is settings of a format that only a later release reads.
+pub fn is_later_version(value: &[u8]) -> bool {
+    serde_json::from_slice(value).is_ok_and(|Versioned { version }| version > VERSION)
 }
 
 impl Limits {

@@ -131,6 +131,10 @@ pub const SNAPSHOT: Command<Run> = Command {
 Existing keys are kept unless --overwrite is given. Imported keys get new revisions. A key whose lease has expired is \
 skipped.",
             flags: &[
+                switch(
+                    "controllers-stopped",
+                    "confirm that Kubernetes' controllers and operators are stopped",
+                ),
                 switch("dry-run", "print what would be written, and write nothing"),
                 text(
                     "kubernetes-namespace",

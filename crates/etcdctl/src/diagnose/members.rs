@@ -241,7 +241,11 @@ impl Members {
             is_learner: member.is_learner,
         };
         Ok(MemberList {
-            cluster_id: ClusterId(list.header.unwrap_or_default().cluster_id).to_string(),
+            // A gRPC proxy lists proxies, without a header.
+            cluster_id: list
+                .header
+                .map(|header| ClusterId(header.cluster_id).to_string())
+                .unwrap_or_default(),
             members: list.members.into_iter().map(info).collect(),
         })
     }

@@ -147,9 +147,16 @@ fn a_jwt_ends_with_its_users_password_or_account_and_outlives_other_changes() {
         ..Default::default()
     };
     apply(&auth, AuthRequest::AuthUserChangePassword(change)).unwrap();
-    assert_eq!((auth.check_token(&root), auth.check_token(&user)), (Err(Error::AuthOldRevision), Ok(())));
+    assert_eq!(
+        (auth.check_token(&root), auth.check_token(&user)),
+        (Err(Error::AuthOldRevision), Ok(()))
+    );
     assert_eq!(auth.check_token(&auth.asker("root".into())), Ok(()));
-    apply(&auth, AuthRequest::AuthUserDelete(pb::AuthUserDeleteRequest { name: "user".into() })).unwrap();
+    apply(
+        &auth,
+        AuthRequest::AuthUserDelete(pb::AuthUserDeleteRequest { name: "user".into() }),
+    )
+    .unwrap();
     assert_eq!(auth.check_token(&user), Err(Error::AuthOldRevision));
     add_user(&auth, "user");
     assert_eq!(auth.check_token(&user), Err(Error::AuthOldRevision));

@@ -57,7 +57,12 @@ pub(super) fn reconcile(
 }
 
 /// The membership in the newest `.snap` file, and its index: that of nobody at index 0 if the log goes back that far.
-fn newest(disk: &DynDisk, config: &Config, snapshot: &walpb::Snapshot, notes: &mut Vec<Note>) -> Result<Option<(State, u64)>, OpenError> {
+fn newest(
+    disk: &DynDisk,
+    config: &Config,
+    snapshot: &walpb::Snapshot,
+    notes: &mut Vec<Note>,
+) -> Result<Option<(State, u64)>, OpenError> {
     if snapshot.index.unwrap_or(0) == 0 {
         return Ok(Some((State::default(), 0)));
     }

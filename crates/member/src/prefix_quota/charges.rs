@@ -1,12 +1,13 @@
 //! What a request adds to each quota.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering::Relaxed;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use api::pb::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use api::{Code, Status};
 use mvcc::index::KeyRange;
 use mvcc::{MvccError, Store};
-use quotas::KEY;
+use quotas::{KEY, Settings};
 use smallvec::SmallVec;
 
 use super::{Resource, Table, share};
@@ -17,6 +18,8 @@ use crate::request::{Operation, Request};
 pub(super) struct Charge {
     keys: i64,
     bytes: i64,
+    /// Identifies the keys that grow. Only exact charges have it.
+    pub key_hash: u64,
 }
 
 impl Charge {
@@ -37,6 +40,7 @@ impl Charge {
         Charge {
             keys: i64::from(previous.is_none()),
             bytes: (put.key.len() + put.value.len()) as i64 - previous.map_or(0, i64::from),
+            key_hash: 0,
         }
     }
 }
@@ -54,6 +58,7 @@ impl Charges {
             });
             let (_, sum) = &mut self.0[at];
             (sum.keys, sum.bytes) = (sum.keys + charge.keys, sum.bytes + charge.bytes);
+            sum.key_hash ^= charge.key_hash;
         }
     }
 
@@ -67,12 +72,14 @@ impl Charges {
             let new_key = Charge {
                 keys: 1,
                 bytes: (put.key.len() + put.value.len()) as i64,
+                key_hash: 0,
             };
             if quotas.clone().all(|quota| is_far_from_limits(table, quota, new_key, members)) {
                 return charges.add(quotas, new_key);
             }
-            let Charge { keys, bytes } = Charge::of_put(put, store.size(&put.key));
-            charges.add(quotas, Charge { keys, bytes: bytes.max(0) });
+            let mut charge = Charge::of_put(put, store.size(&put.key));
+            charge.bytes = charge.bytes.max(0);
+            charges.add(quotas, charge);
         });
         charges
     }
@@ -88,7 +95,11 @@ impl Charges {
         for operation in operations {
             match operation {
                 Operation::Put(put) => {
-                    charges.add(table.meters.covering(&put.key), Charge::of_put(put, store.size(&put.key)));
+                    let mut charge = Charge::of_put(put, store.size(&put.key));
+                    if charge.bytes > 0 {
+                        charge.key_hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&put.key);
+                    }
+                    charges.add(table.meters.covering(&put.key), charge);
                 }
                 Operation::Delete(delete) => deletes.push(delete),
                 Operation::Range(_) => {}
@@ -107,7 +118,14 @@ impl Charges {
             store.sizes(KeyRange::of(&delete.key, &delete.range_end), &mut |key, size| {
                 if deletes.len() == 1 || seen.insert(key.to_vec()) {
                     let bytes = -i64::from(size);
-                    self.add(table.meters.covering(key), Charge { keys: -1, bytes });
+                    self.add(
+                        table.meters.covering(key),
+                        Charge {
+                            keys: -1,
+                            bytes,
+                            key_hash: 0,
+                        },
+                    );
                 }
             });
         }
@@ -117,12 +135,14 @@ impl Charges {
 /// Whether this member's reservations stay within half of its share, so that overestimates leave room for real writes.
 fn is_far_from_limits(table: &Table, quota: usize, charge: Charge, members: u64) -> bool {
     let account = &table.accounts[quota];
-    [Resource::Bytes, Resource::Keys].into_iter().all(|resource| {
-        account.limit(resource).is_none_or(|limit| {
-            let in_flight = account.reserved[resource as usize].load(Relaxed) + charge.of(resource);
-            2 * in_flight <= share(resource, limit, limit.saturating_sub(table.used(quota, resource)), members)
+    let flight = account.flight.lock();
+    !flight.has_waiters()
+        && [Resource::Bytes, Resource::Keys].into_iter().all(|resource| {
+            account.limit(resource).is_none_or(|limit| {
+                let in_flight = flight.reserved(resource) + charge.of(resource);
+                2 * in_flight <= share(resource, limit, limit.saturating_sub(table.used(quota, resource)), members)
+            })
         })
-    })
 }
 
 /// Whether any branch of a request puts the settings key, or deletes it if it `exists`.
@@ -138,4 +158,23 @@ pub fn reaches_settings(request: &Request, exists: impl Fn() -> bool) -> bool {
         };
     });
     reaches
+}
+
+/// Rejects settings that would turn off all quotas by mistake. Those of a later format pass, because a newer member may
+/// read them.
+///
+/// # Errors
+/// A branch of the request puts an invalid value in the settings key.
+pub fn check_settings(request: &Request) -> Result<(), Status> {
+    let mut problem = None;
+    request.each_operation(&mut |operation| match operation {
+        Operation::Put(put) if put.key == KEY && !put.ignore_value && !quotas::is_later_version(&put.value) => {
+            problem = problem.take().or(Settings::parse(&put.value).err());
+        }
+        _ => {}
+    });
+    problem.map_or(Ok(()), |problem| {
+        let text = format!("etcdserver: invalid prefix quotas in {KEY}: {}", problem.escape_debug());
+        Err(Status::new(Code::InvalidArgument, text))
+    })
 }

@@ -6,32 +6,34 @@
 //! - A write is rejected only if it exceeds a limit in a state that a read index has confirmed. Estimates and writes in
 //!   flight can only delay it.
 //! - A write that adds no key and no byte to a prefix is never rejected by that prefix's quota.
-//! - A member has one write in flight, or at most its [`share`]. Its reservations end only after it has applied those
-//!   writes and all before them, so the overshoot is at most the sum of the shares, even if members lag.
+//! - A member has its [`share`] in flight, and little more (see `flight`). Its reservations end only after it has applied
+//!   those writes and all before them, so the overshoot is at most their sum, even if members lag.
 
 mod charges;
+mod flight;
 mod table;
 #[cfg(test)]
 mod tests;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{AcqRel, Release};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering::{Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use api::{Code, Status};
 use mvcc::MvccError;
 use parking_lot::{Mutex, RwLock};
+use quotas::REJECTED;
 use smallvec::SmallVec;
 
 use crate::handles::Handles;
 use crate::request::Request;
-pub use charges::reaches_settings;
 use charges::{Charge, Charges};
+pub use charges::{check_settings, reaches_settings};
+use flight::Demand;
+pub use flight::Ticket;
 pub use table::{Table, Usage};
-
-const REJECTED: &str = "etcdserver: prefix quota exceeded";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resource {
@@ -54,7 +56,7 @@ pub struct Excess {
 pub enum Verdict {
     /// Submit the write, and keep the reservation until it has a result. The list is of quotas that only warn.
     Admit(Reservation, Vec<Excess>),
-    /// Writes in flight may need the room. Check again soon.
+    /// Writes in flight may need the room. Check again with a [`Ticket`], and then whenever that is woken.
     Wait,
     /// Wait for a read index, then check with [`View::Confirmed`].
     Confirm,
@@ -83,8 +85,7 @@ impl Drop for Reservation {
     fn drop(&mut self) {
         let Some(table) = &self.table else { return };
         for (quota, amounts) in &self.amounts {
-            let reserved = table.accounts[*quota].reserved.iter().zip(amounts);
-            reserved.for_each(|(reserved, amount)| _ = reserved.fetch_sub(*amount, Release));
+            table.accounts[*quota].flight.lock().release(*amounts);
         }
     }
 }
@@ -100,6 +101,7 @@ struct Inner {
     /// Spares clusters without quotas the lock.
     has_quotas: AtomicBool,
     table: RwLock<Arc<Table>>,
+    tickets: AtomicU64,
     has_abandoned: AtomicBool,
     abandoned: Mutex<VecDeque<(Duration, Reservation)>>,
 }
@@ -140,6 +142,12 @@ impl PrefixQuotas {
         self.inner.has_abandoned.store(!abandoned.is_empty(), Release);
     }
 
+    /// `wake` runs under a lock when the write may be next. The end of an abandoned reservation wakes nobody, so a
+    /// waiting write also checks again at intervals.
+    pub fn ticket(&self, wake: impl Fn() + Send + Sync + 'static) -> Ticket {
+        Ticket::new(self.inner.tickets.fetch_add(1, Relaxed), Arc::new(wake))
+    }
+
     /// # Errors
     /// The store cannot be read.
     pub fn check(
@@ -149,6 +157,21 @@ impl PrefixQuotas {
         view: View,
         now: impl FnOnce() -> Duration,
     ) -> Result<Verdict, MvccError> {
+        self.check_in_turn(member, request, view, None, now)
+    }
+
+    /// As [`PrefixQuotas::check`]. With a ticket, a write that has to wait keeps its place before later ones.
+    ///
+    /// # Errors
+    /// The store cannot be read.
+    pub fn check_in_turn(
+        &self,
+        member: &Handles,
+        request: &Request,
+        view: View,
+        mut ticket: Option<&mut Ticket>,
+        now: impl FnOnce() -> Duration,
+    ) -> Result<Verdict, MvccError> {
         if self.inner.has_abandoned.load(Ordering::Acquire) {
             self.release_abandoned(now());
         }
@@ -156,7 +179,11 @@ impl PrefixQuotas {
             return Ok(Verdict::Admit(Reservation::default(), Vec::new()));
         }
         let members = member.cluster.read(|state| state.members.len()).max(1) as u64;
-        decide(&self.table(), &member.store, members, request, view)
+        let verdict = decide(&self.table(), &member.store, members, request, view, ticket.as_deref_mut())?;
+        if let Some(ticket) = ticket.filter(|_| !matches!(verdict, Verdict::Wait)) {
+            ticket.leave();
+        }
+        Ok(verdict)
     }
 }
 
@@ -166,25 +193,47 @@ fn decide(
     members: u64,
     request: &Request,
     view: View,
+    mut ticket: Option<&mut Ticket>,
 ) -> Result<Verdict, MvccError> {
     let charges = match view {
         View::Local => Charges::estimate(table, store, members, request),
         View::Confirmed => Charges::exact(table, store, request)?,
     };
-    let (mut reservation, mut warnings, mut must_wait) = (Reservation::default(), Vec::new(), false);
+    let (mut warnings, mut must_wait) = (Vec::new(), false);
+    // All stay locked until the verdict, so that a write that has to wait reserves nothing. Their order is fixed.
+    let mut flights = SmallVec::<[_; 2]>::new();
     for (quota, charge) in charges.0 {
-        match reserve(table, quota, charge, members, &mut reservation) {
-            Ok(has_share) => must_wait |= !has_share,
-            Err(excess) if table.accounts[quota].limits.warn => warnings.push(excess),
-            Err(_) if view == View::Local => return Ok(Verdict::Confirm),
-            Err(excess) => return Ok(Verdict::Reject(excess)),
+        let account = &table.accounts[quota];
+        // Before the usage is read: a write that has released its reservation is then part of the usage.
+        let flight = (!account.limits.warn).then(|| account.flight.lock());
+        match (demands(table, quota, charge, members, view), flight) {
+            (Ok(demands), Some(mut flight)) if demands.iter().any(|demand| demand.requested > 0) => {
+                let amounts = demands.map(|demand| demand.requested);
+                if !flight.admits(demands, members, ticket.as_deref()) {
+                    must_wait = true;
+                    ticket.iter_mut().for_each(|ticket| flight.enqueue(amounts, ticket, (table, quota)));
+                }
+                flights.push((quota, charge, amounts, flight));
+            }
+            (Ok(_), _) => {}
+            (Err(excess), None) => warnings.push(excess),
+            (Err(_), _) if view == View::Local => return Ok(Verdict::Confirm),
+            (Err(excess), _) => return Ok(Verdict::Reject(excess)),
         }
     }
-    Ok(if must_wait {
-        Verdict::Wait
-    } else {
-        Verdict::Admit(reservation, warnings)
-    })
+    if must_wait {
+        return Ok(Verdict::Wait);
+    }
+    let mut reservation = Reservation::default();
+    for (quota, charge, amounts, mut flight) in flights {
+        flight.reserve(amounts);
+        if view == View::Confirmed {
+            table.accounts[quota].note_growth(charge, table.used(quota, Resource::Bytes));
+        }
+        reservation.table.get_or_insert_with(|| table.clone());
+        reservation.amounts.push((quota, amounts));
+    }
+    Ok(Verdict::Admit(reservation, warnings))
 }
 
 /// How much a member may have in flight. Others can fill the room meanwhile, so all shares together are also capped at 4%
@@ -198,33 +247,20 @@ fn share(resource: Resource, limit: u64, room: u64, members: u64) -> u64 {
     (room / members).min(floor.max(limit / 25 / members))
 }
 
-/// Returns whether this member's writes in flight, with this one, stay within its share of the room.
-fn reserve(
-    table: &Arc<Table>,
-    quota: usize,
-    charge: Charge,
-    members: u64,
-    into: &mut Reservation,
-) -> Result<bool, Excess> {
+/// What a write needs of each limit of a quota, if it fits.
+fn demands(table: &Table, quota: usize, charge: Charge, members: u64, view: View) -> Result<[Demand; 2], Excess> {
     let account = &table.accounts[quota];
-    let (mut taken, mut result) = ([0; 2], Ok(true));
+    let mut demands = [Demand::default(); 2];
     for resource in [Resource::Keys, Resource::Bytes] {
         let requested = charge.of(resource);
-        let Some(limit) = account.limit(resource).filter(|_| requested > 0 && result.is_ok()) else {
+        let Some(limit) = account.limit(resource).filter(|_| requested > 0) else {
             continue;
         };
-        // Before the usage is read: a write that has released its reservation is then part of the usage.
-        let others = if account.limits.warn {
-            0
-        } else {
-            taken[resource as usize] = requested;
-            account.reserved[resource as usize].fetch_add(requested, AcqRel)
-        };
         let used = table.used(quota, resource);
-        let ceiling = account.ceiling(resource, charge, used);
+        let ceiling = account.ceiling(resource, charge, used, view);
         let room = ceiling.saturating_sub(used);
         if requested > room {
-            result = Err(Excess {
+            return Err(Excess {
                 prefix: table.meters.prefix(quota).to_vec(),
                 resource,
                 limit,
@@ -232,15 +268,11 @@ fn reserve(
                 used,
                 requested,
             });
-        } else if others > 0 && others + requested > share(resource, limit, room, members) {
-            result = Ok(false);
         }
+        let share = share(resource, limit, room, members);
+        demands[resource as usize] = Demand { requested, room, share };
     }
-    if taken != [0; 2] {
-        into.table.get_or_insert_with(|| table.clone());
-        into.amounts.push((quota, taken));
-    }
-    result
+    Ok(demands)
 }
 
 impl Excess {

@@ -1,17 +1,28 @@
 //! The quotas of one revision of the settings key, with their usage.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use api::pb::etcdserverpb::RangeRequest;
 use mvcc::usage::Meters;
+use parking_lot::Mutex;
 use quotas::{KEY, Limits, Settings};
 
-use super::Resource;
 use super::charges::Charge;
+use super::flight::Flight;
+use super::{Resource, View};
 
 /// Marking a Kubernetes object for deletion adds less than this.
 const SMALL_GROWTH_BYTES: u64 = 256;
+/// How much one key may take of the last headroom, so that a client that keeps appending leaves it to the other keys.
+const ALLOWANCE_BYTES: u64 = 2 * SMALL_GROWTH_BYTES;
+/// The growth of further keys is not remembered.
+const MAX_ALLOWANCES: usize = 1 << 16;
+
+fn with_update_headroom(bytes: u64) -> u64 {
+    bytes.saturating_add(bytes / 10)
+}
 
 fn with_all_headroom(bytes: u64) -> u64 {
     bytes.saturating_add(bytes / 5)
@@ -21,8 +32,10 @@ fn with_all_headroom(bytes: u64) -> u64 {
 #[repr(align(64))]
 pub(super) struct Account {
     pub limits: Limits,
-    /// By this member's writes in flight, per [`Resource`]. New settings begin at 0.
-    pub reserved: [AtomicU64; 2],
+    /// New settings begin with none.
+    pub flight: Mutex<Flight>,
+    /// The growth that this member has admitted in the last headroom, by [`Charge::key_hash`].
+    allowances: Mutex<BTreeMap<u64, u64>>,
     /// The lowest usage since the quota was loaded. A quota is often set on a prefix that is already beyond it, and the
     /// objects there still need headroom.
     lowest_bytes: AtomicU64,
@@ -37,21 +50,42 @@ impl Account {
     }
 
     /// The usage up to which a write of this kind is accepted.
-    pub fn ceiling(&self, resource: Resource, charge: Charge, used: u64) -> u64 {
+    pub fn ceiling(&self, resource: Resource, charge: Charge, used: u64, view: View) -> u64 {
         let limit = self.limit(resource).unwrap_or(u64::MAX);
         if resource == Resource::Keys {
             return limit;
         }
+        let (base, requested) = (self.base(limit, used), charge.of(Resource::Bytes));
+        // Only an exact charge counts against an allowance.
+        let has_allowance = || {
+            let spent = || self.allowances.lock().get(&charge.key_hash).copied().unwrap_or(0);
+            self.limits.warn || view == View::Confirmed && spent() + requested <= ALLOWANCE_BYTES
+        };
+        match requested {
+            _ if charge.of(Resource::Keys) > 0 => limit,
+            // Objects can still be deleted after growing updates have used up their headroom.
+            ..=SMALL_GROWTH_BYTES if has_allowance() => with_all_headroom(base),
+            _ => with_update_headroom(base),
+        }
+    }
+
+    /// What the headroom is a share of.
+    fn base(&self, limit: u64, used: u64) -> u64 {
         let lowest = self.lowest_bytes.load(Relaxed);
         if lowest > limit && used < lowest {
             self.lowest_bytes.fetch_min(used, Relaxed);
         }
-        let base = limit.max(lowest.min(used));
-        match charge.of(Resource::Bytes) {
-            _ if charge.of(Resource::Keys) > 0 => limit,
-            // Objects can still be deleted after growing updates have used up their headroom.
-            ..=SMALL_GROWTH_BYTES => with_all_headroom(base),
-            _ => base.saturating_add(base / 10),
+        limit.max(lowest.min(used))
+    }
+
+    /// Takes an admitted write out of its key's allowance.
+    pub fn note_growth(&self, charge: Charge, used: u64) {
+        let Some(limit) = self.limits.bytes else { return };
+        let (mut allowances, requested) = (self.allowances.lock(), charge.of(Resource::Bytes));
+        if used + requested <= with_update_headroom(self.base(limit, used)) {
+            allowances.clear();
+        } else if allowances.len() < MAX_ALLOWANCES || allowances.contains_key(&charge.key_hash) {
+            *allowances.entry(charge.key_hash).or_default() += requested;
         }
     }
 }

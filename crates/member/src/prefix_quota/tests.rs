@@ -89,7 +89,7 @@ impl Member {
 
     /// As the server checks it, in a cluster of this size.
     fn check(&self, request: &Request, members: u64) -> Verdict {
-        let check = |view| decide(&self.quotas.table(), self.writer.store(), members, request, view).unwrap();
+        let check = |view| decide(&self.quotas.table(), self.writer.store(), members, request, view, None).unwrap();
         match check(View::Local) {
             Verdict::Confirm => check(View::Confirmed),
             verdict => verdict,
@@ -132,11 +132,61 @@ fn updates_have_headroom_and_small_ones_have_more() {
     assert!(member.put("k1", 9_998) && !member.put("k2", 0));
     assert!(!member.put("k1", 10_999) && member.put("k1", 10_998));
     let grown = (1..).take_while(|n| member.put("k1", 10_998 + 100 * n)).count();
-    assert_eq!((grown, member.usage()), (10, vec![(1, 12_000)]));
+    assert_eq!((grown, member.usage()), (5, vec![(1, 11_500)]));
+    member.quotas = PrefixQuotas::default();
+    member.quotas.load(&mut member.writer, false);
+    assert!(member.put("k1", 11_748) && member.put("k1", 11_998));
     member.quotas = PrefixQuotas::default();
     member.quotas.load(&mut member.writer, false);
     assert!(!member.put("k1", 11_999), "a restart renews no headroom");
     assert!(member.put("k1", 11_998) && member.put("k1", 11_000));
+}
+
+#[test]
+fn appends_to_one_key_leave_headroom_for_the_others() {
+    let mut member = Member::new();
+    member.set(&[("k", Some(10_000), None)]);
+    assert!(member.put("k1", 4_000) && member.put("k2", 4_000));
+    assert!((4_000..20_000).step_by(10).any(|size| !member.put("k1", size)));
+    assert!(member.put("k2", 4_200));
+}
+
+#[test]
+fn a_large_write_passes_small_ones_in_flight_and_small_ones_pass_large_ones() {
+    let mut member = Member::new();
+    member.set(&[("k", Some(20_000_000), None)]);
+    let check = |key, bytes| member.check(&Request::Put(put(key, bytes)), 3);
+    let in_flight = [check("k1", 10), check("k2", 400_000), check("k3", 10)];
+    assert!(in_flight.iter().all(|verdict| matches!(verdict, Verdict::Admit(..))));
+    assert!(matches!(check("k4", 400_000), Verdict::Wait));
+}
+
+#[test]
+fn waiting_writes_go_in_order_and_an_overdue_one_goes_before_all() {
+    let mut member = Member::new();
+    member.set(&[("k", Some(1_000_000), None)]);
+    let (table, store) = (member.quotas.table(), member.writer.store());
+    let check = |bytes, ticket: Option<&mut Ticket>| {
+        decide(&table, store, 3, &Request::Put(put("k", bytes)), View::Local, ticket).unwrap()
+    };
+    let woken = Arc::new(Mutex::new(Vec::new()));
+    let [mut first, mut second] = [1, 2].map(|n| {
+        let woken = woken.clone();
+        member.quotas.ticket(move || woken.lock().push(n))
+    });
+    let large = check(300_000, None);
+    assert!(matches!(check(100_000, Some(&mut second)), Verdict::Wait));
+    assert!(matches!(check(999_990, Some(&mut first)), Verdict::Wait));
+    let small = check(100, None);
+    drop(large);
+    assert_eq!(*woken.lock(), [1]);
+    assert!(matches!(check(100_000, Some(&mut second)), Verdict::Wait));
+    first.is_overdue = true;
+    assert!(matches!(check(999_990, Some(&mut first)), Verdict::Wait), "both do not fit");
+    assert!(matches!((check(100, None), small), (Verdict::Wait, Verdict::Admit(..))));
+    assert!(matches!(check(999_990, Some(&mut first)), Verdict::Admit(..)));
+    drop(first);
+    assert_eq!(woken.lock().last(), Some(&2));
 }
 
 #[test]

@@ -22,7 +22,9 @@ fn admitted(body: Body, raw: Bytes) -> Bytes {
         max_unapplied_revocations: None,
     };
     let write = gate.submission(Duration::ZERO, Origin::default(), None, (RequestHeader::default(), body, raw));
-    let Content::Request(_, _, raw) = write.unwrap().content else { panic!() };
+    let Content::Request(_, _, raw) = write.unwrap().content else {
+        panic!()
+    };
     raw
 }
 
@@ -34,7 +36,11 @@ fn each_kind_of_deviation_is_removed() {
         (Body::Put, b"\x12\x01v\x0a\x01k", b"\x0a\x01k\x12\x01v"),
         (Body::Put, b"\x8a\x00\x81\x00k\x20\x02\x78\x01", b"\x0a\x01k\x20\x01"),
         (Body::LeaseRevoke, b"\x08\x01\x08\x82\x00", b"\x08\x02"),
-        (Body::Alarm, b"\x18\xff\xff\xff\xff\x0f", b"\x18\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"),
+        (
+            Body::Alarm,
+            b"\x18\xff\xff\xff\xff\x0f",
+            b"\x18\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01",
+        ),
         // A comparison keeps its operand 0, and loses its empty range_end.
         (Body::Txn, b"\x0a\x08\x1a\x01k\x20\x00\x82\x04\x00", b"\x0a\x05\x1a\x01k\x20\x00"),
         (Body::Txn, b"\x0a\x04\x20\x01\x28\x02", b"\x0a\x02\x28\x02"),

@@ -9,18 +9,18 @@ use bytes::Bytes;
 use compat::sizes;
 use compat::strconv::escape;
 use member::apply::Response;
-use member::prefix_quota::{Excess, Reservation, Verdict, View, reaches_settings};
+use member::prefix_quota::{Excess, Reservation, Verdict, View, check_settings, reaches_settings};
 use member::request::Request;
 use parking_lot::Mutex;
 use telemetry::log::{self, field};
+use tokio::sync::Notify;
 
 use super::audit::AuditedCall;
 use super::{Node, store_error};
 use crate::auth::Caller;
 
-/// The backoff of a write that waits for others near a limit.
-const FIRST_PAUSE: Duration = Duration::from_millis(1);
-const MAX_PAUSE: Duration = Duration::from_millis(32);
+/// A waiting write that is not woken checks again after this time.
+const RECHECK: Duration = Duration::from_millis(100);
 /// Between two log lines about one prefix.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -57,7 +57,9 @@ impl Node {
         if self.auth().is_enabled() {
             self.protect_settings(caller, &request).await?;
         }
-        let reservation = match self.check_quotas(&request, View::Local)? {
+        check_settings(&request)?;
+        let verdict = self.prefix_quotas().check(&self.state, &request, View::Local, || self.now());
+        let reservation = match verdict.map_err(store_error)? {
             Verdict::Admit(reservation, warnings) if warnings.is_empty() => reservation,
             verdict => Box::pin(self.await_room(caller, request, verdict)).await?,
         };
@@ -95,15 +97,13 @@ impl Node {
         Err(Status::new(denied.code(), text))
     }
 
-    fn check_quotas(&self, request: &Request, view: View) -> Result<Verdict, Status> {
-        self.prefix_quotas()
-            .check(&self.state, request, view, || self.now())
-            .map_err(store_error)
-    }
-
     async fn await_room(&self, caller: &Caller, request: Request, mut verdict: Verdict) -> Result<Reservation, Status> {
         let (request, deadline) = (Arc::new(request), self.now() + self.limits.request_timeout);
-        let (mut view, mut pause) = (View::Local, FIRST_PAUSE);
+        let (mut view, turn) = (View::Local, Arc::new(Notify::new()));
+        // The first check had no ticket, so the next one follows at once.
+        turn.notify_one();
+        let woken = turn.clone();
+        let mut ticket = self.prefix_quotas().ticket(move || woken.notify_one());
         loop {
             match verdict {
                 Verdict::Admit(reservation, warnings) => {
@@ -115,10 +115,7 @@ impl Node {
                     return Err(excess.status(escape, sizes::text));
                 }
                 Verdict::Wait if self.now() >= deadline => return Err(Error::RequestTooManyRequests.into()),
-                Verdict::Wait => {
-                    tokio::time::sleep(pause).await;
-                    pause = MAX_PAUSE.min(2 * pause);
-                }
+                Verdict::Wait => _ = tokio::time::timeout(RECHECK, turn.notified()).await,
                 Verdict::Confirm => {
                     self.read_index().await?;
                     // A rejection reveals the quota, and the result of a transaction's comparisons.
@@ -126,13 +123,21 @@ impl Node {
                     view = View::Confirmed;
                 }
             }
-            verdict = if view == View::Confirmed && matches!(*request, Request::Txn(_)) {
-                let (member, request, now) = (self.state.clone(), request.clone(), self.now());
-                let check = move || member.prefix_quotas.check(&member, &request, view, || now);
-                self.pools.reads.run(caller.client(), check).await?.map_err(store_error)?
-            } else {
-                self.check_quotas(&request, view)?
+            let is_slow = view == View::Confirmed && matches!(*request, Request::Txn(_));
+            let (member, request, now) = (self.state.clone(), request.clone(), self.now());
+            ticket.is_overdue = now + self.limits.request_timeout / 2 >= deadline;
+            let check = move || {
+                let verdict = member
+                    .prefix_quotas
+                    .check_in_turn(&member, &request, view, Some(&mut ticket), || now);
+                (verdict, ticket)
             };
+            let checked = if is_slow {
+                self.pools.reads.run(caller.client(), check).await?
+            } else {
+                check()
+            };
+            (verdict, ticket) = (checked.0.map_err(store_error)?, checked.1);
         }
     }
 

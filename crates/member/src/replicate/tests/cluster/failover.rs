@@ -316,7 +316,9 @@ fn a_cancelled_request_that_waits_for_a_leader_is_never_proposed() {
     machines.step(0, Input::Cancel(ProposalId(1)));
     machines.elect();
     machines.tick();
-    let ids = machines.applied[0].iter().map(|data| crate::request::decode(data.clone()).unwrap().id);
+    let ids = machines.applied[0]
+        .iter()
+        .map(|data| crate::request::decode(data.clone()).unwrap().id);
     assert_eq!(ids.collect::<Vec<_>>(), [2]);
 }
 

@@ -1,7 +1,9 @@
 //! `snapshot import`: puts keys of a snapshot file back into a running cluster.
 //!
-//! Every write is conditional on the state that was read, so a concurrent change is never overwritten, and an
-//! interrupted import can be repeated.
+//! Writes are conditional on the state that was read, so a concurrent change is not overwritten, and an interrupted
+//! import can be repeated.
+
+mod kubernetes;
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -21,6 +23,7 @@ use crate::exit::{ERROR, Exit};
 use crate::kv::prefix_end;
 use crate::print::{self, Format};
 use crate::{Context, Run};
+use kubernetes::{Namespace, Object};
 
 /// A transaction stays well below etcd's default limits of 128 operations and 1.5 MiB.
 const BATCH_KEYS: usize = 32;
@@ -35,16 +38,18 @@ enum Outcome {
     Equal,
     Differs,
     LeaseExpired,
+    Refused,
 }
 
 impl Outcome {
     /// The line's label and the summary's words.
-    const ALL: [(Outcome, &str, &str); 5] = [
+    const ALL: [(Outcome, &str, &str); 6] = [
         (Outcome::Create, "create", "created"),
         (Outcome::Overwrite, "overwrite", "overwritten"),
         (Outcome::Equal, "equal", "already equal"),
         (Outcome::Differs, "keep (differs)", "kept with another value"),
         (Outcome::LeaseExpired, "skip (lease expired)", "skipped because their lease expired"),
+        (Outcome::Refused, "skip (refused)", "refused by the cluster"),
     ];
 }
 
@@ -54,21 +59,34 @@ struct Import {
     is_dry_run: bool,
     /// Whether each lease still exists.
     leases: HashMap<i64, bool>,
-    counts: [usize; 5],
+    counts: [usize; 6],
+    /// The first key whose refusal makes the import fail, with the reason.
+    refusal: Option<String>,
 }
 
 fn unreadable(failure: etcdutl::Failure) -> Exit {
     Exit::new(ERROR, failure.text)
 }
 
-/// Kubernetes stores a namespaced object at `PREFIX/RESOURCE/NAMESPACE/NAME`; a resource can have several parts.
-fn is_in_namespace(key: &[u8], namespace: &str) -> bool {
-    let parts: Vec<&[u8]> = key.split(|byte| *byte == b'/').collect();
-    match parts[..] {
-        [_, _, b"namespaces", name] => name == namespace.as_bytes(),
-        [_, _, _, .., owner, _] => owner == namespace.as_bytes(),
-        _ => false,
-    }
+fn load(file: &Keys, key: &KeyValue) -> Result<KeyValue, Exit> {
+    Ok(file.range(get(&key.key)).map_err(unreadable)?.pop().expect("the file has this key"))
+}
+
+/// Sorts the keys for the import. Returns a claim that no order protects from running controllers.
+fn order(file: &Keys, keys: &mut Vec<KeyValue>, namespace: Option<&Namespace<'_>>) -> Result<Option<Bytes>, Exit> {
+    let objects = keys.iter().map(|key| Ok(Object::read(&load(file, key)?.value)));
+    let ranks = kubernetes::ranks(&objects.collect::<Result<Vec<_>, Exit>>()?);
+    let mut ranked: Vec<(u32, KeyValue)> = ranks.into_iter().zip(keys.drain(..)).collect();
+    ranked.sort_by_cached_key(|(rank, kv)| {
+        let is_content = !namespace.is_some_and(|namespace| namespace.is_object(&kv.key));
+        // The quotas go last, because a prefix can be beyond its own.
+        (kv.key == quotas::KEY, is_content, *rank, kv.create_revision)
+    });
+    let is_exposed =
+        |(rank, kv): &&(u32, KeyValue)| *rank > kubernetes::UNOWNED_PASSIVE && kubernetes::is_claim(&kv.key);
+    let exposed = ranked.iter().find(is_exposed).map(|(_, kv)| kv.key.clone());
+    keys.extend(ranked.into_iter().map(|(_, kv)| kv));
+    Ok(exposed)
 }
 
 /// Kubernetes would delete a namespace again that was imported in the phase `Terminating`.
@@ -112,7 +130,8 @@ async fn import(mut context: Context) -> Result<(), Exit> {
         ..RangeRequest::default()
     };
     let mut keys = file.range(all).map_err(unreadable)?;
-    keys.retain(|kv| namespace.is_none_or(|namespace| is_in_namespace(&kv.key, namespace)));
+    let layout = namespace.map(|name| Namespace::among(name, keys.iter().map(|kv| &kv.key[..])));
+    keys.retain(|kv| layout.as_ref().is_none_or(|layout| layout.contains(&kv.key)));
     if keys.is_empty() {
         let advice = "check the prefix, or export an earlier revision";
         return Err(Exit::new(
@@ -123,8 +142,27 @@ async fn import(mut context: Context) -> Result<(), Exit> {
     if let Some(namespace) = namespace {
         check_not_terminating(&file, &keys, namespace)?;
     }
-    // Owners come before their dependents, so that a garbage collector does not delete the dependents again.
-    keys.sort_by_key(|kv| kv.create_revision);
+    let exposed = order(&file, &mut keys, layout.as_ref())?;
+    let is_namespace = namespace.is_some();
+    match exposed {
+        _ if context.flags.flag("controllers-stopped") => {}
+        Some(claim) => {
+            let text = format!(
+                "the claim {} has an owner or is encrypted, so running controllers can replace it with an empty one. \
+                 Stop kube-controller-manager and the namespace's operators, then add --controllers-stopped",
+                printable(&claim)
+            );
+            if is_namespace && !context.flags.flag("dry-run") {
+                return Err(Exit::new(ERROR, text));
+            }
+            print::complain(&format!("Warning: {text}\n"));
+        }
+        None if is_namespace => print::complain(
+            "Note: an operator can replace the secrets that it owns before they are imported; stop the namespace's \
+             operators first\n",
+        ),
+        None => {}
+    }
     let session = context.connect().await?;
     if session.printer().format != Format::Simple {
         return Err(session.printer().unsupported());
@@ -134,11 +172,18 @@ async fn import(mut context: Context) -> Result<(), Exit> {
         overwrites: context.flags.flag("overwrite"),
         is_dry_run: context.flags.flag("dry-run"),
         leases: HashMap::new(),
-        counts: [0; 5],
+        counts: [0; 6],
+        refusal: None,
     };
-    let result = import.run(&file, &keys).await;
+    let result = import.run(&file, &keys, is_namespace).await;
     import.summarize(keys.len());
-    result
+    result?;
+    import.refusal.map_or(Ok(()), |refusal| Err(Exit::new(ERROR, refusal)))
+}
+
+/// Whether a smaller write may succeed.
+fn is_about_size(error: &api::Status) -> bool {
+    error.is(Error::RequestTooLarge) || error.message.starts_with(quotas::REJECTED)
 }
 
 fn operation(request: Request) -> RequestOp {
@@ -153,30 +198,87 @@ fn get(key: &Bytes) -> RangeRequest {
 }
 
 impl Import {
-    async fn run(&mut self, file: &Keys, mut keys: &[KeyValue]) -> Result<(), Exit> {
+    /// With `is_ordered`, later keys depend on earlier ones, so a refused key ends the import.
+    async fn run(&mut self, file: &Keys, mut keys: &[KeyValue], is_ordered: bool) -> Result<(), Exit> {
         let mut max_keys = BATCH_KEYS;
         while !keys.is_empty() {
             let (mut batch, mut bytes) = (Vec::new(), 0);
             for key in keys.iter().take(max_keys) {
-                let kv = file.range(get(&key.key)).map_err(unreadable)?.pop().expect("the file has this key");
+                let kv = load(file, key)?;
                 bytes += 2 * kv.key.len() + kv.value.len();
-                if bytes > BATCH_BYTES && !batch.is_empty() {
+                if (bytes > BATCH_BYTES || kv.key == quotas::KEY) && !batch.is_empty() {
                     break;
                 }
                 batch.push(kv);
             }
             match self.import_batch(&batch).await {
-                Ok(true) => keys = &keys[batch.len()..],
+                Ok(true) => (keys, max_keys) = (&keys[batch.len()..], BATCH_KEYS.min(max_keys + 1)),
                 // A key has changed since it was read. Smaller batches get past one that changes often.
                 Ok(false) => max_keys = max_keys.div_ceil(2),
-                Err(error) if batch.len() > 1 && (error.is(Error::TooManyOps) || error.is(Error::RequestTooLarge)) => {
+                Err(error) if batch.len() > 1 && (error.is(Error::TooManyOps) || is_about_size(&error)) => {
                     max_keys = batch.len() / 2;
                 }
                 Err(error) if error.is(Error::LeaseNotFound) => self.leases.clear(),
+                Err(error) if batch[0].key == quotas::KEY || is_about_size(&error) => {
+                    self.refuse(&batch[0], &error);
+                    keys = &keys[1..];
+                    if is_ordered {
+                        break;
+                    }
+                }
                 Err(error) => return Err(error.into()),
             }
         }
         Ok(())
+    }
+
+    fn refuse(&mut self, kv: &KeyValue, error: &api::Status) {
+        self.report(kv, Outcome::Refused);
+        let advice = match error.is(Error::RequestTooLarge) && !self.overwrites {
+            true => "; with --overwrite, a value near the size limit is written without a transaction",
+            false => "",
+        };
+        let text = format!(
+            "{} is not imported: {}{advice}",
+            printable(&kv.key),
+            printable(error.message.as_bytes())
+        );
+        if kv.key == quotas::KEY {
+            print::complain(&format!("Warning: {text}\n"));
+        } else {
+            self.refusal.get_or_insert(text);
+        }
+    }
+
+    fn report(&mut self, kv: &KeyValue, outcome: Outcome) {
+        self.counts[outcome as usize] += 1;
+        let key = printable(&kv.key);
+        if outcome != Outcome::Equal {
+            print::out(format!("{} {key}\n", Outcome::ALL[outcome as usize].1).as_bytes());
+        }
+        if outcome == Outcome::Differs && kv.key == quotas::KEY {
+            print::complain("Warning: the cluster has quotas of its own, so those of the snapshot are not imported\n");
+        } else if outcome == Outcome::Differs && kubernetes::is_claim(&kv.key) {
+            print::complain(&format!(
+                "Warning: the claim {key} differs; check that it is bound to the right volume\n"
+            ));
+        }
+    }
+
+    /// Returns whether the comparisons held.
+    async fn write(&self, write: &TxnRequest) -> Result<bool, api::Status> {
+        match (self.client.txn(write).await, &write.success[..]) {
+            // The largest value that a put accepts does not fit a transaction.
+            (
+                Err(error),
+                [
+                    RequestOp {
+                        request: Some(Request::RequestPut(put)),
+                    },
+                ],
+            ) if self.overwrites && error.is(Error::RequestTooLarge) => self.client.put(put).await.map(|_| true),
+            (result, _) => Ok(result?.succeeded),
+        }
     }
 
     /// Returns false if nothing was written because of a concurrent change.
@@ -208,15 +310,10 @@ impl Import {
                 })));
             }
         }
-        if !self.is_dry_run && !write.success.is_empty() && !self.client.txn(&write).await?.succeeded {
+        if !self.is_dry_run && !write.success.is_empty() && !self.write(&write).await? {
             return Ok(false);
         }
-        for (kv, outcome) in batch.iter().zip(outcomes) {
-            self.counts[outcome as usize] += 1;
-            if outcome != Outcome::Equal {
-                print::out(format!("{} {}\n", Outcome::ALL[outcome as usize].1, printable(&kv.key)).as_bytes());
-            }
-        }
+        batch.iter().zip(outcomes).for_each(|(kv, outcome)| self.report(kv, outcome));
         Ok(true)
     }
 
@@ -251,30 +348,5 @@ impl Import {
         let is_kept = self.counts[Outcome::Differs as usize] > 0;
         let advice = if is_kept { " --overwrite replaces differing values." } else { "" };
         print::out(format!("{lead}Of {total} keys: {}.{advice}\n", parts.join(", ")).as_bytes());
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn a_namespace_is_its_object_and_its_contents() {
-        let is_in = |key: &str| super::is_in_namespace(key.as_bytes(), "secrets");
-        for key in [
-            "namespaces/secrets",
-            "pods/secrets/a",
-            "services/specs/secrets/a",
-            "example.com/things/secrets/a",
-        ] {
-            assert!(is_in(&format!("/registry/{key}")), "{key}");
-        }
-        for key in [
-            "namespaces/other",
-            "secrets/a",
-            "secrets/other/a",
-            "pods/other/secrets",
-            "pods/secrets2/a",
-        ] {
-            assert!(!is_in(&format!("/registry/{key}")), "{key}");
-        }
     }
 }

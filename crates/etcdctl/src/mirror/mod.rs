@@ -1,5 +1,7 @@
 //! `make-mirror`: copies keys to another cluster, and then every change of them.
 
+mod quota_key;
+
 use api::Error;
 use api::pb::etcdserverpb::range_request::SortTarget;
 use api::pb::etcdserverpb::request_op::Request;
@@ -14,6 +16,7 @@ use crate::kv::prefix_end;
 use crate::progress::Progress;
 use crate::settings::{Security, Settings, login};
 use crate::{Context, Run};
+use quota_key::QuotaKey;
 
 /// Keys that are read at once.
 const PAGE: i64 = 1000;
@@ -53,13 +56,15 @@ async fn make_mirror(mut context: Context) -> Result<(), Exit> {
     };
     let destination = destination.connect().await?;
     let source = settings.connect().await?;
+    let new_prefix = match (dest_prefix.as_str(), no_prefix) {
+        ("", false) => prefix.clone(),
+        _ => dest_prefix,
+    };
     let mut mirror = Mirror {
+        quota_key: QuotaKey::new(&source.client, &destination.client, &prefix, &new_prefix),
         source: source.client,
         destination: destination.client,
-        new_prefix: match (dest_prefix.as_str(), no_prefix) {
-            ("", false) => prefix.clone(),
-            _ => dest_prefix,
-        },
+        new_prefix,
         prefix,
         max_operations: usize::try_from(max_operations).unwrap_or(usize::MAX).max(1),
         operations: Vec::new(),
@@ -79,6 +84,7 @@ struct Mirror {
     destination: Client,
     prefix: String,
     new_prefix: String,
+    quota_key: QuotaKey,
     max_operations: usize,
     /// Of one revision, not yet sent.
     operations: Vec<RequestOp>,
@@ -103,7 +109,7 @@ impl Mirror {
     /// Copies what is there, page by page at one revision, which it returns.
     async fn copy_all(&mut self) -> Result<i64, Exit> {
         let (mut key, range_end) = self.range();
-        let mut revision = 0;
+        let (mut revision, mut settings) = (0, None);
         loop {
             let page = self
                 .source
@@ -120,12 +126,17 @@ impl Mirror {
                 revision = page.header.map_or(0, |header| header.revision);
             }
             for kv in &page.kvs {
+                let key = self.renamed(&kv.key);
+                if key == quotas::KEY {
+                    settings = Some(kv.value.clone());
+                    continue;
+                }
                 let queued: usize = self.operations.iter().map(prost::Message::encoded_len).sum();
                 if queued + kv.key.len() + kv.value.len() > COPY_BYTES {
                     self.send().await?;
                 }
                 self.push(Request::RequestPut(PutRequest {
-                    key: self.renamed(&kv.key),
+                    key,
                     value: kv.value.clone(),
                     ..PutRequest::default()
                 }))
@@ -137,6 +148,10 @@ impl Mirror {
             }
         }
         self.send().await?;
+        // Last, because a prefix can be beyond its quota.
+        if settings.is_some() {
+            self.quota_key.copy(settings).await;
+        }
         Ok(revision)
     }
 
@@ -172,7 +187,12 @@ impl Mirror {
                 }
                 revision = kv.mod_revision;
                 let key = self.renamed(&kv.key);
-                let request = match event.r#type == i32::from(EventType::Delete) {
+                let is_delete = event.r#type == i32::from(EventType::Delete);
+                if key == quotas::KEY {
+                    self.quota_key.copy((!is_delete).then_some(kv.value)).await;
+                    continue;
+                }
+                let request = match is_delete {
                     true => Request::RequestDeleteRange(DeleteRangeRequest {
                         key,
                         ..DeleteRangeRequest::default()
@@ -211,7 +231,18 @@ impl Mirror {
             success,
             ..TxnRequest::default()
         };
-        self.destination.txn(&txn).await?;
+        if let Err(error) = self.destination.txn(&txn).await {
+            // Quotas are approximate, so the source can hold more than its own quotas admit here.
+            let lifted = if error.message.starts_with(quotas::REJECTED) {
+                self.quota_key.lift().await
+            } else {
+                None
+            };
+            let Some(settings) = lifted else { return Err(error.into()) };
+            let result = self.destination.txn(&txn).await;
+            self.quota_key.copy(Some(settings)).await;
+            result?;
+        }
         self.progress.show(|| format!("{} keys copied", self.copied));
         Ok(())
     }

@@ -1,0 +1,198 @@
+//! Which keys make a Kubernetes namespace, and in which order running controllers may see them.
+//!
+//! A controller re-creates what it misses, so claims and secrets go before the objects that use them. The garbage
+//! collector deletes an object whose owner is missing, so owners go before their dependents. A claim with an owner can
+//! meet only one of these rules.
+
+use std::collections::HashMap;
+
+use prost::Message as _;
+use serde::Deserialize;
+
+/// Kinds whose objects make no controller create or delete others.
+const PASSIVE: [&str; 12] = [
+    "ConfigMap",
+    "CustomResourceDefinition",
+    "LimitRange",
+    "NetworkPolicy",
+    "PersistentVolume",
+    "PersistentVolumeClaim",
+    "ResourceQuota",
+    "Role",
+    "RoleBinding",
+    "Secret",
+    "ServiceAccount",
+    "StorageClass",
+];
+
+/// The ranks before the first dependents.
+const NAMESPACE: u32 = 0;
+pub(super) const UNOWNED_PASSIVE: u32 = 1;
+const UNOWNED: u32 = 2;
+/// After all objects whose owners are known, because an encrypted object may have any of them as its owner.
+const UNREADABLE: u32 = 100;
+/// Longer chains of owners are cycles.
+const MAX_OWNER_DEPTH: usize = 16;
+
+/// `runtime.Unknown`, the envelope of a protobuf value.
+#[derive(prost::Message)]
+struct Envelope {
+    #[prost(message, tag = "1")]
+    type_meta: Option<TypeMeta>,
+    #[prost(message, tag = "2")]
+    raw: Option<Body>,
+}
+
+#[derive(prost::Message)]
+struct TypeMeta {
+    #[prost(string, tag = "2")]
+    kind: String,
+}
+
+#[derive(prost::Message)]
+struct Body {
+    #[prost(message, tag = "1")]
+    metadata: Option<Metadata>,
+}
+
+#[derive(Deserialize, prost::Message)]
+#[serde(default, rename_all = "camelCase")]
+struct Metadata {
+    #[prost(string, tag = "5")]
+    uid: String,
+    #[prost(message, repeated, tag = "13")]
+    owner_references: Vec<Owner>,
+}
+
+#[derive(Deserialize, prost::Message)]
+struct Owner {
+    #[prost(string, tag = "4")]
+    uid: String,
+}
+
+#[derive(Deserialize)]
+pub(super) struct Object {
+    kind: String,
+    metadata: Metadata,
+}
+
+impl Object {
+    /// `None` if the value is encrypted at rest, or is no Kubernetes object.
+    pub fn read(value: &[u8]) -> Option<Object> {
+        let Some(protobuf) = value.strip_prefix(b"k8s\0") else {
+            return serde_json::from_slice(value).ok();
+        };
+        let envelope = Envelope::decode(protobuf).ok()?;
+        Some(Object {
+            kind: envelope.type_meta?.kind,
+            metadata: envelope.raw?.metadata?,
+        })
+    }
+}
+
+/// Objects of a lower rank are imported first.
+pub(super) fn ranks(objects: &[Option<Object>]) -> Vec<u32> {
+    let readable = || objects.iter().enumerate().filter_map(|(n, object)| Some((n, object.as_ref()?)));
+    let by_uid: HashMap<&str, usize> = readable().map(|(n, object)| (&*object.metadata.uid, n)).collect();
+    let own_rank = |object: &Option<Object>| match object.as_ref().map(|object| &*object.kind) {
+        Some("Namespace") => NAMESPACE,
+        Some(kind) if PASSIVE.contains(&kind) => UNOWNED_PASSIVE,
+        Some(_) => UNOWNED,
+        None => UNREADABLE,
+    };
+    let mut ranks: Vec<u32> = objects.iter().map(own_rank).collect();
+    for _ in 0..MAX_OWNER_DEPTH {
+        for (n, object) in readable().filter(|(_, object)| object.kind != "Namespace") {
+            for owner in &object.metadata.owner_references {
+                let of_owner = by_uid.get(&*owner.uid).map_or(UNREADABLE, |owner| ranks[*owner]);
+                ranks[n] = ranks[n].max(of_owner + 1);
+            }
+        }
+    }
+    ranks
+}
+
+pub(super) fn is_claim(key: &[u8]) -> bool {
+    key.rsplit(|byte| *byte == b'/').nth(2) == Some(b"persistentvolumeclaims")
+}
+
+/// A namespace, whose objects Kubernetes stores at `PREFIX/RESOURCE/NAMESPACE/NAME`. Both the API server's prefix and a
+/// resource can have several parts.
+pub(super) struct Namespace<'n> {
+    name: &'n [u8],
+    prefix_parts: usize,
+}
+
+fn parts(key: &[u8]) -> Vec<&[u8]> {
+    key.split(|byte| *byte == b'/').collect()
+}
+
+impl<'n> Namespace<'n> {
+    /// The key of the Namespace object shows the API server's prefix. Without that key, the default is assumed.
+    pub fn among<'k>(name: &'n str, keys: impl Iterator<Item = &'k [u8]>) -> Namespace<'n> {
+        let suffix = format!("/namespaces/{name}");
+        let prefixes = keys.filter_map(|key| key.strip_suffix(suffix.as_bytes()));
+        Namespace {
+            name: name.as_bytes(),
+            prefix_parts: prefixes.map(|prefix| parts(prefix).len()).min().unwrap_or(2),
+        }
+    }
+
+    pub fn is_object(&self, key: &[u8]) -> bool {
+        parts(key).get(self.prefix_parts..) == Some(&[b"namespaces", self.name])
+    }
+
+    pub fn contains(&self, key: &[u8]) -> bool {
+        self.is_object(key)
+            || matches!(parts(key).get(self.prefix_parts..), Some([_, .., name, _]) if *name == self.name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_namespace_is_its_object_and_its_contents() {
+        let inside = [
+            "namespaces/secrets",
+            "pods/secrets/a",
+            "services/specs/secrets/a",
+            "example.com/things/secrets/a",
+        ];
+        let outside = [
+            "namespaces/other",
+            "secrets/a",
+            "secrets/other/a",
+            "pods/namespaces/secrets",
+            "pods/secrets2/a",
+        ];
+        for prefix in ["/registry", "/clusters/prod"] {
+            let keys: Vec<String> = inside.iter().chain(&outside).map(|key| format!("{prefix}/{key}")).collect();
+            let namespace = Namespace::among("secrets", keys.iter().map(String::as_bytes));
+            let found: Vec<&String> = keys.iter().filter(|key| namespace.contains(key.as_bytes())).collect();
+            assert_eq!(found, Vec::from_iter(&keys[..inside.len()]));
+        }
+    }
+
+    #[test]
+    fn claims_precede_workloads_and_owners_precede_dependents() {
+        let json = |kind: &str, uid: &str, owner: Option<&str>| {
+            let owners = Vec::from_iter(owner.map(|uid| serde_json::json!({"uid": uid, "kind": "Any"})));
+            let object = serde_json::json!({"kind": kind, "metadata": {"uid": uid, "ownerReferences": owners}});
+            Object::read(object.to_string().as_bytes())
+        };
+        // A Pod with the UID p and the owner r, as the API server encodes it.
+        let pod = b"k8s\0\x0a\x09\x0a\x02v1\x12\x03Pod\x12\x0d\x0a\x0b\x0a\x01a\x2a\x01p\x6a\x03\x22\x01r";
+        let objects = [
+            Object::read(pod),
+            json("ReplicaSet", "r", Some("d")),
+            json("Deployment", "d", None),
+            json("PersistentVolumeClaim", "c", None),
+            json("Namespace", "n", None),
+            Object::read(b"k8s:enc:aescbc:v1:key1:"),
+            json("PersistentVolumeClaim", "e", Some("of the encrypted one")),
+        ];
+        assert_eq!(ranks(&objects), [4, 3, 2, 1, 0, 100, 101]);
+    }
+}
