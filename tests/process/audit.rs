@@ -18,11 +18,12 @@ use crate::requests::{DELETE, GRANT, TXN, delete, metric, otherwise, put, send};
 use crate::wait::{so, until};
 use crate::{auth, tls};
 
-/// The complete lines of a file that may be growing.
+/// The complete records of requests in a file that may be growing.
 fn read(path: &Path) -> Vec<Value> {
     let text = std::fs::read(path).unwrap_or_default();
     let lines = text.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n"));
-    lines.map(|line| serde_json::from_slice(line).unwrap()).collect()
+    let records = lines.map(|line| serde_json::from_slice::<Value>(line).unwrap());
+    records.filter(|record| record["op"] != "Start" && record["op"] != "Stop").collect()
 }
 
 fn audited(plan: Plan, path: &Path, flags: &[&str]) -> Plan {
@@ -303,7 +304,8 @@ async fn settled(member: &Member) -> [u64; 2] {
         || member.log_text(),
     )
     .await;
-    [count("written_records_total"), count("dropped_records_total")]
+    // The first record is the start.
+    [count("written_records_total") - 1, count("dropped_records_total")]
 }
 
 fn accounted(lines: &[Value]) -> [u64; 2] {
@@ -328,7 +330,12 @@ async fn an_unread_pipe_fails_no_write_and_counts_every_drop() {
     let [written, dropped] = settled(&member).await;
     member.terminate();
     assert!(dropped > 0 && written + dropped == WRITES);
-    assert_eq!(accounted(&reader.join().unwrap()), [written, dropped]);
+    let lines = reader.join().unwrap();
+    assert_eq!(accounted(&lines), [written, dropped]);
+    assert_eq!(
+        [&lines[0]["op"], &lines[0]["level"], &lines[lines.len() - 1]["op"]],
+        ["Start", "writes", "Stop"]
+    );
 }
 
 #[tokio::test]

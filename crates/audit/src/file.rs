@@ -3,10 +3,11 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use telemetry::log::Rotation;
+use rustix::fs::{AtFlags, StatxAttributes, StatxFlags, statx};
+use telemetry::log::{self, Rotation, field};
 
 #[derive(Debug)]
 pub(crate) struct WriteError {
@@ -41,6 +42,24 @@ fn complete_len(text: &[u8]) -> usize {
     text.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1)
 }
 
+fn is_mounted_alone(file: &File) -> bool {
+    let status = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::empty());
+    status.is_ok_and(|status| status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+        && file.metadata().is_ok_and(|file| file.is_file())
+}
+
+impl Drop for Output {
+    fn drop(&mut self) {
+        let is_pipe = self.path.is_some() && self.file.metadata().is_ok_and(|file| file.file_type().is_fifo());
+        if let Ok(unread @ 1..) = rustix::io::ioctl_fionread(&self.file)
+            && is_pipe
+        {
+            let text = "the audit log's pipe holds unread records, which are lost unless a reader has it open";
+            log::warn(text, &[field("bytes", unread)]);
+        }
+    }
+}
+
 impl Output {
     pub fn open(name: &str, rotation: Rotation) -> io::Result<Output> {
         let path = Some(PathBuf::from(name)).filter(|_| !["stdout", "-", "/dev/stdout"].contains(&name));
@@ -48,6 +67,11 @@ impl Output {
             Some(path) => open(path)?,
             None => (io::stdout().as_fd().try_clone_to_owned()?.into(), false),
         };
+        if path.is_some() && is_mounted_alone(&file) {
+            let text = "the audit log is mounted as a single file, so rotated files are outside that mount; mount its \
+                        directory instead";
+            log::warn(text, &[field("path", name)]);
+        }
         Ok(Output {
             path,
             rotation,
@@ -126,8 +150,9 @@ impl Output {
         match fitting(self.rotation.max_bytes().saturating_sub(file.len())) {
             0 if file.len() > 0 => {
                 // Growing without a limit could fill the WAL's disk.
-                let explain = |error| io::Error::other(format!("cannot rename the full file to rotate it: {error}"));
-                self.rotation.rotate(path).map_err(explain)?;
+                let explain = |error| io::Error::other(format!("cannot rotate the full file: {error}"));
+                // A symbolic link stays, and keeps leading to the current file.
+                self.rotation.rotate(&path.canonicalize()?).map_err(explain)?;
                 self.make_room(lines)
             }
             0 => Ok(lines.iter().position(|byte| *byte == b'\n').map_or(lines.len(), |end| end + 1)),

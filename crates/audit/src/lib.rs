@@ -36,6 +36,8 @@ use record::{Outcome, Record};
 use subject::Subject;
 pub use subject::key_request;
 
+const EXPIRY: &str = "LeaseExpire";
+
 /// A client's call.
 pub struct Call<'c> {
     pub identity: Identity,
@@ -69,11 +71,40 @@ impl Audit {
         self.queue.counts()
     }
 
+    /// Records that the member starts, and what it will record.
+    pub fn record_start(&self) {
+        let (policy, mut subject) = (&self.policy, Subject::default());
+        subject
+            .details
+            .text("level", format!("{:?}", policy.level).to_lowercase())
+            .text("prefixes", policy.prefixes.join(","))
+            .text("exclude_prefixes", policy.excluded_prefixes.join(","))
+            .text("exclude_identities", policy.excluded_identities.join(","));
+        self.record_own("Start", &subject);
+    }
+
+    /// Records a clean stop, after the calls that still wait for their entries.
+    pub fn record_stop(&self) {
+        self.tick(Duration::MAX);
+        self.record_own("Stop", &Subject::default());
+    }
+
+    fn record_own(&self, op: &'static str, subject: &Subject) {
+        let record = Record {
+            identity: &Identity::default(),
+            op,
+            subject,
+            outcome: Outcome::of_applied(&Ok(Response::Done), None),
+            request_id: None,
+        };
+        self.queue.push(&record.encode());
+    }
+
     /// Records a call that proposed no entry. `succeeded` is the branch that a read-only transaction took.
     pub fn record(&self, mut call: Call<'_>, error: Option<&Status>, succeeded: Option<bool>) {
         let method = call.entry.method;
         if method == Method::Authenticate {
-            call.identity.user = subject::login_name(call.message);
+            call.identity.user = subject::login_name(call.message, error.is_some());
         }
         let record = Record {
             identity: &call.identity,
@@ -99,17 +130,15 @@ impl Audit {
 
     /// As [`Audit::track`], for the leader's revocation of an expired lease.
     pub fn track_expiry(&self, id: u64) {
-        if self.policy.level >= Level::Writes {
-            let tracked = Tracked {
-                op: "LeaseExpire",
-                subject: None,
-                identity: Identity::default(),
-                is_abandoned: false,
-            };
-            let mut pending = self.pending.lock();
-            pending.insert(id, tracked);
-            pending.remember(id);
-        }
+        let tracked = Tracked {
+            op: EXPIRY,
+            subject: None,
+            identity: Identity::default(),
+            is_abandoned: false,
+        };
+        let mut pending = self.pending.lock();
+        pending.insert(id, tracked);
+        pending.remember(id);
     }
 
     /// A tracked call has failed or was cancelled. Unless its entry is applied by `due`, it is recorded without a result.
@@ -147,7 +176,8 @@ impl Audit {
             None => {
                 let request = request::decode(applied.data.clone()).map_or(Request::Nothing, |entry| entry.request);
                 // Only now are the keys of a lease known.
-                if !self.policy.selects_revoked(applied.revoked_keys) {
+                let is_revocation = matches!(request, Request::LeaseRevoke(_));
+                if is_revocation && !self.policy.selects_revoked(applied.revoked_keys, tracked.op == EXPIRY) {
                     return;
                 }
                 Subject::of_applied(&request, applied.result.as_ref().ok(), applied.revoked_keys)

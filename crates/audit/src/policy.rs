@@ -78,13 +78,21 @@ impl Policy {
         };
         request.each_operation(&mut |operation| visit(operation.range()));
         if let Request::Txn(txn) = request {
-            txn.compare.iter().for_each(|compare| visit((&compare.key, &compare.range_end)));
+            crate::subject::each_comparison(txn, &mut visit);
         }
         selected.unwrap_or(true)
     }
 
-    pub(crate) fn selects_revoked(&self, keys: &[Bytes]) -> bool {
-        keys.is_empty() || keys.iter().any(|key| self.selects_range(KeyRange::of(key, &[])))
+    /// Whether the end of a lease with these keys is recorded. Without keys, an expiry changes nothing that a filter on
+    /// keys could select.
+    pub(crate) fn selects_revoked(&self, keys: &[Bytes], is_expiry: bool) -> bool {
+        let is_unfiltered = self.prefixes.is_empty() && self.excluded_prefixes.is_empty();
+        let is_quota_change = keys.iter().any(|key| key == quotas::KEY);
+        let is_selected = match keys {
+            [] => !is_expiry || is_unfiltered,
+            _ => keys.iter().any(|key| self.selects_range(KeyRange::of(key, &[]))),
+        };
+        is_quota_change || is_selected && self.level >= Level::Writes
     }
 
     fn selects_range(&self, range: KeyRange<'_>) -> bool {

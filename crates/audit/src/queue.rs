@@ -74,21 +74,25 @@ impl Queue {
         })
     }
 
+    /// Each line of a long record gets a sequence number of its own.
     pub fn push(&self, record: &[u8]) {
         let state = &mut *self.shared.state.lock();
-        state.last_seq += 1;
-        if state.lines.len() >= QUEUE_BYTES {
-            state.counts.dropped += 1;
-            return;
+        let is_full = state.lines.len() >= QUEUE_BYTES;
+        for line in record.split_inclusive(|byte| *byte == b'\n') {
+            state.last_seq += 1;
+            if is_full {
+                state.counts.dropped += 1;
+                continue;
+            }
+            if state.line_count == 0 {
+                state.first_seq = state.last_seq;
+                self.shared.changed.notify_all();
+            }
+            state.line_count += 1;
+            state.counts.queued += 1;
+            self.shared.begin_line(&mut state.lines, state.last_seq, &mut state.second);
+            state.lines.extend_from_slice(line);
         }
-        if state.line_count == 0 {
-            state.first_seq = state.last_seq;
-            self.shared.changed.notify_all();
-        }
-        state.line_count += 1;
-        state.counts.queued += 1;
-        self.shared.begin_line(&mut state.lines, state.last_seq, &mut state.second);
-        state.lines.extend_from_slice(record);
     }
 
     pub fn counts(&self) -> Counts {

@@ -7,7 +7,7 @@ use member::apply::Response;
 use member::methods::Method;
 
 use crate::json::Fields;
-use crate::subject::Subject;
+use crate::subject::{Subject, without_credentials};
 
 /// Empty where unknown.
 #[derive(Clone, Debug, Default)]
@@ -16,12 +16,16 @@ pub struct Identity {
     /// The common name of the client certificate.
     pub certificate: String,
     pub address: Option<SocketAddr>,
+    /// Authentication is on, and there is no such user. `UserNotFound` is then about the caller, and so a denial.
+    pub is_unknown: bool,
 }
 
 /// Whether a call failed for its credentials or permissions.
 pub fn is_denial(error: &Status) -> bool {
     matches!(error.code, Code::PermissionDenied | Code::Unauthenticated)
-        || [Error::UserEmpty, Error::AuthFailed].into_iter().any(|denial| error.is(denial))
+        || [Error::UserEmpty, Error::AuthFailed, Error::AuthOldRevision]
+            .into_iter()
+            .any(|denial| error.is(denial))
 }
 
 pub(crate) struct Outcome<'e> {
@@ -68,11 +72,11 @@ impl<'e> Outcome<'e> {
         self.is_unknown
     }
 
-    fn result(&self) -> &'static str {
+    fn result(&self, identity: &Identity) -> &'static str {
         match self.error {
             None => "ok",
             Some(_) if self.is_unknown => "unknown",
-            Some(error) if is_denial(error) => "denied",
+            Some(error) if is_denial(error) || identity.is_unknown && error.is(Error::UserNotFound) => "denied",
             Some(_) => "failed",
         }
     }
@@ -88,7 +92,7 @@ pub(crate) struct Record<'r> {
 }
 
 impl Record<'_> {
-    /// The line after the fields that the queue adds.
+    /// The line after the fields that the queue adds. A long list of operations takes several, which repeat the rest.
     pub fn encode(&self) -> Vec<u8> {
         let (identity, subject) = (self.identity, self.subject);
         let mut line = Fields(Vec::with_capacity(256 + subject.details.0.len()));
@@ -101,15 +105,28 @@ impl Record<'_> {
             .text("key", &subject.key)
             .text("range_end", &subject.range_end);
         line.number("revision", self.outcome.revision.unwrap_or(0));
-        line.text("result", self.outcome.result());
+        line.text("result", self.outcome.result(identity));
         if let Some(error) = self.outcome.error {
-            line.text("error", &*error.message);
+            line.text("error", without_credentials(&error.message));
         }
         if let Some(id) = self.request_id {
             line.id("request_id", id);
         }
         line.0.extend_from_slice(&subject.details.0);
-        line.close("}\n");
-        line.0
+        let parts = subject.operations.len();
+        if parts == 0 {
+            line.close("}\n");
+            return line.0;
+        }
+        let mut lines = Fields(Vec::with_capacity(parts * line.0.len() + 2 * subject.operations[0].0.len()));
+        for (part, operations) in (1..).zip(&subject.operations) {
+            lines.0.extend_from_slice(&line.0);
+            if parts > 1 {
+                lines.number("part", part).number("parts", parts);
+            }
+            lines.open_array("ops").0.extend_from_slice(&operations.0);
+            lines.close("]}\n");
+        }
+        lines.0
     }
 }

@@ -1,5 +1,7 @@
 //! What a call is about: the only fields of requests that reach the audit log.
 
+use std::collections::HashSet;
+
 use api::pb::authpb::permission;
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::request_op::Request as Op;
@@ -13,12 +15,17 @@ use prost::Message;
 
 use crate::json::Fields;
 
+/// Further operations go on another line, because log shippers drop lines of more than 32 KiB by default.
+const OPERATIONS_BYTES: usize = 8 << 10;
+
 /// Holds no part of the request's buffer, which may be large.
 #[derive(Clone, Default)]
 pub(crate) struct Subject {
     pub key: Vec<u8>,
     pub range_end: Vec<u8>,
     pub details: Fields,
+    /// The elements of `ops`, per line.
+    pub operations: Vec<Fields>,
 }
 
 pub(crate) fn op(entry: &'static Entry) -> &'static str {
@@ -59,8 +66,13 @@ pub fn key_request(method: Method, message: &Bytes) -> Option<Request> {
     Request::read(body, message.clone()).ok()
 }
 
-pub(crate) fn login_name(message: &Bytes) -> String {
-    read::<pb::AuthenticateRequest>(message).name
+/// That of a failed login ends at a colon: with `--password`, etcdctl sends all of `--user NAME:PASSWORD` as the name.
+pub(crate) fn login_name(message: &Bytes, has_failed: bool) -> String {
+    let name = read::<pb::AuthenticateRequest>(message).name;
+    match name.split_once(':') {
+        Some((name, _)) if has_failed => format!("{name}:..."),
+        _ => name,
+    }
 }
 
 /// A malformed request has failed, and its record has the error.
@@ -94,7 +106,10 @@ impl Subject {
     pub fn of_applied(request: &Request, response: Option<&Response>, revoked_keys: &[Bytes]) -> Subject {
         let mut subject = Subject::default();
         match (request, response) {
-            (Request::Range(range), _) => subject.set_range((&range.key, &range.range_end)),
+            (Request::Range(range), _) => {
+                subject.set_range((&range.key, &range.range_end));
+                describe_read_revision(&mut subject.details, range);
+            }
             (Request::Put(put), _) => {
                 subject.set_range((&put.key, &[]));
                 describe_lease(&mut subject.details, put.lease);
@@ -126,18 +141,19 @@ impl Subject {
 
     fn describe_revocation(&mut self, lease: i64, keys: &[Bytes]) {
         self.key = keys.first().map(|key| key.to_vec()).unwrap_or_default();
-        describe_lease(&mut self.details, lease)
-            .number("deleted", keys.len())
-            .open_array("ops");
+        describe_lease(&mut self.details, lease).number("deleted", keys.len());
+        self.operations.push(Fields::default());
         for key in keys {
-            self.details
-                .raw("{")
-                .text("op", "DeleteRange")
-                .text("key", key)
-                .text("range_end", "")
-                .close("},");
+            self.open_operation("DeleteRange", (key, &[])).close("},");
         }
-        self.details.close("],");
+    }
+
+    fn open_operation(&mut self, op: &str, (key, range_end): (&[u8], &[u8])) -> &mut Fields {
+        if self.operations.last().is_none_or(|line| line.0.len() >= OPERATIONS_BYTES) {
+            self.operations.push(Fields::default());
+        }
+        let line = self.operations.last_mut().expect("there is a line");
+        line.raw("{").text("op", op).text("key", key).text("range_end", range_end)
     }
 
     fn describe_branch(&mut self, txn: &pb::TxnRequest, response: &pb::TxnResponse) {
@@ -153,21 +169,29 @@ impl Subject {
         let compared = txn.compare.first().map(|compare| (&compare.key[..], &compare.range_end[..]));
         let first = write.or(operations.first()).map(|(operation, _)| operation.range());
         self.set_range(first.or(compared).unwrap_or_default());
-        let fields = self.details.open_array("ops");
+        self.operations.push(Fields::default());
         for (operation, deleted) in operations {
             let (op, lease) = match operation {
                 Operation::Range(_) => ("Range", 0),
                 Operation::Put(put) => ("Put", put.lease),
                 Operation::Delete(_) => ("DeleteRange", 0),
             };
-            let (key, range_end) = operation.range();
-            describe_lease(fields.raw("{").text("op", op).text("key", key).text("range_end", range_end), lease);
+            let fields = describe_lease(self.open_operation(op, operation.range()), lease);
+            if let Operation::Range(range) = operation {
+                describe_read_revision(fields, range);
+            }
             if let Some(deleted) = deleted {
                 fields.number("deleted", deleted);
             }
             fields.close("},");
         }
-        fields.close("],");
+        // A comparison reveals something of its key, too.
+        let mut named: HashSet<_> = operations.iter().map(|(operation, _)| operation.range()).collect();
+        each_comparison(txn, &mut |range| {
+            if named.insert(range) {
+                self.open_operation("Compare", range).close("},");
+            }
+        });
     }
 
     fn describe_other(&mut self, method: Method, message: &Bytes) {
@@ -258,6 +282,30 @@ fn collect_branch<'r>(
             }
             _ => into.extend(Operation::of(op).map(|operation| (operation, None))),
         }
+    }
+}
+
+/// The key and range end of each comparison, in all branches.
+pub(crate) fn each_comparison<'r>(txn: &'r pb::TxnRequest, visit: &mut impl FnMut((&'r [u8], &'r [u8]))) {
+    txn.compare.iter().for_each(|compare| visit((&compare.key, &compare.range_end)));
+    for op in txn.success.iter().chain(&txn.failure) {
+        if let Some(Op::RequestTxn(nested)) = &op.request {
+            nested.enter(|nested| each_comparison(nested, visit));
+        }
+    }
+}
+
+fn describe_read_revision(fields: &mut Fields, range: &pb::RangeRequest) {
+    if range.revision > 0 {
+        fields.number("read_revision", range.revision);
+    }
+}
+
+/// An error's text can quote a URL.
+pub(crate) fn without_credentials(text: &str) -> String {
+    match (text.find("://"), text.rfind('@')) {
+        (Some(scheme), Some(at)) if scheme < at => format!("{}{}", &text[..scheme + 3], &text[at + 1..]),
+        _ => text.to_owned(),
     }
 }
 

@@ -98,6 +98,67 @@ fn an_abandoned_write_gets_the_appliers_result_however_late() {
 }
 
 #[test]
+fn a_long_record_takes_several_short_lines_and_names_nested_comparisons() {
+    let op = |request| pb::RequestOp { request: Some(request) };
+    let put = |n| pb::PutRequest {
+        key: format!("{n:0100}").into(),
+        ..Default::default()
+    };
+    let nested = pb::TxnRequest {
+        compare: vec![pb::Compare {
+            key: "secret".into(),
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    let txn = pb::TxnRequest {
+        success: (0..1000).map(|n| op(pb::request_op::Request::RequestPut(put(n)))).collect(),
+        failure: vec![op(pb::request_op::Request::RequestTxn(nested.into()))],
+        ..Default::default()
+    };
+    let lines = records(|audit| audit.record(call(Method::Txn, &txn.encode_to_vec().into()), None, None));
+    for (n, line) in (1..).zip(&lines) {
+        assert!(line.to_string().len() < 16 << 10);
+        assert_eq!(json!([line["seq"], line["part"], line["parts"]]), json!([n, n, lines.len()]));
+    }
+    let ops: Vec<&Value> = lines.iter().flat_map(|line| line["ops"].as_array().unwrap()).collect();
+    assert_eq!(ops[1000..], [&json!({"op": "Compare", "key": "secret", "range_end": ""})]);
+    assert!(policy(&["secret"], &[]).selects_keys(&Request::Txn(txn)));
+}
+
+#[test]
+fn a_refusal_is_a_denial_and_shows_no_password() {
+    let login = pb::AuthenticateRequest {
+        name: "bob:planted".into(),
+        password: "planted".into(),
+    };
+    let quoting = Status::new(Code::Unknown, "cannot use https://u:planted@a:2380");
+    let lines = records(|audit| {
+        audit.record(
+            call(Method::Authenticate, &login.encode_to_vec().into()),
+            Some(&Error::AuthFailed.into()),
+            None,
+        );
+        audit.record(call(Method::Put, &put("k")), Some(&Error::AuthOldRevision.into()), None);
+        audit.record(call(Method::MemberAdd, &Bytes::new()), Some(&quoting), None);
+    });
+    assert_eq!(
+        Vec::from_iter(lines.iter().map(|line| &line["result"])),
+        ["denied", "denied", "failed"]
+    );
+    assert!(!Value::from(lines).to_string().contains("planted"));
+}
+
+#[test]
+fn the_end_of_the_quota_keys_lease_passes_every_filter() {
+    let policy = Policy {
+        level: Level::Admin,
+        ..policy(&["/a/"], &[])
+    };
+    assert!(policy.selects_revoked(&[quotas::KEY.into()], true) && !policy.selects_revoked(&["/a/1".into()], true));
+}
+
+#[test]
 fn a_peer_url_loses_its_credentials() {
     let add = pb::MemberAddRequest {
         peer_ur_ls: vec!["https://u:planted@a:2380".into(), "u:p@planted@b".into()],

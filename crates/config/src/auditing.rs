@@ -37,6 +37,27 @@ impl Config {
             .map_err(|error| format!("invalid --audit-log-rotation-config-json: {error}"))?;
         Ok(Some((policy, rotation)))
     }
+
+    /// Valid settings that are probably slips, and would lose records.
+    pub fn audit_warnings(&self) -> Vec<String> {
+        let is_odd = |prefix: &String| prefix.contains(['"', '\'', '*', '[', ']', ',', ' ']);
+        let lists = [
+            ("prefixes", &self.audit_prefixes),
+            ("exclude-prefixes", &self.audit_exclude_prefixes),
+        ];
+        let odd = lists.into_iter().flat_map(|(flag, list)| {
+            entries(list).into_iter().filter(is_odd).map(move |prefix| {
+                let rule = "matches only keys that begin with exactly these characters";
+                format!(
+                    "--audit-{flag} has {}, which {rule}; use plain prefixes, separated by commas",
+                    quote(&prefix)
+                )
+            })
+        });
+        let home = self.audit_log.starts_with("~/");
+        odd.chain(home.then(|| "--audit-log names a directory called ~, not a home directory".to_owned()))
+            .collect()
+    }
 }
 
 /// An empty entry, as a trailing comma leaves it, would exclude every key or every anonymous caller.
@@ -70,6 +91,15 @@ mod tests {
             crate::flags::find(flag).unwrap().set(&mut config, value).unwrap();
             let error = config.audit().unwrap_err();
             assert!(error.contains(reason), "{error}");
+        }
+    }
+
+    #[test]
+    fn prefixes_that_a_shell_would_have_changed_are_warned_of() {
+        for (prefixes, warnings) in [("/a/, /b/", 0), ("\"/a/\"", 1), ("/a/*", 1), ("[/a/,/b/]", 2), ("/a/ /b/", 1)] {
+            let mut config = Config::new();
+            crate::flags::find("audit-prefixes").unwrap().set(&mut config, prefixes).unwrap();
+            assert_eq!(config.audit_warnings().len(), warnings, "{prefixes}");
         }
     }
 }

@@ -143,6 +143,12 @@ fn settle(config: &mut Config, environment: &[(String, String)]) -> Result<(), F
         config.repeated.clone_from(&given);
         let checked = validate::check(config);
         contents.warn(&file);
+        for flag in ["audit-log", "backup-to"]
+            .into_iter()
+            .filter(|flag| given.contains(flag) && !config.is_set(flag))
+        {
+            log::warn(&format!("--{flag} has no effect beside --config-file; set it in that file"), &[]);
+        }
         checked.inspect_err(|error| contents.tell(&file, &error.to_string()))?;
         log::info(
             "loaded server configuration, other configuration command line flags and environment variables will be \

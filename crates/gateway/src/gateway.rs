@@ -136,7 +136,7 @@ pub(super) async fn handle(http: &Arc<Http>, peer: &Peer, path: &str, request: R
 }
 
 /// Which method a path leads to.
-fn find(path: &str) -> Option<&'static str> {
+pub(super) fn find(path: &str) -> Option<&'static str> {
     let found = PATHS.binary_search_by_key(&path, |(path, _)| path).ok()?;
     Some(PATHS[found].1)
 }

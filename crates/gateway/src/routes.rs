@@ -93,6 +93,10 @@ fn refuse(http: &Http, peer: &Peer, request: &Request<Body>) -> Option<Response<
     let named = peer.common_name.as_ref().is_some_and(|name| !name.is_empty());
     if gateway && named && http.options.client_cert_auth && http.pages.auth_enabled() {
         let text = "CommonName of client sending a request against gateway will be ignored and not used as expected";
+        if let Some(path) = gateway::find(&path.replacen("/v3beta/", "/v3/", 1)) {
+            let (metadata, timeout) = (crate::Metadata::of(peer), None);
+            http.rpc.denied(crate::Call { path, metadata, timeout }, text);
+        }
         return Some(answer::error(StatusCode::BAD_REQUEST, text));
     }
     None

@@ -98,6 +98,9 @@ pub trait Rpc: Send + Sync + 'static {
         answers: mpsc::Sender<Bytes>,
     ) -> BoxFuture<Result<(), Status>>;
 
+    /// The gateway has refused a call for its caller's certificate.
+    fn denied(&self, _call: Call, _reason: &'static str) {}
+
     /// Has a long answer worked on by a thread that may take its time.
     fn take_time(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<Result<(), Status>>;
 }

@@ -29,6 +29,14 @@ impl Services {
 }
 
 impl Rpc for Services {
+    fn denied(&self, call: Call, reason: &'static str) {
+        if let Some(number) = self.find(call.path) {
+            let (caller, error) = (Caller::Gateway(call.metadata), Status::new(api::Code::PermissionDenied, reason));
+            self.node
+                .record_call(&member::methods::METHODS[number], &caller, &Bytes::new(), Some(&error), None);
+        }
+    }
+
     fn unary(&self, call: Call, request: Bytes) -> BoxFuture<Result<Encoded, Status>> {
         let Some(number) = self.find(call.path) else {
             return Box::pin(std::future::ready(Err(unknown(call.path))));

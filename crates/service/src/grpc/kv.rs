@@ -93,11 +93,7 @@ async fn range_from_here(
         let (pool, cursor) = (pool.clone(), cursor.clone());
         Box::pin(async move {
             let read = move || cursor.read(offset, CHUNK_BYTES).map_err(store_error);
-            pool.run(client, read)
-                .await
-                .flatten()
-                .map(Encoded::from_pieces)
-                .map_err(to_retry)
+            pool.run(client, read).await.flatten().map(Encoded::from_pieces).map_err(to_retry)
         })
     });
     Ok(first.begins(missing, len, chunks))

@@ -6,7 +6,7 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use api::Status;
+use api::{Error, Status};
 use audit::{Audit, Call, Identity, Level, is_denial};
 use bytes::Bytes;
 use member::methods::{Entry, METHODS, Method};
@@ -78,7 +78,7 @@ impl AuditedCall {
                 audit.abandon(id, method, &self.message, error, node.now() + node.limits.request_timeout);
             }
             (Stage::Submitted(_) | Stage::Ended, ..) => {}
-            (Stage::Skipped, ..) if !error.is_some_and(is_denial) => {}
+            (Stage::Skipped, ..) if !error.is_some_and(|error| node.is_denied(&self.caller, error)) => {}
             _ => node.record_call(self.entry, &self.caller, &self.message, error, succeeded),
         }
     }
@@ -155,7 +155,7 @@ impl Node {
     ) {
         let Some(audit) = self.audit() else { return };
         let level = match Level::of(entry.method, message) {
-            _ if error.is_some_and(is_denial) => Some(Level::Admin),
+            _ if error.is_some_and(|error| self.is_denied(caller, error)) => Some(Level::Admin),
             Some(Level::All) if audit.policy().level < Level::All => None,
             level => match audit::key_request(entry.method, message) {
                 Some(request) => self.level_of_keys(audit, &request),
@@ -165,6 +165,14 @@ impl Node {
         if let Some(identity) = level.and_then(|level| self.selected_identity(audit, level, caller, None)) {
             audit.record(Call { identity, entry, message }, error, succeeded);
         }
+    }
+
+    fn is_denied(&self, caller: &Caller, error: &Status) -> bool {
+        is_denial(error) || error.is(Error::UserNotFound) && self.is_unknown_user(&self.current_user(caller))
+    }
+
+    fn is_unknown_user(&self, user: &str) -> bool {
+        !user.is_empty() && self.auth().check_root(&self.auth().asker(user.to_owned())) == Err(Error::UserNotFound)
     }
 
     /// `None` if the filters exclude the request's keys.
@@ -186,6 +194,7 @@ impl Node {
         }
         let (user, certificate) = (user.map_or_else(|| self.current_user(caller), str::to_owned), caller.certificate());
         (level == Level::Admin || audit.policy().selects_identity(&user, certificate)).then(|| Identity {
+            is_unknown: self.is_unknown_user(&user),
             user,
             certificate: certificate.to_owned(),
             address: caller.address(),

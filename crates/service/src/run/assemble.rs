@@ -130,6 +130,8 @@ fn open_audit_log(config: &Config, member: MemberId) -> Result<Option<Audit>, St
         format!("--audit-log: {reason}; name a file that this user can read and write")
     })?;
     log::info("writing an audit log", &fields);
+    config.audit_warnings().iter().for_each(|warning| log::warn(warning, &[]));
+    audit.record_start();
     Ok(Some(audit))
 }
 

@@ -225,7 +225,10 @@ impl Threads {
             let message = "failed to record the clean shutdown; the next startup will read its files from the disk";
             telemetry::log::warn(message, &[field("error", error.to_string())]);
         }
-        node.audit().iter().for_each(|audit| audit.close());
+        if let Some(audit) = node.audit() {
+            audit.record_stop();
+            audit.close();
+        }
         node.raft().close();
         node.log().close();
     }

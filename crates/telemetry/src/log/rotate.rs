@@ -6,7 +6,7 @@
 use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -58,7 +58,8 @@ impl Rotation {
         }
     }
 
-    /// Renames a full file, then deletes and compresses old ones in the background.
+    /// Replaces a full file with an empty one of the same mode and owner, then deletes and compresses old ones in the
+    /// background.
     ///
     /// # Errors
     /// The file cannot be renamed.
@@ -71,7 +72,16 @@ impl Rotation {
         {
             now += Duration::from_millis(1);
         }
-        std::fs::rename(path, stamped(path, now, self.localtime))?;
+        let (full, old) = (std::fs::metadata(path)?, stamped(path, now, self.localtime));
+        match std::fs::rename(path, &old) {
+            // A file that is mounted by itself.
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
+                let copied = io::copy(&mut File::open(path)?, &mut create_like(&old, &full)?);
+                copied.inspect_err(|_| _ = std::fs::remove_file(&old))?;
+                OpenOptions::new().write(true).open(path)?.set_len(0)?;
+            }
+            renamed => renamed.and_then(|()| create_like(path, &full).map(drop))?,
+        }
         let path = path.to_owned();
         // Nobody waits for it, and what it can't do now the next one does.
         let _ = std::thread::Builder::new()
@@ -99,7 +109,7 @@ pub(super) struct RotatingFile {
 impl RotatingFile {
     pub fn open(path: &Path, rotation: Rotation) -> io::Result<RotatingFile> {
         path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-        let file = append_to(path)?;
+        let file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
         Ok(RotatingFile {
             path: path.to_owned(),
             max_bytes: rotation.max_bytes(),
@@ -124,6 +134,14 @@ impl RotatingFile {
 
 pub(super) fn append_to(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).open(path)
+}
+
+fn create_like(path: &Path, model: &std::fs::Metadata) -> io::Result<File> {
+    let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    // Only root can set the owner, and only a member of a group can set that group. Some file systems have no modes.
+    let _ = fchown(&file, Some(model.uid()), Some(model.gid())).or_else(|_| fchown(&file, None, Some(model.gid())));
+    let _ = file.set_permissions(model.permissions());
+    Ok(file)
 }
 
 /// The parts of the name around the time.
@@ -205,13 +223,8 @@ fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
 }
 
 fn pack(file: &Path) -> io::Result<()> {
-    let (packed, mode) = (with_suffix(file, ".gz"), std::fs::metadata(file)?.mode() & 0o777);
-    let archive = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(mode)
-        .open(&packed)?;
+    let packed = with_suffix(file, ".gz");
+    let archive = create_like(&packed, &std::fs::metadata(file)?)?;
     let mut writer = GzEncoder::new(archive, Compression::default());
     let copied = io::copy(&mut File::open(file)?, &mut writer).and_then(|_| writer.finish()?.sync_all());
     // Half a file is no log: the whole one stays.
@@ -229,7 +242,18 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("var/etcd/x.log");
         RotatingFile::open(&path, Rotation::default()).unwrap();
-        assert!(path.exists());
+        assert_eq!(path.metadata().unwrap().mode() & 0o777, 0o600);
+    }
+
+    #[test]
+    fn the_next_file_has_the_mode_of_the_full_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("x.log");
+        std::fs::write(&path, "full").unwrap();
+        std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o664)).unwrap();
+        Rotation::default().rotate(&path).unwrap();
+        let next = path.metadata().unwrap();
+        assert_eq!((next.len(), next.mode() & 0o777), (0, 0o664));
     }
 
     #[test]
