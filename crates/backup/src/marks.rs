@@ -108,11 +108,10 @@ pub fn find(marks: &[Mark], time: u64) -> Vec<Match> {
         };
         let later = spans[at + 1..].iter().map(|span| span.end.saturating_sub(span.start));
         let until_mark = later.fold(spans[at].end - time, u64::saturating_add);
-        let same_keys = before.revision.is_some() && before.revision == after.revision;
         matches.push(Match {
             before: before.clone(),
             after: Some(after.clone()),
-            is_certain: same_keys || after.window.is_some_and(|window| window <= RESOLUTION.max(until_mark)),
+            is_certain: after.window.is_some_and(|window| window <= RESOLUTION.max(until_mark)),
         });
     }
     matches
@@ -145,6 +144,15 @@ mod tests {
         assert_eq!(found(&marks, 170), [(2, true)]);
         assert_eq!(found(&marks, 171), [(2, false)], "the member was partitioned");
         assert_eq!(found(&marks, 250), [(3, false)], "the member was down");
+    }
+
+    #[test]
+    fn equal_revisions_around_an_outage_prove_nothing() {
+        let restarted = Mark {
+            revision: Some(1),
+            ..mark(100, None, 2, &[])
+        };
+        assert_eq!(found(&[mark(10, Some(200), 1, &[]), restarted], 50), [(1, false)]);
     }
 
     #[test]

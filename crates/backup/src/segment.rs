@@ -125,6 +125,15 @@ impl Segment {
 
 /// `None` if compression saves nothing, as with values that Kubernetes has encrypted.
 fn compress(body: &[u8]) -> Option<Vec<u8>> {
+    const SAMPLE_BYTES: usize = 16 << 10;
+    // Compressing such a body in full would limit the backup to about 20 MB/s.
+    if body.len() > 16 * SAMPLE_BYTES {
+        let samples = body.chunks(body.len().div_ceil(4)).map(|part| &part[..SAMPLE_BYTES]);
+        let saved: usize = samples.filter_map(compress).map(|small| SAMPLE_BYTES - small.len()).sum();
+        if saved < SAMPLE_BYTES / 8 {
+            return None;
+        }
+    }
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     let compressed = encoder.write_all(body).and_then(|()| encoder.finish()).expect("a vector grows");
     (compressed.len() < body.len()).then_some(compressed)

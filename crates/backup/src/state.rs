@@ -39,6 +39,12 @@ pub struct State {
     /// The last index at which the history matched this member's WAL.
     pub verified: Option<Bookmark>,
     pub restored_from: Option<Bookmark>,
+    /// `Target::parameters` of `target`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub parameters: String,
+    /// `restored_from` is where a surviving member's data ended, so nobody has chosen to give up later writes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_recovered: bool,
 }
 
 impl Default for State {
@@ -48,6 +54,8 @@ impl Default for State {
             target: String::new(),
             verified: None,
             restored_from: None,
+            parameters: String::new(),
+            is_recovered: false,
         }
     }
 }

@@ -202,6 +202,18 @@ pub static ETCDUTL: Command<Run> = Command {
                     "The member to recover as; empty means the one that the WAL names",
                 ),
                 Flag::new(
+                    "backup",
+                    Kind::Text,
+                    "",
+                    "The cluster's --backup-to; empty means the one that the data directory names",
+                ),
+                Flag::new(
+                    "ignore-backup",
+                    Kind::Bool,
+                    "false",
+                    "Recover even if the backup holds later writes",
+                ),
+                Flag::new(
                     "dry-run",
                     Kind::Bool,
                     "false",
@@ -377,6 +389,8 @@ fn run_recover(arguments: &[OsString], flags: &Values) -> Result<String, Failure
         compare_wal_dirs: flags.list("compare-wal-dir").iter().map(PathBuf::from).collect(),
         name: Some(flags.text("name").to_owned()).filter(|name| !name.is_empty()),
         is_dry_run: flags.flag("dry-run"),
+        backup: Some(flags.text("backup").to_owned()).filter(|url| !url.is_empty()),
+        ignores_backup: flags.flag("ignore-backup"),
     };
     recover_with(&disk(), &what, &options, log::line)
 }

@@ -106,6 +106,12 @@ impl Store for Cloud {
     }
 
     fn list(&self, folder: &str, after: &str) -> io::Result<Vec<Item>> {
+        let mut items = Vec::new();
+        self.list_each(folder, after, &mut |item| items.push(item))?;
+        Ok(items)
+    }
+
+    fn list_each(&self, folder: &str, after: &str, visit: &mut dyn FnMut(Item)) -> io::Result<()> {
         let (bucket, directory) = (&self.0, self.0.path(folder)?);
         let objects = match after {
             "" => bucket.store.list(Some(&directory)),
@@ -115,11 +121,12 @@ impl Store for Cloud {
         };
         let prefix = format!("{directory}/");
         // A console's empty "folder" object has no name after the prefix.
-        let items = objects.try_filter_map(|object| {
-            let name = object.location.as_ref().strip_prefix(&prefix).map(str::to_owned);
-            std::future::ready(Ok(name.map(|name| Item { name, size: object.size })))
-        });
-        bucket.wait(items.try_collect())
+        bucket.wait(objects.try_for_each(|object| {
+            if let Some(name) = object.location.as_ref().strip_prefix(&prefix).map(str::to_owned) {
+                visit(Item { name, size: object.size });
+            }
+            std::future::ready(Ok(()))
+        }))
     }
 
     fn read(&self, path: &str) -> io::Result<Box<dyn Read + Send>> {

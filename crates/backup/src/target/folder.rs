@@ -107,7 +107,9 @@ impl Store for Folder {
             .truncate(true)
             .mode(FILE_MODE)
             .open(&unfinished);
-        let file = opened.map_err(|error| at(&unfinished, &error))?;
+        let file = opened
+            .inspect_err(|_| _ = fs::remove_dir(&folder))
+            .map_err(|error| at(&unfinished, &error))?;
         Ok(Box::new(Writing {
             file,
             unfinished,
@@ -168,6 +170,8 @@ impl Drop for Writing {
         if !self.is_done {
             // What can't be removed now is found below.
             let _ = fs::remove_file(&self.unfinished);
+            // A history's first write has failed if that leaves the directory empty, and the retry makes another.
+            let _ = fs::remove_dir(&self.folder);
         }
     }
 }
@@ -196,6 +200,7 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let target = Target::open(&format!("file://{}/new/below", temp.path().display())).unwrap();
         assert_eq!((target.folders().unwrap().len(), target.list("a", "").unwrap().len()), (0, 0));
+        drop(target.write("b/1", 0).unwrap());
         target.put("a/2", b"two").unwrap();
         target.put("a/1", b"one").unwrap();
         let mut given_up = target.write("a/3", 0).unwrap();

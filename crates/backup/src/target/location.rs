@@ -11,6 +11,8 @@ pub struct Location {
     /// The parameters that no store has taken yet.
     parameters: Vec<(String, String)>,
     had_credentials: bool,
+    /// Nobody else retries a failed request.
+    pub is_patient: bool,
 }
 
 /// A URL without credentials and parameters, for logs. It need not be valid.
@@ -45,7 +47,23 @@ impl Location {
             history,
             parameters,
             had_credentials,
+            is_patient: false,
         })
+    }
+
+    /// The parameters that lead to the same store, as a query with its `?`. They hold no secret.
+    pub fn addressing(&self) -> String {
+        let public = |(name, value): &(String, String)| {
+            let is_public = ["endpoint", "region", "addressing", "account", "credentials"].contains(&&**name);
+            let encoded: String = url::form_urlencoded::byte_serialize(redact(value).as_bytes()).collect();
+            is_public.then(|| format!("{name}={}", encoded.replace("%3A", ":").replace("%2F", "/")))
+        };
+        let pairs: Vec<String> = self.parameters.iter().filter_map(public).collect();
+        if pairs.is_empty() {
+            String::new()
+        } else {
+            format!("?{}", pairs.join("&"))
+        }
     }
 
     pub fn take_all(&mut self, name: &str) -> Vec<String> {
@@ -88,6 +106,7 @@ mod tests {
     fn secrets_appear_in_no_message() {
         let target = Target::open("s3://key:hunter2@bucket/prod?endpoint=http://127.0.0.1:1&regoin=hunter2").unwrap();
         assert_eq!(target.to_string(), "s3://bucket/prod");
+        assert_eq!(target.parameters(), "?endpoint=http://127.0.0.1:1");
         let warnings = target.warnings().join("\n");
         assert!(warnings.contains("\"regoin\"") && warnings.contains("credentials"), "{warnings}");
         assert!(!warnings.contains("hunter2"), "{warnings}");

@@ -3,6 +3,7 @@
 mod aws;
 mod cloud;
 mod folder;
+mod listing;
 mod location;
 mod providers;
 mod transport;
@@ -45,6 +46,14 @@ pub trait Store: Send + Sync {
     /// A missing object is not an error.
     fn remove(&self, path: &str) -> io::Result<()>;
 
+    /// As [`Store::list`], in the order of names. A remote store holds only one page of them in memory.
+    fn list_each(&self, folder: &str, after: &str, visit: &mut dyn FnMut(Item)) -> io::Result<()> {
+        let mut items = self.list(folder, after)?;
+        items.sort_unstable();
+        items.into_iter().for_each(visit);
+        Ok(())
+    }
+
     fn remove_all(&self, paths: &[String]) -> io::Result<()> {
         paths.iter().try_for_each(|path| self.remove(path))
     }
@@ -71,6 +80,7 @@ pub struct Target {
     store: Arc<dyn Store>,
     /// Without credentials, parameters or history.
     url: String,
+    parameters: String,
     history: Option<HistoryName>,
     recipients: Recipients,
     identities: Arc<Identities>,
@@ -92,12 +102,26 @@ impl Target {
     /// # Errors
     /// The URL or the store's configuration is invalid.
     pub fn open(text: &str) -> Result<Target, String> {
+        Target::open_with(text, false)
+    }
+
+    /// As [`Target::open`], for a command that would lose its work on an error: requests are retried for minutes.
+    ///
+    /// # Errors
+    /// As [`Target::open`].
+    pub fn open_patiently(text: &str) -> Result<Target, String> {
+        Target::open_with(text, true)
+    }
+
+    fn open_with(text: &str, is_patient: bool) -> Result<Target, String> {
         let wanted = "a backup's URL is file:///path, s3://bucket/prefix, gs://bucket/prefix or az://container/prefix";
         let shown = redact(text);
         if text.starts_with('/') {
             return Err(format!("{shown}: write a directory as file://{shown}: {wanted}"));
         }
         let mut location = Location::parse(text).map_err(|error| format!("{shown}: {error}: {wanted}"))?;
+        location.is_patient = is_patient;
+        let parameters = location.addressing();
         let identities = Arc::new(Identities::new(location.take_all("identity")));
         let store: Arc<dyn Store> = match location.url.scheme() {
             "file" => Arc::new(folder::Folder::new(&location.url).map_err(|why| format!("{shown}: {why}: {wanted}"))?),
@@ -105,6 +129,7 @@ impl Target {
             other => return Err(format!("{shown}: {other}:// is not supported: {wanted}")),
         };
         Ok(Target {
+            parameters,
             history: location.history,
             identities,
             warnings: location.warnings(),
@@ -117,6 +142,7 @@ impl Target {
         Target {
             store,
             url: url.to_owned(),
+            parameters: String::new(),
             history: None,
             recipients: Recipients::default(),
             identities: Arc::default(),
@@ -139,6 +165,11 @@ impl Target {
     /// The history that the URL names.
     pub fn history(&self) -> Option<HistoryName> {
         self.history
+    }
+
+    /// What has to follow the displayed URL to reach the same store: empty, or a query without secrets.
+    pub fn parameters(&self) -> &str {
+        &self.parameters
     }
 
     pub fn recipients(&self) -> &Recipients {

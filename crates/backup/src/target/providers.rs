@@ -26,8 +26,17 @@ pub fn retry() -> RetryConfig {
             base: 2.0,
         },
         max_retries: 4,
-        retry_timeout: Duration::from_secs(600),
+        // Retries reuse a request's credentials, which the library keeps valid for five minutes.
+        retry_timeout: Duration::from_secs(240),
     }
+}
+
+fn retry_for(location: &Location) -> RetryConfig {
+    let mut retry = retry();
+    if location.is_patient {
+        (retry.max_retries, retry.backoff.max_backoff) = (40, Duration::from_secs(5));
+    }
+    retry
 }
 
 pub fn open(location: &mut Location) -> Result<Cloud, String> {
@@ -100,7 +109,7 @@ fn s3(location: &mut Location, bucket: &str, instance: bool) -> Built {
         .with_credentials(Arc::new(credentials))
         // Not every S3 service has DeleteObjects.
         .with_disable_bulk_delete(true)
-        .with_retry(retry())
+        .with_retry(retry_for(location))
         .with_http_connector(transport);
     // Object Lock requires a checksum.
     if location.take_one_of("checksum", &["sha256", "off"])?.as_deref() != Some("off") {
@@ -119,9 +128,20 @@ fn s3(location: &mut Location, bucket: &str, instance: bool) -> Built {
 
 fn google(location: &mut Location, bucket: &str, instance: bool) -> Built {
     let transport = transport(String::new(), instance, "set GOOGLE_APPLICATION_CREDENTIALS")?;
+    let file = std::env::var_os("GOOGLE_APPLICATION_CREDENTIALS").and_then(|path| std::fs::read(path).ok());
+    let file: serde_json::Value = file.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
+    if let Some(kind) = file["type"]
+        .as_str()
+        .filter(|kind| !["service_account", "authorized_user"].contains(kind))
+    {
+        return Err(format!(
+            "GOOGLE_APPLICATION_CREDENTIALS has the type {kind:?}, which is not supported: use a service account's \
+             key, or unset it and add ?credentials=instance"
+        ));
+    }
     let mut builder = GoogleCloudStorageBuilder::from_env()
         .with_bucket_name(bucket)
-        .with_retry(retry())
+        .with_retry(retry_for(location))
         .with_http_connector(transport);
     if let Some(endpoint) = location.take("endpoint") {
         builder = builder.with_config(GoogleConfigKey::BaseUrl, without_slash(&parse_endpoint(&endpoint)?));
@@ -133,7 +153,7 @@ fn azure(location: &mut Location, container: &str, instance: bool) -> Built {
     let advice = "set AZURE_STORAGE_ACCOUNT_KEY or AZURE_STORAGE_SAS_TOKEN, configure workload identity";
     let mut builder = MicrosoftAzureBuilder::from_env()
         .with_container_name(container)
-        .with_retry(retry())
+        .with_retry(retry_for(location))
         .with_http_connector(transport(String::new(), instance, advice)?);
     if let Some(account) = location.take("account") {
         builder = builder.with_account(account);

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -19,6 +20,8 @@ use object_store::client::{
 };
 use tokio::time::timeout;
 
+use super::listing;
+
 /// The time allowed for a PUT's response headers, in addition to the time for its body. It bounds the RPO when a
 /// connection goes silent.
 const PUT_TIMEOUT: Duration = Duration::from_secs(8);
@@ -29,6 +32,9 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Completing a multipart upload can take minutes.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(300);
 const MAX_IDLE_CONNECTIONS: usize = 32;
+/// A store that has never responded is probably misnamed, so it gets only this many retries.
+const FIRST_RETRIES: i64 = 4;
+const MAX_LISTING_BYTES: usize = 64 << 20;
 const MAX_ERROR_BYTES: usize = 64 << 10;
 /// The instance metadata services of AWS, Google Cloud and Azure each require one of these request headers.
 const METADATA_HEADERS: [&str; 4] = [
@@ -48,6 +54,7 @@ pub struct Transport {
     /// The error for a request to an instance metadata service; `None` if the operator has opted in.
     metadata_refusal: Option<String>,
     routes: Arc<Mutex<HashMap<Origin, Arc<Route>>>>,
+    retries_left: Arc<AtomicI64>,
 }
 
 impl std::fmt::Debug for Transport {
@@ -71,6 +78,7 @@ impl Transport {
             tls: TlsConnector::speaking("http/1.1", files.config().map_err(|error| error.to_string())?, None),
             metadata_refusal,
             routes: Arc::default(),
+            retries_left: Arc::new(FIRST_RETRIES.into()),
         })
     }
 
@@ -124,6 +132,7 @@ impl HttpService for Transport {
             _ => SILENCE_TIMEOUT,
         };
         let (secrets, route) = (secrets(&head), self.route(&head.uri, is_metadata));
+        let is_listing = listing::is_listing(&head.uri);
         let request = Request::from_parts(head, Full::new(body));
         let exchange = async {
             match &*route {
@@ -132,11 +141,25 @@ impl HttpService for Transport {
             }
         };
         // `Request` makes the library retry. Objects are immutable, so every request can be repeated.
+        let retryable = || match self.retries_left.fetch_sub(1, Relaxed) {
+            1.. => HttpErrorKind::Request,
+            _ => HttpErrorKind::Unknown,
+        };
         let response = timeout(limit, exchange).await;
-        let response = response.map_err(|_| failed(HttpErrorKind::Request, format!("no response in {limit:?}")))?;
-        let response = response.map_err(|error| failed(HttpErrorKind::Request, error))?;
+        let response = response.map_err(|_| failed(retryable(), format!("no response in {limit:?}")))?;
+        let response = response.map_err(|error| failed(retryable(), error))?;
+        if !is_metadata {
+            self.retries_left.store(i64::MAX, Relaxed);
+        }
         if response.status().is_success() {
-            return Ok(response.map(|body| until_silent(body, limit.max(SILENCE_TIMEOUT))));
+            let (head, body) = response.into_parts();
+            let mut body = until_silent(body, limit.max(SILENCE_TIMEOUT));
+            if is_listing {
+                let xml = Limited::new(body, MAX_LISTING_BYTES).collect().await;
+                let xml = xml.map_err(|error| failed(HttpErrorKind::Request, error))?.to_bytes();
+                body = listing::without_invalid_names(String::from_utf8_lossy(&xml).into_owned()).into();
+            }
+            return Ok(Response::from_parts(head, body));
         }
         error_response(response, &secrets).await
     }

@@ -5,10 +5,13 @@ use std::time::Duration;
 
 use api::pb::raftpb::Entry;
 
-use crate::object::Meta;
+use crate::object::{Meta, Object};
 use crate::state::State;
 use crate::target::Item;
 use crate::{HistoryName, Moment, Target};
+
+/// A listing keeps this many segments that a merged one contains. Members that may not delete leave 170,000 a day.
+const MAX_MERGED_PARTS: usize = 5000;
 
 /// A Raft index with the revision that it produced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -126,7 +129,7 @@ impl TargetRequest {
                     names.iter().filter_map(|name| HistoryName::parse(name)).collect(),
                 )))
             }
-            TargetRequest::List { history, after } => target.objects(*history, after).map(Response::Objects),
+            TargetRequest::List { history, after } => list(target, *history, after).map(Response::Objects),
             TargetRequest::Create { history, meta } => {
                 target.store().create_folder(&history.to_string())?;
                 put(format!("{history}/{meta}"), format!("{meta}\n").as_bytes())
@@ -138,6 +141,26 @@ impl TargetRequest {
             }
         }
     }
+}
+
+fn list(target: &Target, history: HistoryName, after: &str) -> io::Result<Vec<Item>> {
+    let (mut items, mut widest, mut parts) = (Vec::new(), (0, 0), 0);
+    target.store().list_each(&history.to_string(), after, &mut |item| {
+        if let Some(Object::Segment(segment)) = Object::parse(&item).filter(|_| item.size > 0) {
+            let range = (segment.first, segment.last);
+            if range.1 > widest.1 {
+                widest = range;
+            } else if range != widest && range.0 >= widest.0 {
+                parts += 1;
+                if parts > MAX_MERGED_PARTS {
+                    return;
+                }
+            }
+        }
+        items.push(item);
+    })?;
+    items.sort_unstable();
+    Ok(items)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -194,5 +217,28 @@ impl Status {
             Some(until) => now.saturating_sub(until).as_secs(),
             None => now.as_secs().max(1),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listing_keeps_what_restores_need_and_a_bounded_number_of_merged_parts() {
+        let temp = tempfile::tempdir().unwrap();
+        let target = Target::open(&format!("file://{}", temp.path().display())).unwrap();
+        let history = HistoryName::parse("5f1c9e0a7b3d2c48-20261218T080000Z").unwrap();
+        let name = |first: u64, last: u64| format!("log-{first:016x}-{last:016x}-{0:016x}-{0:016x}-r1-t1-1-c1", 0);
+        let directory = temp.path().join(history.to_string());
+        std::fs::create_dir(&directory).unwrap();
+        for (first, last) in (1..=6001).map(|n| (n, n)).chain([(1, 6000)]) {
+            std::fs::write(directory.join(name(first, last)), "x").unwrap();
+        }
+        let items = list(&target, history, "").unwrap();
+        assert_eq!(
+            (items.len(), crate::History::of(history, &items).reach(0)),
+            (MAX_MERGED_PARTS + 3, 6001)
+        );
     }
 }

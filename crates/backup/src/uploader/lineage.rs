@@ -15,7 +15,7 @@ use crate::object::{Link, Point, Relation};
 use crate::segment::{is_request, short_hash};
 use crate::state::Bookmark;
 use crate::target::Item;
-use crate::{HistoryName, Moment};
+use crate::{History, HistoryName, Moment};
 
 /// A new history begins with the last request among this many entries, by which other members recognize it.
 const ANCHOR_ENTRIES: u64 = 16;
@@ -176,7 +176,7 @@ impl Uploader {
 
     /// When this member may begin a history, if a listing after that time still shows none.
     fn turn(&self) -> Duration {
-        self.searching_since + self.settings.timing.takeover * self.rank
+        self.searching_since + self.takeover() * self.rank
     }
 
     /// Ranks count from when there is a quorum. Otherwise all members would begin a history at that moment.
@@ -291,17 +291,15 @@ impl Uploader {
         let mut parents: BTreeMap<_, _> = own
             .map(|own| (own.history.name, (Relation::Continues, 0, own.history.tip())))
             .collect();
-        let origin = self
-            .state
-            .restored_from
-            .as_ref()
-            .and_then(|origin| Some((origin.name()?, origin.index)));
+        let origin = self.state.restored_from.as_ref();
+        let origin = origin.and_then(|origin| Some((origin.name()?, origin.index)));
         if let Some((name, index, tip)) = origin.and_then(|(name, index)| Some((name, index, tip(name)?))) {
             parents.entry(name).or_insert((Relation::Restored, index, tip));
             // Other records of the old cluster's log are replaced along with it.
             for other in self.histories.values().map(|tracked| &tracked.history) {
                 let mut links = [other.link_to(name), self.histories[&name].history.link_to(other.name)].into_iter();
-                if links.any(|link| link.is_some_and(|link| link.relation == Relation::Continues)) {
+                let is_same_log = links.any(|link| link.is_some_and(|link| link.relation == Relation::Continues));
+                if is_same_log || self.is_earlier_attempt(other, name) {
                     parents.entry(other.name).or_insert((Relation::Replaces, 0, other.tip()));
                 }
             }
@@ -315,7 +313,23 @@ impl Uploader {
             }
         }
         parents.retain(|name, _| Some(*name) != self.current && self.histories.contains_key(name));
+        if let Some((origin, index)) = origin.filter(|_| self.state.is_recovered) {
+            // What the old cluster wrote after the survivor's last entry is neither replaced nor ever deleted.
+            let cluster = |name: &HistoryName| self.histories.get(name).map(|tracked| tracked.history.cluster());
+            let old = parents.iter_mut().filter(|(name, _)| cluster(name) == cluster(&origin));
+            old.for_each(|(_, (.., tip))| *tip = index.min(*tip));
+        }
         parents
+    }
+
+    /// Whether another cluster was restored from `origin` before this one was. That is decided once, when this cluster's
+    /// first history begins.
+    fn is_earlier_attempt(&self, other: &History, origin: HistoryName) -> bool {
+        let is_ours = |history: &&History| history.cluster() == Some(self.settings.meta.cluster);
+        let mut ours = self.histories.values().map(|tracked| &tracked.history).filter(is_ours);
+        !self.state.is_recovered
+            && other.link_to(origin).is_some()
+            && matches!((ours.next(), ours.next()), (Some(own), None) if own.segments.is_empty() && other.name < own.name)
     }
 
     /// Links that the current history lacks. Only a link to the same Raft log is renewed: a parent that grows after

@@ -10,7 +10,8 @@ use super::timeline::millis;
 use super::tracked::{COMPARED_ENTRIES, Tracked};
 use super::{Lane, Log, LogError, MAX_SEGMENT_BYTES, Request, Severity, TargetRequest, Task, Uploader};
 use crate::HistoryName;
-use crate::object::{Link, SegmentObject, SnapshotObject};
+use crate::object::{Link, Object, Relation, SegmentObject, SnapshotObject};
+use crate::target::Item;
 
 /// Deletions are batched so that an audit can run between two batches.
 const DELETE_BATCH: usize = 200;
@@ -187,22 +188,37 @@ impl Uploader {
                 widest = Some(segment);
             }
         }
+        // Only once retention has passed over it: until then, an operator may want to look at it, or put it back.
+        let is_needless = |name: &&String| match Object::parse(&Item {
+            name: (*name).clone(),
+            size: 0,
+        }) {
+            Some(Object::Segment(segment)) => segment.last < needed_from,
+            Some(Object::Snapshot(snapshot)) => snapshot.index < needed_from,
+            _ => false,
+        };
+        files.extend(current.corrupt.iter().filter(is_needless).cloned());
         let is_renewed = |link: &&Link| history.link_to(link.parent) != Some(*link);
         files.extend(history.links.iter().filter(is_renewed).map(Link::to_string));
         files
     }
 
-    /// Ancestors that have not changed for `--backup-keep`.
+    /// Ancestors that have not changed for `--backup-keep`, and later records of the same Raft log that were given up
+    /// as long ago.
     fn expired_parents(&self, current: &Tracked) -> impl Iterator<Item = &Tracked> {
-        let has_base = current
-            .history
-            .snapshots
-            .iter()
-            .any(|snapshot| self.is_past_retention(current, snapshot));
-        let earlier = self.histories.range(..current.history.name).map(|(_, tracked)| tracked);
-        earlier.filter(move |parent| {
-            let is_expired = |link: &Link| parent.history.tip() <= link.tip && self.is_expired(current, link.clock);
-            has_base && current.history.link_to(parent.history.name).is_some_and(is_expired)
+        let snapshots = &current.history.snapshots;
+        let base = snapshots.iter().rfind(|snapshot| self.is_past_retention(current, snapshot));
+        let (name, base) = (current.history.name, base.map(|base| base.index));
+        self.histories.values().filter(move |parent| {
+            let tip = parent.history.tip();
+            // Strictly behind, so that two members with different keys never delete each other's history.
+            let is_given_up = |link: &Link| link.relation == Relation::Continues && Some(tip) < base;
+            let is_expired = |link: &Link| {
+                (parent.history.name < name || is_given_up(link))
+                    && tip <= link.tip
+                    && self.is_expired(current, link.clock)
+            };
+            base.is_some() && current.history.link_to(parent.history.name).is_some_and(is_expired)
         })
     }
 

@@ -42,6 +42,9 @@ use tracked::{Tracked, Verdict};
 /// A segment holds about this much of the Raft log at most.
 const MAX_SEGMENT_BYTES: usize = 4 << 20;
 
+/// However slow the target or the uploader is, a member waits at most this long per rank. It bounds the RPO.
+const MAX_PATIENCE: Duration = Duration::from_secs(10);
+
 /// The simulator shortens these.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
@@ -144,6 +147,8 @@ pub struct Uploader {
     /// Since when there has been no current history.
     searching_since: Duration,
     outage: Option<Outage>,
+    /// How long the last small request to the target took.
+    request_time: Duration,
     in_flight: [Option<(Task, Duration)>; 3],
     segments: segments::Progress,
     snapshots: snapshots::Schedule,
@@ -173,6 +178,7 @@ impl Uploader {
             current: None,
             searching_since: Duration::ZERO,
             outage: None,
+            request_time: Duration::ZERO,
             in_flight: [None, None, None],
             segments: segments::Progress::default(),
             snapshots: snapshots::Schedule::default(),
@@ -211,6 +217,9 @@ impl Uploader {
     pub fn finish(&mut self, now: Duration, lane: Lane, result: Result<Response, String>) {
         self.now = now;
         let (task, began) = self.in_flight[lane as usize].take().expect("a response follows a request");
+        if matches!(task, Task::Survey | Task::Look { .. }) && result.is_ok() {
+            self.request_time = now - began;
+        }
         match (task, result) {
             (Task::Pin, result) => self.pinned(result),
             (Task::Snapshot { history, file }, result) => self.snapshot_finished(history, file, result.err()),
@@ -227,7 +236,7 @@ impl Uploader {
                 self.looked(history, &after, &items, began);
             }
             (Task::Create { history, start }, Ok(_)) => self.created(history, start),
-            (Task::Segment(upload), Ok(_)) => self.segment_uploaded(upload),
+            (Task::Segment(upload), Ok(_)) => self.segment_uploaded(upload, began),
             (_, Ok(response)) => unreachable!("{response:?} does not answer a listing"),
         }
     }
@@ -295,6 +304,11 @@ impl Uploader {
         let is_fresh = self.survey.is_some() && self.now < tracked.audited + self.settings.timing.audit_valid;
         let is_rechecked = self.outage.as_ref().is_none_or(|outage| tracked.audited >= outage.retry_at);
         (tracked.verdict == Verdict::Own && is_fresh && is_rechecked).then_some(tracked)
+    }
+
+    /// How long to wait for the member of the next lower rank. It needs a listing and an upload before anything shows.
+    fn takeover(&self) -> Duration {
+        self.settings.timing.takeover.max(MAX_PATIENCE.min(3 * self.request_time))
     }
 
     fn is_busy(&self, lane: Lane) -> bool {

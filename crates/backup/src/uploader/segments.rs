@@ -1,13 +1,14 @@
 //! Uploads new entries, and decides which member does.
 //!
 //! The member of rank 0 always uploads. Any other takes over when an entry has been missing for its rank times the
-//! takeover time and no new segment appears, and steps back when it sees another member's segments.
+//! takeover time and no new segment appears, and steps back when it sees another member's segments. After a large
+//! segment it waits longer, because the next one is probably on its way over the same link.
 
 use std::time::Duration;
 
 use super::lineage::offset;
 use super::maintenance::Chore;
-use super::{Lane, Log, LogError, MAX_SEGMENT_BYTES, Request, Severity, TargetRequest, Task, Uploader};
+use super::{Lane, Log, LogError, MAX_PATIENCE, MAX_SEGMENT_BYTES, Request, Severity, TargetRequest, Task, Uploader};
 use crate::HistoryName;
 use crate::object::Point;
 use crate::segment::Segment;
@@ -15,6 +16,9 @@ use crate::target::Item;
 
 /// A segment with more bytes of entries is not worth uploading again in a merge.
 const SMALL_BYTES: usize = 512 << 10;
+
+/// In bytes per second. Members do not take over from an uploader that is at least this fast.
+const MIN_UPLOAD_RATE: u64 = 256 << 10;
 
 /// A member's rank: followers by ID, then the leader, which has the most work.
 pub fn rank(own: u64, leader: u64, members: impl Iterator<Item = u64>) -> u32 {
@@ -46,6 +50,10 @@ pub struct Progress {
     pub is_active: bool,
     /// When the last look at the end of the history began, and the first index of its last segment.
     looked: Option<(Duration, u64)>,
+    /// Another member's next segment may be under way until then.
+    expected: Duration,
+    /// This member's last upload took long enough for another member's to appear.
+    was_slow: bool,
     next_upload: Duration,
     run: Option<Run>,
     /// The end of the history when the WAL first failed to continue it, and the time.
@@ -82,7 +90,7 @@ impl Uploader {
         let must_look = match self.segments.is_active {
             _ if self.is_stopping => false,
             true if self.segments.stuck.is_some() => now >= looked + timing.takeover,
-            true => now >= looked + timing.recheck,
+            true => self.segments.was_slow || now >= looked + timing.recheck,
             false => self.is_overdue(end.index) && now >= looked + timing.upload * 2,
         };
         if must_look {
@@ -99,7 +107,7 @@ impl Uploader {
     }
 
     fn is_overdue(&self, end: u64) -> bool {
-        let deadline = |observed| observed + self.settings.timing.takeover * self.rank;
+        let deadline = |observed| self.segments.expected.max(observed + self.takeover() * self.rank);
         self.timeline
             .observed_after(end)
             .is_some_and(|observed| self.now >= deadline(observed))
@@ -172,12 +180,13 @@ impl Uploader {
         }
     }
 
-    pub(super) fn segment_uploaded(&mut self, upload: Upload) {
+    pub(super) fn segment_uploaded(&mut self, upload: Upload, began: Duration) {
         self.record_upload(&upload);
         if self.current != Some(upload.history) {
             return;
         }
         self.recovered();
+        self.segments.was_slow = self.rank > 0 && self.now >= began + self.settings.timing.upload * 2;
         let is_small = upload.entry_bytes < SMALL_BYTES;
         let extends = |run: &Run| run.last == upload.from.index && run.bytes < MAX_SEGMENT_BYTES;
         if !is_small || !self.segments.run.as_ref().is_some_and(extends) {
@@ -219,7 +228,14 @@ impl Uploader {
             .last_segment()
             .map_or((0, 0), |segment| (segment.first, segment.last));
         let has_gap = tracked.history.restorable().is_some_and(|index| index < end);
-        self.segments.looked = Some((began, first));
+        let last = tracked.history.last_segment().filter(|_| others_upload);
+        let last = last.and_then(|segment| items.iter().find(|item| item.name == segment.file));
+        let transfer = Duration::from_secs(last.map_or(0, |item| item.size / MIN_UPLOAD_RATE));
+        let patience = transfer.max(3 * self.request_time).min(MAX_PATIENCE);
+        if others_upload && patience > self.settings.timing.upload * 2 {
+            self.segments.expected = self.now + patience * self.rank;
+        }
+        (self.segments.looked, self.segments.was_slow) = (Some((began, first)), false);
         let keeps_turn = !others_upload && (self.segments.is_active || self.is_overdue(end));
         self.segments.is_active = self.rank == 0 || keeps_turn;
         if others_upload {

@@ -34,6 +34,8 @@ pub struct Tracked {
     pub verdict: Verdict,
     /// When each object was first seen, and its size if it was listed.
     seen: BTreeMap<String, (Duration, Option<u64>)>,
+    /// Listed objects that are empty or have changed their size.
+    pub corrupt: BTreeSet<String>,
     pub first_listed: Duration,
     /// When the last listing ended.
     listed: Duration,
@@ -63,6 +65,7 @@ impl Tracked {
             history: History::of(name, &[]),
             verdict: Verdict::Pending,
             seen: BTreeMap::new(),
+            corrupt: BTreeSet::new(),
             first_listed: now,
             listed: now,
             audited: now,
@@ -100,7 +103,9 @@ impl Tracked {
     }
 
     pub fn files(&self) -> impl Iterator<Item = &String> {
-        self.seen.keys()
+        self.seen
+            .keys()
+            .chain(self.corrupt.iter().filter(|file| !self.seen.contains_key(*file)))
     }
 
     /// Records an object that this member has written.
@@ -111,6 +116,7 @@ impl Tracked {
 
     pub fn remove(&mut self, files: &BTreeSet<String>) {
         self.seen.retain(|file, _| !files.contains(file));
+        self.corrupt.retain(|file| !files.contains(file));
         self.history.remove(|file| files.contains(file));
         self.refresh();
     }
@@ -162,6 +168,9 @@ impl Tracked {
             .map(|(file, _)| file.clone())
             .collect();
         self.history.remove(|file| corrupt.iter().any(|item| item.name == file));
+        self.corrupt.retain(|file| **file <= *after);
+        let own_kind = corrupt.iter().filter(|item| Object::parse(item).is_some());
+        self.corrupt.extend(own_kind.map(|item| item.name.clone()));
         let is_first = self.hashes.is_empty();
         for item in intact {
             let is_new_segment = self.insert(item, Some(item.size), now);

@@ -224,7 +224,8 @@ impl Catalog {
     }
 
     fn describe(&self, histories: &[&History]) -> String {
-        let line = |history: &&History| format!("  {}/{}: {}", self.target, history.name, list::summary(history));
+        let (target, parameters) = (&self.target, self.target.parameters());
+        let line = |history: &&History| format!("  {target}/{}{parameters}: {}", history.name, list::summary(history));
         format!("The backup holds:\n{}", histories.iter().map(line).collect::<Vec<_>>().join("\n"))
     }
 }

@@ -17,6 +17,8 @@ mod replay;
 mod time;
 mod verify;
 
+pub(crate) use list::summary;
+
 use ::backup::name::format_millis;
 use ::backup::{HistoryName, Target};
 use compat::zap::{Field, Level, display, field};
@@ -77,7 +79,7 @@ impl Reached {
 
 /// Opens a backup's URL, and reports the parts that have no effect.
 pub(crate) fn open(url: &str, tell: Tell) -> Result<Target, Failure> {
-    let target = Target::open(url).map_err(Failure::arguments)?;
+    let target = Target::open_patiently(url).map_err(Failure::arguments)?;
     for warning in target.warnings() {
         tell(Level::Warn, "part of the backup's URL has no effect", &[field("problem", warning)]);
     }

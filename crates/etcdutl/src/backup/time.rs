@@ -56,7 +56,8 @@ pub fn find(target: &Target, history: &History, time: u64) -> Result<Vec<Match>,
             let end = marks.last().filter(is_end).filter(|_| found.is_empty()).map(|last| Match {
                 before: last.clone(),
                 after: None,
-                is_certain: true,
+                // A member that was catching up may have lacked writes at its last mark.
+                is_certain: last.window.is_some_and(|window| window + (time - last.time) <= RESOLUTION),
             });
             matches.extend(found.into_iter().chain(end));
         }

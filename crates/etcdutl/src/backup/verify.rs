@@ -26,10 +26,13 @@ pub fn verify(url: &str) -> Result<String, Failure> {
 /// As [`verify`].
 pub fn verify_target(target: Target) -> Result<String, Failure> {
     let catalog = Catalog::open(target)?;
-    let (mut intact, mut faults) = (String::new(), Vec::new());
+    let (mut intact, mut faults, mut unread) = (String::new(), Vec::new(), None);
     let histories = catalog.histories();
     for history in &histories {
-        let mut found = check(&catalog.target, history)?;
+        // After a key change, the key at hand may open only the later histories.
+        let Ok(mut found) = check(&catalog.target, history).map_err(|failure| _ = unread.get_or_insert(failure)) else {
+            continue;
+        };
         // A history with a successor may be in the middle of its deletion.
         let has_successor = catalog
             .all
@@ -47,7 +50,14 @@ pub fn verify_target(target: Target) -> Result<String, Failure> {
         }
         faults.extend(found);
     }
-    if faults.is_empty() {
+    if let Some(failure) = unread {
+        let others = intact + &faults.join("\n");
+        return Err(if others.is_empty() {
+            failure
+        } else {
+            failure.advise(others.trim_end().to_owned())
+        });
+    } else if faults.is_empty() {
         return Ok(intact);
     }
     Err(Failure::new(format!(

@@ -160,7 +160,7 @@ pub fn run_restore(mut what: Restore, flags: &Values) -> Result<(), Failure> {
         let arguments = format!("--to-index={} {start}", reached.index);
         let message = "restore the other members from this history with these flags: a member that is restored to \
                        another point gets another cluster ID, and is rejected";
-        let history = format!("{target}/{}", reached.history);
+        let history = format!("{target}/{}{}", reached.history, target.parameters());
         log::line(Level::Info, message, &[field("url", history), field("flags", arguments)]);
     }
     Ok(())

@@ -4,6 +4,7 @@
 //! them. The old ones stay as they are. What it makes is a new cluster, as a restore makes it: a member of the old one
 //! that turns up again is kept out.
 
+mod backed_up;
 mod choice;
 mod divergence;
 mod found;
@@ -13,7 +14,6 @@ use std::path::{Path, PathBuf};
 
 use api::MemberId;
 use backup::Moment;
-use backup::state::Bookmark;
 use member::bootstrap::at_rest::AtRest;
 use member::cluster::{Member, State};
 use world::{DynDisk, OpenMode};
@@ -47,14 +47,18 @@ pub struct Options {
     pub compare_wal_dirs: Vec<PathBuf>,
     pub name: Option<String>,
     pub is_dry_run: bool,
+    /// The URL of the cluster's backup; `None`: the one that the data directories name.
+    pub backup: Option<String>,
+    /// Recover although the backup is ahead.
+    pub ignores_backup: bool,
 }
 
 /// A database at rest with the log that carries it on.
 pub struct Remains {
     database: PathBuf,
     log: Option<PathBuf>,
-    /// The backup history that the old cluster wrote.
-    pub(crate) origin: Option<Bookmark>,
+    /// Names the backup history that the old cluster wrote.
+    pub(crate) origin: Option<backup::state::State>,
 }
 
 impl Remains {
@@ -136,14 +140,15 @@ pub fn recover_with(disk: &DynDisk, what: &Recover, options: &Options, tell: Tel
         ))
         .advise("It may be the result of an earlier recovery: use it, remove it, or give another --output-dir"));
     }
+    let backed_up::Comparison { text: backup, origin } = backed_up::compare(disk, &ours, &choice, options)?;
     let outcome = match options.is_dry_run {
         true => format!("Dry run: {} would hold a new one-member cluster: {}", output.display(), called(own)),
-        false => build(disk, &choice, own, &output, what.bump_revision, tell)?,
+        false => build(disk, &choice, own, &output, what.bump_revision, origin, tell)?,
     };
     let (taken, lost, doubts) = (taken(&choice), lost(&choice), doubts(disk, &found, own, options));
     let commands = steps::file_commands(&what.data_dir, separate_wal(&found[0]).as_deref(), &output);
     let next = steps::describe(&commands, own, &choice.state);
-    Ok(format!("{report}\n{taken}\n{lost}\n{doubts}\n{outcome}. {next}"))
+    Ok(format!("{report}\n{taken}\n{lost}\n{backup}{doubts}\n{outcome}. {next}"))
 }
 
 /// A mistyped directory must not count as a lost member.
@@ -189,6 +194,7 @@ fn build(
     own: &Member,
     output: &Path,
     bump_revision: u64,
+    origin: Option<backup::state::State>,
     tell: Tell,
 ) -> Result<String, Failure> {
     let name = if own.name.is_empty() { "default" } else { &own.name };
@@ -207,13 +213,10 @@ fn build(
         bump_revision,
         mark_compacted: bump_revision > 0,
     };
-    // Without the state file, the new cluster's backup history has no parent, and a restore asks which is meant.
-    let state = backup::state::State::load(disk, &choice.database.dir.join("member")).unwrap_or_default();
-    let index = choice.reach.index;
     let remains = Remains {
         database: restore.snapshot.clone(),
         log: choice.log.map(|found| found.wal_dir.clone()),
-        origin: state.verified.map(|bookmark| Bookmark { index, ..bookmark }),
+        origin,
     };
     let ready = restore_from(disk, &restore, remains, tell)?;
     Ok(format!(

@@ -21,17 +21,11 @@ pub struct Ready {
     pub old_members: Vec<MemberId>,
 }
 
-/// Changes the database in place, durably. `is_sound`: its bytes are known to be those that a server sent, so not all
-/// pages are looked at.
-pub fn make_ready(
-    disk: &DynDisk,
-    path: &Path,
-    beginning: &Beginning,
-    restore: &Restore,
-    is_sound: bool,
-) -> Result<Ready, Failure> {
+/// Changes the database in place, durably. All pages are checked first: a snapshot's checksum proves only that these are
+/// the bytes that a member sent, and its disk may have corrupted them before.
+pub fn make_ready(disk: &DynDisk, path: &Path, beginning: &Beginning, restore: &Restore) -> Result<Ready, Failure> {
     let options = Options {
-        verify: if is_sound { Verify::Never } else { Verify::Always },
+        verify: Verify::Always,
         ..Options::default()
     };
     let db = Db::open(disk, path, options).map_err(|error| {

@@ -276,7 +276,7 @@ impl Snapshot {
         })
     }
 
-    fn copy(&self, disk: &DynDisk, path: &Path, restore: &Restore) -> Result<bool, Failure> {
+    fn copy(&self, disk: &DynDisk, path: &Path, restore: &Restore) -> Result<(), Failure> {
         let created = disk.open(path, OpenMode::CreateNew(0o600));
         let file = created.map_err(|error| Failure::new(compat::errno::at_path("create", path, &error)))?;
         let found = copy::copy(&*self.file, &*file, self.database)?;
@@ -291,7 +291,7 @@ impl Snapshot {
                  --skip-hash-check restores the readable data, but values may be wrong",
                 restore.snapshot.display()
             ))),
-            hash => Ok(hash.is_some()),
+            _ => Ok(()),
         }
     }
 }
@@ -312,22 +312,22 @@ fn fill(
         move |error| Failure::new(compat::errno::at_path(action, &path, &error))
     };
     let (mut restore, mut reached) = (restore.clone(), None);
-    let (is_sound, origin) = match source {
-        Source::File(snapshot) => (snapshot.copy(disk, &unfinished, &restore)?, None),
-        Source::Remains(remains) => remains.fetch(disk, &unfinished).map(|()| (true, remains.origin.clone()))?,
+    let origin = match source {
+        Source::File(snapshot) => snapshot.copy(disk, &unfinished, &restore).map(|()| None)?,
+        Source::Remains(remains) => remains.fetch(disk, &unfinished).map(|()| remains.origin.clone())?,
         Source::Backup(backup) => {
             let reached = reached.insert(backup.selection.fetch(disk, &unfinished, tell)?);
             restore.bump_revision = backup.settle(beginning, reached, &restore, tell)?;
             restore.mark_compacted = restore.bump_revision > 0;
             beginning.rewrite_log(disk, config).map_err(refused)?;
-            (true, Some(Bookmark::new(reached.history, reached.index)))
+            Some(State::restored_from(Bookmark::new(reached.history, reached.index)))
         }
     };
     if let Some(origin) = origin {
-        let saved = State::restored_from(origin).save(disk, &config.member_dir());
+        let saved = origin.save(disk, &config.member_dir());
         saved.map_err(|error| Failure::new(compat::errno::at_path("write", &config.member_dir(), &error)))?;
     }
-    let ready = database::make_ready(disk, &unfinished, beginning, &restore, is_sound)?;
+    let ready = database::make_ready(disk, &unfinished, beginning, &restore)?;
     // From here on a member starts on it.
     disk.rename(&unfinished, &config.db_path()).map_err(failed("rename"))?;
     disk.sync_dir(&config.snap_dir()).map_err(failed("sync"))?;

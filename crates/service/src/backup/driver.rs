@@ -42,7 +42,7 @@ pub struct Driver {
 
 impl Driver {
     pub fn new(node: &Arc<Node>, settings: Settings, handle: Handle, hold: Arc<WalHold>) -> io::Result<Driver> {
-        let state = State::load(&settings.disk, &settings.member_dir).unwrap_or_else(|error| {
+        let mut state = State::load(&settings.disk, &settings.member_dir).unwrap_or_else(|error| {
             let fields = [
                 field("path", State::path(&settings.member_dir).display().to_string()),
                 log::error_field(&error),
@@ -53,6 +53,7 @@ impl Driver {
             );
             State::default()
         });
+        state.parameters = settings.target.parameters().to_owned();
         let wanted = uploader::Settings {
             target: handle.target.clone(),
             meta: Meta {

@@ -83,6 +83,12 @@ impl World {
                 .any(|ancestor| self.descends(*ancestor, (writer, index)))
     }
 
+    fn has_ancestor(&self, cluster: usize, wanted: usize) -> bool {
+        let is_wanted = |ancestor: &usize| self.models[*ancestor].family == self.models[wanted].family;
+        let mut ancestors = self.models[cluster].ancestors.iter();
+        ancestors.any(|ancestor| is_wanted(ancestor) || self.has_ancestor(*ancestor, wanted))
+    }
+
     pub(super) fn check_request(&mut self, at: usize, request: &Request) -> Result<(), String> {
         let cluster = self.hosts[at].cluster;
         let (history, file, bytes) = match request {
@@ -320,6 +326,10 @@ impl World {
         let image = restored.disk.read_file(Path::new(DATABASE)).map_err(|e| failed(&e))?;
         let mut model = Model::new(id, self.models.len(), Some(&image));
         model.ancestors = self.writers(history).into_iter().map(|(cluster, _)| cluster).collect();
+        // It also replaces the earlier clusters that were restored from the same one.
+        let is_sibling = |other: &usize| model.ancestors.iter().any(|parent| self.has_ancestor(*other, *parent));
+        let siblings: Vec<usize> = (0..self.models.len()).filter(is_sibling).collect();
+        model.ancestors.extend(siblings);
         Ok(Some((
             model,
             State::load(&disk, Path::new("/data/member")).map_err(|e| failed(&e))?,
