@@ -31,6 +31,17 @@ fn hold(seeds: std::ops::Range<u64>, settings: &Settings) -> Report {
     sum
 }
 
+/// A regression seed: it holds, and still reaches the path on which it found its bug. Any change of the product or of
+/// the simulator can move a seed off its path; the failure then names a replacement.
+fn holds_on_path(seed: u64, settings: &Settings, path: &str) {
+    let reaches = |seed: &u64| hold(*seed..seed + 1, settings).reached.contains_key(path);
+    assert!(
+        reaches(&seed),
+        "seed {seed} no longer reaches {path:?}; replace it with {:?}",
+        (1..5_000).find(reaches)
+    );
+}
+
 fn of_members(members: usize) -> Settings {
     Settings {
         members: Some(members),
@@ -88,7 +99,8 @@ fn disks_that_are_put_back_make_no_second_history() {
 /// A copy was made between a member's hearing of a term and its vote in it, so that it voted twice.
 #[test]
 fn disks_that_are_put_back_forget_no_deciding_vote() {
-    hold(3_069_670..3_069_671, &as_found());
+    let path = "a copy of a disk was discarded, because it lacked a deciding vote";
+    holds_on_path(1, &with(3, Operations::PutDisksBack), path);
 }
 
 /// Found by seed 100447: room was to be made up to a revision that clients had been told before the disks were put
@@ -261,38 +273,59 @@ fn a_former_only_voter_that_reads_locally_is_found() {
     assert!(is_stale_read(&what), "{what}");
 }
 
-/// For seeds that found their bugs without these parts, which change every run.
-fn as_found() -> Settings {
-    Settings {
-        without: vec!["fast-failover", "long-delays"],
-        ..Settings::default()
+#[test]
+fn each_shortcut_that_lost_or_hid_data_is_found() {
+    for (planted, symptom) in [
+        (Planted::NotCanonical, "etcd would encode differently"),
+        (Planted::OverwrittenEntriesReturn, "starts with overwritten entries"),
+        (Planted::CompactionAnnouncedLate, "installs a snapshot, a watcher"),
+        (Planted::LeasesRunFromElection, "nobody could renew"),
+        (Planted::EmptyRevisionCompared, "false CORRUPT alarm"),
+    ] {
+        let what = found(planted, 3_000, Operations::None);
+        assert!(what.contains(symptom), "{planted:?}: {what}");
     }
 }
 
 /// The only voter answered reads at once while a learner, or a member that was being promoted, was ahead of it.
 #[test]
 fn a_cluster_that_grows_from_one_member_serves_no_stale_read() {
-    for seed in [1905, 2308, 2493, 2953, 4345, 4578] {
-        hold(seed..seed + 1, &as_found());
-    }
+    let path = "a former only voter with a learner waited for a read index";
+    holds_on_path(1, &with(1, Operations::ChangeMembers), path);
 }
 
 /// The leader hashed a revision without keys, while a follower had the hash of a compaction to that revision.
 #[test]
 fn an_empty_store_raises_no_false_alarm() {
-    let settings = Settings {
-        seconds: Some(6),
-        long_delays: true,
-        without: vec!["held-back", "leases", "users", "haste", "downgrade", "upgrade"],
-        ..Settings::default()
-    };
-    hold(1_061_263..1_061_264, &settings);
+    holds_on_path(1, &of_members(3), "a leader hashed a store without keys");
+    holds_on_path(2, &of_members(3), "a leader had the hash of a compacted revision without keys");
 }
 
 /// A learner that had caught up and then failed was promoted.
 #[test]
 fn a_promotion_keeps_the_quorum() {
-    hold(4756..4757, &as_found());
+    let path = "a guard rejected the promotion of a learner that had caught up";
+    holds_on_path(1, &with(2, Operations::ChangeMembers), path);
+}
+
+#[test]
+fn overwritten_entries_stay_overwritten() {
+    holds_on_path(1, &of_members(3), "a member started with overwritten entries after its snapshot");
+}
+
+#[test]
+fn a_watch_has_no_gap_while_a_snapshot_is_installed() {
+    let path = "watchers ran while a snapshot from beyond a compaction was installed";
+    holds_on_path(1, &of_members(3), path);
+}
+
+#[test]
+fn leases_outlive_a_slow_catch_up() {
+    holds_on_path(
+        1,
+        &of_members(3),
+        "a leader with leases waited for its quorum for longer than a TTL",
+    );
 }
 
 /// Found by seed 14: the killed start had made the folders and not synced them, the next one took them as they were,

@@ -61,6 +61,7 @@ pub struct Clients {
     lease_percent: u64,
     user_percent: u64,
     compact_percent: u64,
+    is_sparse: bool,
     pending: BTreeMap<u64, Pending>,
     calls: u64,
     leases: i64,
@@ -90,6 +91,7 @@ impl Clients {
             lease_percent: options.lease_percent,
             user_percent: options.user_percent,
             compact_percent: options.compact_percent,
+            is_sparse: options.is_sparse,
             pending: BTreeMap::new(),
             calls: 0,
             leases: 0,
@@ -111,7 +113,7 @@ impl Clients {
             return self.about_leases(client, host, now, chance);
         }
         if chance.percent(self.compact_percent) {
-            let revision = self.newest() - chance.below(30) as i64;
+            let revision = self.newest() - chance.below(if self.is_sparse { 1 } else { 30 }) as i64;
             let request = requests::compact(revision.max(1), chance.one_in(3));
             return self.begin(client, host, now, Asked::Other, request);
         }
@@ -132,6 +134,7 @@ impl Clients {
         let value = Value(self.calls + 1);
         let action = match chance.below(12) {
             0..5 => Action::Put(value),
+            5..9 if self.is_sparse => Action::Delete,
             5..9 => Action::Get,
             9 => Action::Delete,
             _ => self.swap(client, key, value, chance),

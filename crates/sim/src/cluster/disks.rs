@@ -52,7 +52,7 @@ pub(super) fn found(disk: &SimDisk, config: &Config) -> Result<Found, OpenError>
     })
 }
 
-fn copy(disk: &SimDisk) -> SimDisk {
+pub(super) fn copy(disk: &SimDisk) -> SimDisk {
     disk.crash_with(&mut |_| Fate::Kept)
 }
 

@@ -51,6 +51,19 @@ impl Cluster {
         }
     }
 
+    /// A new leader's followers, or one of them, take seconds to catch up.
+    pub(super) fn slow_catch_up(&mut self) {
+        if !self.options.slow_catch_up || self.calm_since.is_some() || self.laws.terms() < 2 {
+            return;
+        }
+        let time = self.chance.between(3 * SECOND, 9 * SECOND);
+        self.trace.mark(self.now, NONE, "appends are held back: for {s} s", [time, 0, 0, 0]);
+        match self.chance.below(2 * self.hosts.len() as u64) as usize {
+            host if host < self.hosts.len() => self.network.appends_held[host] = self.now + time,
+            _ => self.network.appends_held.fill(self.now + time),
+        }
+    }
+
     /// Every second time the leader, where somebody knows it.
     fn victim(&mut self) -> usize {
         let host = self.chance.below(self.hosts.len() as u64) as usize;

@@ -38,6 +38,7 @@ mod parts;
 mod peers;
 mod planted;
 mod policies;
+mod replay;
 mod requests;
 mod restoring;
 mod run;

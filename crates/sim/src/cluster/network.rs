@@ -20,6 +20,8 @@ pub struct Network {
     /// When the last of the late messages comes.
     pub last_late: Micros,
     in_order: bool,
+    /// Per host, until when appends to it are under way.
+    pub appends_held: Vec<Micros>,
 }
 
 impl Network {
@@ -37,6 +39,7 @@ impl Network {
             long_delay_permille: options.long_delay_permille,
             last_late: 0,
             in_order: options.in_order,
+            appends_held: vec![0; options.hosts()],
         }
     }
 

@@ -1,8 +1,9 @@
 //! Checks what a member showed of itself in one step against the invariants.
 
-use super::life::Out;
+use super::life::{Glimpse, Out};
 use super::nanos;
 use super::run::Cluster;
+use crate::checkers::follow::Follower;
 
 impl Cluster {
     pub(super) fn look_at(&mut self, host: usize, out: &mut Out) {
@@ -10,6 +11,7 @@ impl Cluster {
             // Two histories: neither is the timeline's.
             out.changes.clear();
             out.revoked.clear();
+            out.glimpses.clear();
         }
         for entry in out.committed.drain(..) {
             self.trace.line(
@@ -37,6 +39,11 @@ impl Cluster {
                 self.fail(format!("m{host}: {fault}"));
             }
         }
+        for glimpse in out.glimpses.drain(..) {
+            if let Err(fault) = self.check_glimpse(glimpse) {
+                self.fail(format!("while m{host} installs a snapshot, {fault}"));
+            }
+        }
         for (index, term, state) in out.hashes.drain(..) {
             self.trace.line(
                 self.now,
@@ -54,6 +61,19 @@ impl Cluster {
         for path in out.reached.drain(..) {
             self.reach(path);
         }
+    }
+
+    fn check_glimpse(&self, glimpse: Glimpse) -> Result<(), String> {
+        let revision = glimpse.range.header.map_or(0, |header| header.revision);
+        if !self.timeline.state(revision).values().eq(&glimpse.range.kvs) {
+            return Err(format!("a read of revision {revision} shows {:?}", glimpse.range.kvs));
+        }
+        let mut follower = Follower::new(glimpse.watch);
+        let heard = glimpse
+            .responses
+            .iter()
+            .try_for_each(|response| follower.hear(&self.timeline, response));
+        heard.map_err(|fault| format!("a watcher {fault}"))
     }
 
     fn look_at_decisions(&mut self, host: usize, out: &mut Out) {

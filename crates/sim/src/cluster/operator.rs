@@ -79,12 +79,16 @@ impl Cluster {
                 let disks: Vec<_> = hosts.map(|host| (host, self.hosts[host].disk.crash(host as u64))).collect();
                 // A term that is not on the disk yet would be a later one. So would a vote that may still decide it.
                 let is_decided = self.laws.has_leader(term);
-                let has_term = |(host, disk): &(usize, SimDisk)| {
-                    disks::found(disk, &self.hosts[*host].config).is_ok_and(|found| {
-                        found.hard_state.term() >= term && (is_decided || found.hard_state.vote() != 0)
-                    })
+                let found = |(host, disk): &(usize, SimDisk)| disks::found(disk, &self.hosts[*host].config).ok();
+                let states: Option<Vec<_>> = disks.iter().map(|copy| Some(found(copy)?.hard_state)).collect();
+                let Some(states) = states.filter(|states| states.iter().all(|state| state.term() >= term)) else {
+                    return;
                 };
-                self.copies = disks.iter().all(has_term).then_some(Copies { disks, term });
+                if is_decided || states.iter().all(|state| state.vote() != 0) {
+                    self.copies = Some(Copies { disks, term });
+                } else {
+                    self.reach("a copy of a disk was discarded, because it lacked a deciding vote");
+                }
             }
             _ => {}
         }

@@ -1,5 +1,7 @@
 //! What a run is like: all of it drawn from the seed, but what the caller fixes.
 
+use member::maintenance::corruption::Kind;
+
 use super::chance::Chance;
 use super::planted::Planted;
 use super::policies::Policies;
@@ -78,6 +80,12 @@ pub struct Options {
     /// Of the others, those that have history deleted, and those of all kinds on other keys.
     pub compact_percent: u64,
     pub user_percent: u64,
+    /// Clients are busy and idle in turns of this length; 0: always busy.
+    pub idle_turn: Micros,
+    /// There is one key. It is often deleted, and history is often compacted to the newest revision.
+    pub is_sparse: bool,
+    /// At times, appends take longer than a lease's TTL while heartbeats pass, as on a link that is full of backlog.
+    pub slow_catch_up: bool,
     pub tick: Micros,
     pub election_ticks: u32,
     pub pre_vote: bool,
@@ -150,6 +158,9 @@ impl Options {
             lease_percent: c.pick(&[0, 5, 15]),
             compact_percent: c.pick(&[0, 1, 3]),
             user_percent: c.pick(&[0, 40, 80]),
+            idle_turn: 0,
+            is_sparse: false,
+            slow_catch_up: false,
             tick: c.pick(&[50_000, 100_000, 100_000]),
             election_ticks: c.between(5, 12) as u32,
             pre_vote: !c.one_in(6),
@@ -200,10 +211,28 @@ impl Options {
         if c.one_in(3) || settings.long_delays {
             options.long_delay_permille = c.pick(&[2, 10, 30]);
         }
+        options.vary(settings, c);
         for part in &settings.without {
             options.leave_out(part);
         }
         options
+    }
+
+    /// The shapes of a run in which the end of the Raft log, an empty store or a new leader lasts long enough to matter.
+    fn vary(&mut self, settings: &Settings, c: &mut Chance) {
+        let mut has = |part: &str, one_in: u64| c.one_in(one_in) && !settings.without.contains(&part);
+        let (is_idle, has_early_snapshots) = (has("idle", 3), has("early-snapshots", 4));
+        (self.slow_catch_up, self.is_sparse) = (has("slow-catch-up", 4), has("sparse", 10));
+        if is_idle {
+            self.idle_turn = c.between(SECOND, 4 * SECOND);
+        }
+        if has_early_snapshots {
+            self.snapshot_count = c.pick(&[0, 0, 2, 7]);
+        }
+        if self.is_sparse {
+            (self.keys, self.lease_percent, self.user_percent, self.compact_percent) = (1, 0, 0, 20);
+            self.policies.corruption_check = Some(c.pick(&[Kind::Full, Kind::Compaction { forced: false }]));
+        }
     }
 
     fn operate(&mut self, operations: Operations) {

@@ -5,11 +5,15 @@ use super::policies::{FastFailover, Policies};
 use super::{Failure, run};
 
 /// Parts that a run can do without, the coarse ones first.
-pub const PARTS: [&str; 40] = [
+pub const PARTS: [&str; 44] = [
     "faults",
     "operations",
     "policies",
     "fast-failover",
+    "idle",
+    "early-snapshots",
+    "slow-catch-up",
+    "sparse",
     "haste",
     "clients",
     "loss",

@@ -44,11 +44,16 @@ pub enum Planted {
     AnswerBeforeApplied,
     RetryWithoutFence,
     RetryAcrossSnapshot,
+    NotCanonical,
+    OverwrittenEntriesReturn,
+    CompactionAnnouncedLate,
+    LeasesRunFromElection,
+    EmptyRevisionCompared,
 }
 
 impl Planted {
     /// With the names that the command line takes, and what each is.
-    pub const ALL: [(&str, Planted, &str); 28] = [
+    pub const ALL: [(&str, Planted, &str); 33] = [
         (
             "ack",
             Planted::AckBeforeSync,
@@ -176,6 +181,31 @@ impl Planted {
             "snapshot-retry",
             Planted::RetryAcrossSnapshot,
             "a write is retried although a snapshot may contain it",
+        ),
+        (
+            "encoding",
+            Planted::NotCanonical,
+            "a request enters the Raft log as its client encoded it",
+        ),
+        (
+            "overwritten",
+            Planted::OverwrittenEntriesReturn,
+            "a start replays overwritten entries that follow its snapshot",
+        ),
+        (
+            "watch-gap",
+            Planted::CompactionAnnouncedLate,
+            "watchers read a snapshot's history before they learn what it has compacted",
+        ),
+        (
+            "lease-clock",
+            Planted::LeasesRunFromElection,
+            "leases run out from the election on, while none can be renewed yet",
+        ),
+        (
+            "empty-hash",
+            Planted::EmptyRevisionCompared,
+            "the corruption check compares a compacted revision that had no keys",
         ),
     ];
 

@@ -288,6 +288,7 @@ impl Cluster {
             return self.ended(host, &stop);
         }
         self.places.insert(member, host);
+        self.check_replay(host);
         self.plan(1, Event::Tick(host, life));
         self.at(host, None, |l, out| {
             l.begin(out);
@@ -329,8 +330,12 @@ impl Cluster {
         if leader != 0 && self.laws.parts(term) {
             self.clients.doubt();
         }
+        let is_elected = leader != 0 && !self.laws.has_leader(term);
         if let Err(what) = self.laws.leader(host, term, leader) {
             self.fail(what);
+        }
+        if is_elected {
+            self.slow_catch_up();
         }
         self.look_at(host, &mut out);
         self.take(host, number, out);

@@ -85,7 +85,10 @@ impl Cluster {
             let stall = self.network.stall(self.now, true, &mut self.chance);
             self.plan(1_000 + stall, Event::Unsent(host, life, Box::new(message.clone())));
         }
-        let stall = self.network.stall(self.now, is_proposal, &mut self.chance);
+        let mut stall = self.network.stall(self.now, is_proposal, &mut self.chance);
+        if message.r#type() == raftpb::MessageType::MsgApp {
+            stall += self.network.appends_held[to].saturating_sub(self.now);
+        }
         for at in arrivals {
             let copy = Box::new(message.clone());
             self.plan(at - self.now + stall, Event::Message(host, to, copy));

@@ -31,6 +31,18 @@ pub struct Watcher {
     pub skips: Revision,
 }
 
+/// All that is ready on a stream, as it comes over the wire.
+pub(super) fn responses(stream: &WatchStream, store: &mvcc::Store) -> Result<Vec<WatchResponse>, String> {
+    let (header, mut answers) = (ResponseHeader::default(), Vec::new());
+    while stream.poll(store, &header, &mut answers).map_err(|error| error.to_string())? == Polled::More {}
+    let decoded = answers.into_iter().map(|answer| {
+        let mut bytes = BytesMut::new();
+        answer.encode(&header, &mut bytes);
+        WatchResponse::decode(bytes.freeze()).map_err(|error| error.to_string())
+    });
+    decoded.collect()
+}
+
 impl Watcher {
     /// The first one follows everything from the beginning.
     pub fn new(number: usize, chance: &mut Chance) -> Watcher {
@@ -158,18 +170,7 @@ impl Watcher {
     /// What no etcd may answer.
     pub fn poll(&mut self, life: &Life, timeline: &Timeline) -> Result<(), String> {
         let Some(stream) = &self.stream else { return Ok(()) };
-        let header = ResponseHeader::default();
-        let mut answers = Vec::new();
-        while stream
-            .poll(&life.parts.store, &header, &mut answers)
-            .map_err(|error| error.to_string())?
-            == Polled::More
-        {}
-        for answer in answers {
-            // As it comes over the wire.
-            let mut bytes = BytesMut::new();
-            answer.encode(&header, &mut bytes);
-            let answer = WatchResponse::decode(bytes.freeze()).map_err(|error| error.to_string())?;
+        for answer in responses(stream, &life.parts.store)? {
             self.follower.hear(timeline, &answer).map_err(|fault| fault.to_string())?;
             if answer.canceled {
                 if answer.compact_revision == 0 {

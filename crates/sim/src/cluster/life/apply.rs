@@ -70,6 +70,12 @@ fn revoked(entry: &Committed) -> Option<i64> {
     }
 }
 
+/// Any encoding of a message but the canonical one is longer, apart from the order of its fields.
+fn is_canonical(entry: &Committed) -> bool {
+    let request = || api::pb::etcdserverpb::InternalRaftRequest::decode(entry.data.clone());
+    entry.kind != EntryKind::Normal || request().is_ok_and(|request| request.encoded_len() == entry.data.len())
+}
+
 impl Life {
     pub(super) fn give_apply(&mut self, command: ApplyCommand, out: &mut Out) {
         if let ApplyCommand::Entries(entries) = &command {
@@ -81,6 +87,9 @@ impl Life {
                     let id = member::request::decode(entry.data.clone()).ok()?.id;
                     (id != 0).then_some((id, entry.index.0, entry.term.0))
                 }));
+            if let Some(entry) = entries.iter().find(|entry| !is_canonical(entry)) {
+                out.violation = Some(format!("commits entry {}, which etcd would encode differently", entry.index.0));
+            }
             out.revoked.extend(entries.iter().filter_map(revoked));
         }
         self.apply.waiting.push_back(command);
@@ -102,6 +111,7 @@ impl Life {
                 }
                 self.apply_entries(&entries, out)?;
             }
+            Some(command @ ApplyCommand::Install(_)) => self.install(command, out)?,
             Some(command) => self.run_stage(command, out)?,
             None => {}
         }
@@ -123,7 +133,7 @@ impl Life {
         Ok(())
     }
 
-    fn run_stage(&mut self, command: ApplyCommand, out: &mut Out) -> Result<(), Stop> {
+    pub(super) fn run_stage(&mut self, command: ApplyCommand, out: &mut Out) -> Result<(), Stop> {
         let mut stage = ApplyStage {
             applier: &mut self.parts.applier,
             duties: &mut self.parts.duties,
@@ -132,6 +142,7 @@ impl Life {
         };
         let mut effects = Vec::new();
         stage.run(command, &|| self.now, &mut |effect| effects.push(effect)).map_err(stop)?;
+        self.note_serving(out);
         if self.planted == Some(Planted::AnswerBeforeApplied) {
             effects.sort_by_key(|effect| !matches!(effect, ApplyEffect::Answer(_)));
         }
@@ -151,8 +162,10 @@ impl Life {
                 }
             }
             ApplyEffect::Replicate(input) => {
-                if let Input::Applied(index, _) = &input {
-                    self.reported = index.0;
+                match &input {
+                    Input::Applied(index, _) => self.reported = index.0,
+                    Input::Propose(proposals) => self.check_expiries(proposals, out),
+                    _ => {}
                 }
                 self.step(input, out)?;
             }

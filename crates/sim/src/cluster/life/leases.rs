@@ -1,10 +1,12 @@
 //! Drives `member::lessor::call`: keep-alives and time-to-live requests, from clients and forwarded by other members.
 
+use std::time::Duration;
+
 use api::pb::etcdserverpb::LeaseCheckpointRequest;
 use api::{LeaseId, MemberId};
 use member::lessor::call::{Event, LeaseCall, Outcome, Query, Step, renew_in_batch};
 use member::propose::Body;
-use member::replicate::{Input, ReadContext};
+use member::replicate::{Input, Proposal, ReadContext};
 use prost::Message;
 
 use super::super::SECOND;
@@ -38,7 +40,81 @@ pub(super) struct ActiveCall {
     is_batched: bool,
 }
 
+/// This member's latest time as the leader.
+#[derive(Default)]
+pub(super) struct Office {
+    elected: Duration,
+    /// When it had applied an entry of its term, and so could renew leases.
+    serving: Option<Duration>,
+    is_backdated: bool,
+}
+
+impl Office {
+    pub fn begin(elected: Duration) -> Office {
+        Office {
+            elected,
+            ..Office::default()
+        }
+    }
+}
+
 impl Life {
+    /// Runs after each step of the applier.
+    pub(super) fn note_serving(&mut self, out: &mut Out) {
+        let (progress, office) = (&self.parts.progress, &mut self.office);
+        if progress.leader() != self.member.0 || progress.applied_term() != progress.term() {
+            return;
+        }
+        let lessor = &self.parts.lessor;
+        if office.serving.is_none() && self.now > office.elected + Duration::from_secs(3) && !lessor.leases().is_empty()
+        {
+            out.reached.push("a leader with leases waited for its quorum for longer than a TTL");
+        }
+        office.serving.get_or_insert(self.now);
+        let backdates = self.planted == Some(Planted::LeasesRunFromElection) && lessor.is_primary();
+        if backdates && !std::mem::replace(&mut office.is_backdated, true) {
+            lessor.promote(office.elected, self.gate.election_timeout);
+        }
+    }
+
+    /// A lease's holder must have had time to renew it with this leader.
+    pub(super) fn check_expiries(&self, proposals: &[Proposal], out: &mut Out) {
+        let is_expiry = |proposal: &Proposal| {
+            let request = member::request::decode(proposal.data.clone()).map(|entry| entry.request);
+            matches!(request, Ok(member::request::Request::LeaseRevoke(_)))
+        };
+        let is_early = self
+            .office
+            .serving
+            .is_none_or(|since| self.now < since + self.gate.election_timeout);
+        if is_early && proposals.iter().any(is_expiry) {
+            out.violation = Some("expires a lease that nobody could renew with it".to_owned());
+        }
+    }
+
+    /// [`Planted::LeaseOfTheDeposed`].
+    pub(super) fn end_old_leases(&mut self, out: &mut Out) -> Result<(), Stop> {
+        let lessor = self.parts.lessor.clone();
+        if self.leads() && lessor.is_primary() {
+            let ends = |id| {
+                Some((
+                    id,
+                    self.now + Duration::from_secs(lessor.lookup(id, self.now, false).ok()?.remaining.max(0) as u64),
+                ))
+            };
+            self.ends = lessor.leases().into_iter().filter_map(ends).map(|(id, end)| (id.0, end)).collect();
+            return Ok(());
+        }
+        let over: Vec<i64> = self.ends.iter().filter(|(_, end)| **end < self.now).map(|(id, _)| *id).collect();
+        for id in over {
+            self.ends.remove(&id);
+            let raw = api::pb::etcdserverpb::LeaseRevokeRequest { id }.encode_to_vec();
+            let number = self.parts.ids.next();
+            self.propose(number, Body::LeaseRevoke, &raw, out)?;
+        }
+        Ok(())
+    }
+
     pub(super) fn begin_lease_call(
         &mut self,
         id: u64,

@@ -22,6 +22,8 @@ pub(super) struct Maintenance {
     check: Option<CorruptionCheck>,
     /// Each check abandons the one before it, whose results are then ignored.
     round: u64,
+    /// [`Planted::EmptyRevisionCompared`]: the hash that the peers are asked about.
+    ambiguous: Option<mvcc::HashKv>,
 }
 
 impl Maintenance {
@@ -33,6 +35,7 @@ impl Maintenance {
             defrag: policies.auto_defrag.then(|| AutoDefrag::new(MIN_FREE_BYTES)),
             check: policies.corruption_check.map(CorruptionCheck::new),
             round: 0,
+            ambiguous: None,
         }
     }
 }
@@ -104,19 +107,57 @@ impl Life {
         }
     }
 
+    /// Notes a compaction whose hash must not be compared. Returns whether [`Planted::EmptyRevisionCompared`] does so.
+    fn compare_ambiguous(&mut self, round: u64, event: &corruption::Event, out: &mut Out) -> bool {
+        let store = &self.handles.store;
+        let is_ambiguous = |hash: &mvcc::HashKv| {
+            hash.compact_revision > 0 && hash.revision < store.compact_revision() && !store.had_keys_at(hash.revision)
+        };
+        match (event, self.maintenance.ambiguous.take()) {
+            (corruption::Event::Start, _) if self.leads() => {
+                let found = store.compaction_hashes().into_iter().rfind(is_ambiguous);
+                out.reached
+                    .extend(found.map(|_| "a leader had the hash of a compacted revision without keys"));
+                self.maintenance.ambiguous = found.filter(|_| self.planted == Some(Planted::EmptyRevisionCompared));
+                out.hash_request = self.maintenance.ambiguous.map(|hash| (round, hash.revision));
+                out.hash_request.is_some()
+            }
+            (corruption::Event::Responses(responses), Some(hash)) => {
+                let differs = |peer: &Option<_>| peer.and_then(|peer| corruption::differs(hash, peer)) == Some(true);
+                out.mismatch = responses
+                    .iter()
+                    .find(|(_, peer)| differs(peer))
+                    .map(|(id, _)| corruption::Mismatch {
+                        members: vec![*id],
+                        hash,
+                        reason: "planted",
+                    });
+                true
+            }
+            _ => false,
+        }
+    }
+
     pub(super) fn check(&mut self, round: u64, mut event: corruption::Event, out: &mut Out) -> Result<(), Stop> {
         if matches!(event, corruption::Event::Start) {
             self.maintenance.round = round;
             out.work.push((Work::Check(round + 1, event.clone()), Actor::Other(SECOND)));
         }
         let is_current = round == self.maintenance.round;
+        if is_current && self.compare_ambiguous(round, &event, out) {
+            return Ok(());
+        }
         let Some(check) = self.maintenance.check.as_mut().filter(|_| is_current) else {
             return Ok(());
         };
         loop {
             match check.step(&self.handles, event) {
                 corruption::Step::HashLocal => {
-                    event = corruption::Event::Hashed(self.handles.store.hash_kv(0).map_err(stop)?);
+                    let hash = self.handles.store.hash_kv(0).map_err(stop)?;
+                    if hash.compact_revision > 0 && !self.handles.store.had_keys_at(hash.revision) {
+                        out.reached.push("a leader hashed a store without keys");
+                    }
+                    event = corruption::Event::Hashed(hash);
                     continue;
                 }
                 corruption::Step::AskPeers(revision) => out.hash_request = Some((round, revision)),

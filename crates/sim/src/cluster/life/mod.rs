@@ -7,6 +7,7 @@
 mod apply;
 mod commit;
 mod compact;
+mod install;
 mod leases;
 mod log;
 mod maintenance;
@@ -45,11 +46,12 @@ use super::requests::Reply;
 use apply::ApplyActor;
 use commit::CommitActor;
 use compact::CompactActor;
-use leases::ActiveCall;
+use leases::{ActiveCall, Office};
 use log::{LogActor, LogCommand};
 use maintenance::Maintenance;
 use requests::Waiter;
 
+pub use install::Glimpse;
 pub use leases::Forward;
 pub use receive::Image;
 pub use state::StateHash;
@@ -121,6 +123,7 @@ pub struct Out {
     pub hashes: Vec<(u64, u64, StateHash)>,
     /// What each new revision changed.
     pub changes: Vec<(i64, Vec<mvccpb::Event>)>,
+    pub glimpses: Vec<Glimpse>,
     /// The member has applied its own removal.
     pub removed: bool,
     /// Members whose removal it has applied.
@@ -166,6 +169,7 @@ pub struct Life {
     waiters: BTreeMap<u64, Waiter>,
     writes: BTreeMap<u64, PendingWrite>,
     lease_calls: BTreeMap<u64, ActiveCall>,
+    office: Office,
     maintenance: Maintenance,
     /// Since when the connection to each peer is up.
     pub links: BTreeMap<MemberId, Duration>,
@@ -204,6 +208,11 @@ impl Life {
             planted::set_index_back(&disk, &config.db_path())?;
         }
         let mut parts = bootstrap::open(&disk, config, Duration::ZERO, unix_ms).map_err(stop)?;
+        if planted == Some(Planted::OverwrittenEntriesReturn) {
+            let start = &mut parts.start;
+            let all = super::replay::as_etcd(&disk, &config.wal_dir(), start.snapshot.0.0, true).map_err(stop)?;
+            start.entries.extend(all.into_iter().skip(start.entries.len()));
+        }
         let mut replicator = Replicator::new(parts.start.clone(), parts.progress.clone()).map_err(stop)?;
         // Simulated writes are small: only a small budget makes them queue.
         if (parts.member_id.0 ^ number).is_multiple_of(3) {
@@ -245,6 +254,7 @@ impl Life {
             gate: policies.gate(config),
             writes: BTreeMap::new(),
             lease_calls: BTreeMap::new(),
+            office: Office::default(),
             links: BTreeMap::new(),
             detector: RemovalDetector::default(),
             is_doubted: false,
@@ -354,7 +364,8 @@ impl Life {
             Effect::RefuseReads(reads) => reads.iter().for_each(|read| self.finish(read.0, Reply::NotDone, out)),
             Effect::BadMessage(_, reason) => out.refused = reason.map(str::to_owned).or(out.refused.take()),
             Effect::LeaderChanged(leader, _) => self.fail_calls_of_other_leaders(leader, out),
-            Effect::LogStalled | Effect::ReadLate(_) | Effect::BecameLeader(_) => {}
+            Effect::LogStalled | Effect::ReadLate(_) => {}
+            Effect::BecameLeader(_) => self.office = Office::begin(self.now),
             Effect::Elected(election) if election.cause == ElectionCause::LeaderDisconnected => {
                 out.reached.push("a leader was elected after a disconnect")
             }
@@ -424,29 +435,6 @@ impl Life {
             self.end_old_leases(out)?;
         }
         self.agree_on_version(out)
-    }
-
-    /// [`Planted::LeaseOfTheDeposed`].
-    fn end_old_leases(&mut self, out: &mut Out) -> Result<(), Stop> {
-        let lessor = self.parts.lessor.clone();
-        if self.leads() && lessor.is_primary() {
-            let ends = |id| {
-                Some((
-                    id,
-                    self.now + Duration::from_secs(lessor.lookup(id, self.now, false).ok()?.remaining.max(0) as u64),
-                ))
-            };
-            self.ends = lessor.leases().into_iter().filter_map(ends).map(|(id, end)| (id.0, end)).collect();
-            return Ok(());
-        }
-        let over: Vec<i64> = self.ends.iter().filter(|(_, end)| **end < self.now).map(|(id, _)| *id).collect();
-        for id in over {
-            self.ends.remove(&id);
-            let raw = api::pb::etcdserverpb::LeaseRevokeRequest { id }.encode_to_vec();
-            let number = self.parts.ids.next();
-            self.propose(number, Body::LeaseRevoke, &raw, out)?;
-        }
-        Ok(())
     }
 
     fn agree_on_version(&mut self, out: &mut Out) -> Result<(), Stop> {

@@ -1,7 +1,7 @@
 //! Drives `member::prefix_quota` as the server's handlers do, and checks its meters.
 
 use api::pb::etcdserverpb::RangeRequest;
-use member::prefix_quota::{Verdict, View};
+use member::prefix_quota::{Ticket, Verdict, View};
 use member::propose::Body;
 use member::replicate::{Input, ReadContext};
 use member::request::{Operation, Request};
@@ -14,20 +14,24 @@ const PAUSE_MICROS: u64 = 8_000;
 const MAX_PAUSES: u32 = 100;
 
 /// A write that has not passed the quotas yet.
-#[derive(Clone, Debug)]
 pub struct Unchecked {
     pub operation: u64,
     pub body: Body,
     pub raw: Vec<u8>,
     pub view: View,
     pub pauses: u32,
+    pub ticket: Ticket,
 }
 
 impl Life {
     pub(super) fn check_quotas(&mut self, mut write: Unchecked, out: &mut Out) -> Result<(), Stop> {
         let id = self.parts.ids.next();
         let request = Request::read(write.body, write.raw.clone().into()).map_err(stop)?;
-        let verdict = self.handles.prefix_quotas.check(&self.handles, &request, write.view, || self.now);
+        write.ticket.is_overdue = write.pauses >= MAX_PAUSES / 2;
+        let (member, ticket) = (&self.handles, Some(&mut write.ticket));
+        let verdict = member
+            .prefix_quotas
+            .check_in_turn(member, &request, write.view, ticket, || self.now);
         match verdict.map_err(stop)? {
             Verdict::Admit(reservation, _) => {
                 self.waiters.insert(id, Waiter::Write(write.operation, reservation));

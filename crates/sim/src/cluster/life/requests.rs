@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use api::pb::etcdserverpb::RequestHeader;
 use api::{Error, LeaseId, MemberId, RaftIndex, Status};
-use member::admission::Origin;
 use member::admission::gate::{Space, check_space};
+use member::admission::{Content, Origin};
 use member::apply::Response;
 use member::cluster::MemberChange;
 use member::cluster::guards::Guards;
@@ -49,6 +49,7 @@ impl Life {
                                 raw,
                                 view,
                                 pauses,
+                                ticket: self.handles.prefix_quotas.ticket(|| ()),
                             },
                             out,
                         );
@@ -80,6 +81,8 @@ impl Life {
         if is_local {
             self.had_local_reads = true;
             out.reached.push("the only voter skipped a read index");
+        } else if self.had_local_reads && self.parts.cluster.members().iter().any(|member| member.is_learner) {
+            out.reached.push("a former only voter with a learner waited for a read index");
         }
         let skips = match self.planted {
             Some(Planted::ReadOfTheDeposed) => self.leads(),
@@ -143,9 +146,19 @@ impl Life {
                 return Ok(());
             }
         }
-        let write = self.gate.submission(self.now, origin, None, (header, body, raw.to_vec().into()));
+        // Some clients send an empty key or range end before the real one, or a field of a later version.
+        let extra: &[u8] = match (id % 4, body) {
+            (0, Body::Put | Body::DeleteRange) => b"\x0a\x00\x12\x00",
+            (1, _) => b"\xf8\x07\x01",
+            _ => b"",
+        };
+        let raw = bytes::Bytes::from([extra, raw].concat());
+        let write = self.gate.submission(self.now, origin, None, (header, body, raw.clone()));
         self.writes.insert(id, self.gate.wait(self.now, &self.handles));
-        let write = write.map_err(stop)?;
+        let mut write = write.map_err(stop)?;
+        if let (Some(Planted::NotCanonical), Content::Request(.., request)) = (self.planted, &mut write.content) {
+            *request = raw;
+        }
         if self.planted == Some(Planted::RetryAcrossSnapshot) {
             self.submitted.push(write.clone());
         }
@@ -230,6 +243,14 @@ impl Life {
         };
         if verdict.is_err() {
             out.reached.push("a guard rejected a membership change");
+            let all_up = Guards {
+                uptime: &|_| Some(Duration::MAX),
+                ..guards
+            };
+            if matches!(change, MemberChange::Promote(id) if all_up.check_promote(MemberId(*id), &self.status()).is_ok())
+            {
+                out.reached.push("a guard rejected the promotion of a learner that had caught up");
+            }
             return Ok(());
         }
         if guards.strict && self.breaks_quorum(change) {

@@ -1,0 +1,55 @@
+//! What must hold of a WAL at every start: it yields one Raft log, and the same one for etcd after a rollback.
+
+use std::path::Path;
+
+use api::pb::raftpb::Entry;
+use prost::Message;
+use wal::{Records, WalError};
+use world::DynDisk;
+use world::recovery::uncounted;
+
+use super::disks;
+use super::run::Cluster;
+
+/// The entries after a snapshot by etcd's rule, which ignores the records up to it. etcd reads from the last segment
+/// whose name is not above the snapshot, unless `all_segments`.
+pub(super) fn as_etcd(disk: &DynDisk, dir: &Path, snapshot: u64, all_segments: bool) -> Result<Vec<Entry>, WalError> {
+    let names = wal::segments(disk, dir)?;
+    let first = names.iter().rposition(|name| name.index <= snapshot && !all_segments);
+    let mut records = Records::open(disk, dir, &names[first.unwrap_or(0)..])?;
+    let mut entries = Vec::new();
+    while let Some(record) = records.next()? {
+        let entry = (record.kind == wal::kind::ENTRY).then(|| Entry::decode(record.data).expect("an entry"));
+        if let Some(entry) = entry.filter(|entry| entry.index() > snapshot) {
+            entries.truncate((entry.index() - snapshot - 1) as usize);
+            entries.push(entry);
+        }
+    }
+    Ok(entries)
+}
+
+impl Cluster {
+    pub(super) fn check_replay(&mut self, host: usize) {
+        let Some(life) = &self.hosts[host].life else { return };
+        let start = &life.parts.start;
+        let terms = [start.snapshot.1.0].into_iter().chain(start.entries.iter().map(Entry::term));
+        if !terms.is_sorted() {
+            return self.fail(format!("m{host} starts with overwritten entries: their terms decrease"));
+        }
+        // A copy, because planned faults count the calls of the disk.
+        let (disk, dir) = (disks::copy(&self.hosts[host].disk).dyn_disk(), self.hosts[host].config.wal_dir());
+        let compared = uncounted(|| {
+            let snapshots = wal::valid_snapshots(&disk, &dir)?;
+            let newest = snapshots.into_iter().max_by_key(|snapshot| snapshot.index()).unwrap_or_default();
+            let ours = wal::read(&disk, &dir, &newest)?.entries;
+            let read = |all_segments| as_etcd(&disk, &dir, newest.index(), all_segments);
+            Ok::<_, WalError>((read(false)? == ours, read(true).is_ok_and(|all| all.len() > ours.len())))
+        });
+        match compared {
+            Ok((true, true)) => self.reach("a member started with overwritten entries after its snapshot"),
+            Ok((true, false)) => {}
+            Ok((false, _)) => self.fail(format!("m{host} has a WAL from which etcd would replay overwritten entries")),
+            Err(error) => self.fail(format!("m{host} has started, and its WAL cannot be read: {error}")),
+        }
+    }
+}
