@@ -8,6 +8,7 @@
 
 rust="cargo cc"
 go35=$cache/etcd-3.5/bin
+go36=$cache/etcd-3.6/bin
 go37=$cache/etcd-3.7/bin
 
 # Inputs of the stages
@@ -32,6 +33,7 @@ build_deb() {
 }
 
 job_etcd35() { tests/reference/debian "$cache/etcd-3.5"; }
+job_etcd36() { tests/reference/build "$cache/etcd-3.6" 3.6; }
 job_etcd37() { tests/reference/build "$cache/etcd-3.7"; }
 job_vet() { .ci/lint go; }
 
@@ -53,6 +55,7 @@ job_cargo_deny() {
 start_background_jobs() {
   if will_run interop || will_run mixed || will_run clients || will_run migrate || will_run faults-mixed; then start_job etcd35; fi
   if will_run mixed || will_run faults-mixed || will_run failover || will_run doctor; then start_job etcd37; fi
+  if will_run encodings; then start_job etcd35 && start_job etcd36; fi
   if will_run clients; then start_job rust-client; fi
   if will_run vet; then start_job vet; fi
   if will_run deny; then start_job cargo-deny; fi
@@ -197,6 +200,18 @@ mixed_tests() { # GO_BIN
   tests/interop/hashes "$bin" "$1"
   tests/interop/mixed "$bin" "$1"
   tests/interop/certificates "$bin" "$1"
+}
+
+stage encodings "non-canonical requests beside etcd 3.5 and 3.6" "debian" "$rust go"
+stage_encodings() {
+  local reference
+  once build_release
+  await_job etcd35
+  await_job etcd36
+  go -C tests/failover build -o "$work/failover"
+  for reference in "$go35" "$go36"; do
+    timeout 200 "$work/failover" -members "$bin/etcd,$bin/etcd,$reference/etcd" -rtt 0 -rounds 3 encodings
+  done
 }
 
 stage handbook "the README, the handbooks and the Kubernetes manifest" "root mount netns" "$rust python3 ip jq openssl curl"

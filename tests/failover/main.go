@@ -1,5 +1,5 @@
 // Command failover removes the leader of a real cluster under load from etcd's Go client, and reports the effect on clients.
-// See docs/testing.md.
+// Its scenario `encodings` compares a mixed cluster with etcd. See docs/testing.md.
 package main
 
 import (
@@ -12,7 +12,7 @@ import (
 
 var (
 	memberList = flag.String("members", "", "one etcd binary per member, comma-separated")
-	rounds     = flag.Int("rounds", 10, "number of faults")
+	rounds     = flag.Int("rounds", 10, "number of faults; encodings: thousands of requests")
 	faultList  = flag.String("faults", "kill", "faults to inject in turn, comma-separated: kill, freeze, partition")
 	rtt        = flag.Duration("rtt", 2*time.Millisecond, "round-trip time between members")
 	useTLS     = flag.Bool("tls", false, "use mTLS between members and for clients; excludes partitions, stable and fence")
@@ -21,11 +21,11 @@ var (
 	logDir     = flag.String("logs", "", "keep the members' logs in this directory")
 )
 
-var scenarios = map[string]func(*cluster){"gap": gap, "once": once, "stable": stable, "fence": fence}
+var scenarios = map[string]func(*cluster){"gap": gap, "once": once, "stable": stable, "fence": fence, "encodings": encodings}
 
 func main() {
 	flag.Usage = func() {
-		fmt.Fprintln(os.Stderr, "usage: failover -members ETCD,ETCD,ETCD [FLAG...] gap|once|stable|fence")
+		fmt.Fprintln(os.Stderr, "usage: failover -members ETCD,ETCD,ETCD [FLAG...] gap|once|stable|fence|encodings")
 		flag.PrintDefaults()
 	}
 	flag.Parse()
