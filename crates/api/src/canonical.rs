@@ -44,7 +44,11 @@ struct Schema {
 
 static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     let set = FileDescriptorSet::decode(crate::pb::DESCRIPTORS).expect("compiled with this crate");
-    let all = || set.file.iter().flat_map(|file| file.message_type.iter().map(move |message| (file, message)));
+    let all = || {
+        set.file
+            .iter()
+            .flat_map(|file| file.message_type.iter().map(move |message| (file, message)))
+    };
     let names = all().map(|(file, message)| format!("{}.{}", file.package(), message.name()));
     let positions = names.zip(0..).collect();
     let messages = all().map(|(_, message)| message.field.iter().map(|field| Field::new(field, &positions)).collect());
@@ -140,5 +144,7 @@ impl Layout {
 
 fn shortest_varint(rest: &mut &[u8]) -> Option<u64> {
     let before = rest.len();
-    decode_varint(rest).ok().filter(|value| encoded_len_varint(*value) == before - rest.len())
+    decode_varint(rest)
+        .ok()
+        .filter(|value| encoded_len_varint(*value) == before - rest.len())
 }
