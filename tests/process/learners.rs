@@ -42,3 +42,20 @@ async fn a_learner_is_added_everywhere_or_nowhere() {
         assert_eq!(list.members.len(), 6);
     }
 }
+
+/// Older etcd members take the flag from the entry.
+#[tokio::test]
+async fn the_update_of_a_learner_says_that_it_is_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(folder.path(), None);
+    let request = pb::MemberUpdateRequest {
+        id: add_learner(&cluster).await.unwrap().member.unwrap().id,
+        peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_port())],
+    };
+    let _: pb::MemberUpdateResponse = cluster.ask(0, "/etcdserverpb.Cluster/MemberUpdate", &request).await;
+    cluster.members[0].take().unwrap().terminate();
+    let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::default());
+    let read = wal::read(&disk, &cluster.plans[0].data.join("member/wal"), &Default::default()).unwrap();
+    let mut texts = read.entries.iter().map(|entry| String::from_utf8_lossy(entry.data()));
+    assert!(texts.any(|text| text.contains(&request.peer_ur_ls[0]) && text.contains(r#""isLearner":true"#)));
+}

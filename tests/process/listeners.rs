@@ -151,6 +151,29 @@ fn the_silent_make_room() {
     assert!(!member.log_text().contains("failed to accept"), "{}", member.log_text());
 }
 
+#[test]
+fn probes_are_answered_while_clients_hold_every_connection() {
+    const PLACES: usize = 30;
+    let folder = tempfile::tempdir().expect("a folder");
+    let metrics = format!("127.0.0.1:{}", free_port());
+    let mut plan = Plan::new(folder.path()).with(&[&format!("--listen-metrics-urls=http://{metrics}")]);
+    plan.shell = Some(format!("ulimit -n {}", server::host::RESERVED_FILES as usize + PLACES));
+    let member = plan.start();
+    let leak = |endpoint: &str| {
+        let mut connection = TcpStream::connect(endpoint).expect("a connection");
+        connection
+            .write_all(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            .expect("a request");
+        connection
+    };
+    let mut leaked = Vec::new();
+    for endpoint in [&member.endpoint; PLACES].into_iter().chain([&metrics; 3 * PLACES]) {
+        leaked.push(leak(endpoint));
+        leaked.last().expect("a connection").read_exact(&mut [0; 12]).expect("a response");
+    }
+    assert!(http(&metrics, "GET /livez HTTP/1.1").is_some_and(|response| response.starts_with("HTTP/1.1 200")));
+}
+
 #[tokio::test]
 async fn one_port_speaks_both_and_http2_needs_no_grpc() {
     let folder = tempfile::tempdir().expect("a folder");

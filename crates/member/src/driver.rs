@@ -90,7 +90,11 @@ impl ApplyStage<'_> {
                 emit(ApplyEffect::ReleaseReads(index, reads));
                 return Ok(());
             }
-            ApplyCommand::Entries(entries) => self.applier.apply(now(), &entries, self.outcome)?,
+            ApplyCommand::Entries(entries) => {
+                self.applier.apply(now(), &entries, self.outcome)?;
+                // Renewals wait for a new leader's first entry, and must not also wait for the next duty.
+                self.duties.follow_leadership(now());
+            }
             ApplyCommand::Full(request) => self.applier.refuse_for_space(request, now(), self.outcome),
             ApplyCommand::Install(snapshot) => {
                 let mut opened = || emit(ApplyEffect::SnapshotOpened);

@@ -29,6 +29,7 @@ pub struct Progress {
     /// In microseconds: when a write last became impossible to retry.
     untracked_write_at: AtomicU64,
     snapshot_index: AtomicU64,
+    recorded_snapshot: AtomicU64,
     queued_write_bytes: AtomicU64,
     write_window_bytes: AtomicU64,
     /// The number of unapplied grants and revocations of each lease.
@@ -47,6 +48,18 @@ macro_rules! numbers {
             })*
         }
     };
+}
+
+impl Progress {
+    /// The index of the newest snapshot whose WAL record is synced. It follows [`Progress::snapshot_index`].
+    pub fn recorded_snapshot(&self) -> u64 {
+        self.recorded_snapshot.load(Ordering::Acquire)
+    }
+
+    /// The driver calls this once it has carried out a `RecordSnapshot`.
+    pub fn note_snapshot_recorded(&self, index: u64) {
+        self.recorded_snapshot.fetch_max(index, Ordering::AcqRel);
+    }
 }
 
 numbers! {

@@ -65,7 +65,7 @@ impl Tail {
                 Ok(None) => break,
                 Err(error @ WalError::Disk { .. }) => return Err(error),
                 // The end of the last segment may be in the middle of a write, but an applied entry is complete.
-                Err(_) if records.in_last_file() && (self.next > applied.0 || !found.entries.is_empty()) => break,
+                Err(_) if records.in_last_file() && (self.next > applied.0 || found.has_committed()) => break,
                 Err(error) => return Err(error),
             };
             match record.kind {
@@ -204,6 +204,10 @@ impl Found {
                 .last()
                 .is_none_or(|(last, _)| last.index.unwrap_or(0) <= self.committed)
             && self.committed > 0
+    }
+
+    fn has_committed(&self) -> bool {
+        self.entries.first().is_some_and(|(entry, _)| entry.index() <= self.committed)
     }
 
     fn take(mut self) -> Vec<(Entry, Place)> {

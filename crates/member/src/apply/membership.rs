@@ -129,7 +129,7 @@ impl Applier {
             // The lower version must find no entry of the higher one after the WAL's newest snapshot.
             let since = *self.lowering_since.get_or_insert(self.parts.consistent_index);
             let needed = since.max(self.newest_of_3_6);
-            if needed.0 > self.parts.progress.snapshot_index() {
+            if needed.0 > self.parts.progress.recorded_snapshot() {
                 self.snapshot_forced |= needed > self.snapshot_at;
                 self.version_look = std::time::Duration::ZERO;
                 return Ok(());

@@ -227,9 +227,7 @@ fn decide(
     let mut reservation = Reservation::default();
     for (quota, charge, amounts, mut flight) in flights {
         flight.reserve(amounts);
-        if view == View::Confirmed {
-            table.accounts[quota].note_growth(charge, table.used(quota, Resource::Bytes));
-        }
+        table.accounts[quota].note_growth(charge, table.used(quota, Resource::Bytes));
         reservation.table.get_or_insert_with(|| table.clone());
         reservation.amounts.push((quota, amounts));
     }

@@ -78,7 +78,7 @@ impl Account {
         limit.max(lowest.min(used))
     }
 
-    /// Takes an admitted write out of its key's allowance.
+    /// Takes an admitted write out of its key's allowance. A write that needs none renews them all.
     pub fn note_growth(&self, charge: Charge, used: u64) {
         let Some(limit) = self.limits.bytes else { return };
         let (mut allowances, requested) = (self.allowances.lock(), charge.of(Resource::Bytes));

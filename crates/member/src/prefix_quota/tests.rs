@@ -149,6 +149,7 @@ fn appends_to_one_key_leave_headroom_for_the_others() {
     assert!(member.put("k1", 4_000) && member.put("k2", 4_000));
     assert!((4_000..20_000).step_by(10).any(|size| !member.put("k1", size)));
     assert!(member.put("k2", 4_200));
+    assert!(member.put("k1", 4_000) && member.put("k2", 6_990) && member.put("k1", 4_200));
 }
 
 #[test]

@@ -121,6 +121,7 @@ impl Replicator {
         progress.set_term(Term(hard_state.term.unwrap_or(0)));
         progress.set_committed(RaftIndex(hard_state.commit.unwrap_or(0)));
         progress.set_snapshot_index(snapshot_index.0);
+        progress.note_snapshot_recorded(snapshot_index.0);
         Ok(Replicator {
             member: start.member,
             node,
@@ -291,6 +292,7 @@ impl Replicator {
             self.handed_over = metadata.map_or((0, 0), |m| (m.index.unwrap_or(0), m.term.unwrap_or(0)));
             self.applied = self.handed_over.0;
             self.progress.set_snapshot_index(self.applied);
+            self.progress.note_snapshot_recorded(self.applied);
             effects.push(Effect::InstallSnapshot(snapshot));
         }
         self.deliver(durable.responses, effects);

@@ -144,6 +144,7 @@ impl Node {
             Effect::RecordSnapshot(record) => {
                 self.parts.wal.save_snapshot(&record).map_err(stopped)?;
                 self.parts.wal.release_locks_to(record.index.unwrap_or(0));
+                self.parts.progress.note_snapshot_recorded(record.index());
             }
             Effect::Refuse(id, refusal) => {
                 self.refused.insert(id.0, refusal.into());

@@ -162,7 +162,7 @@ fn dispatch(node: &Arc<Node>, entry: &'static Entry, caller: Caller, message: By
         Method::Downgrade => later(watched, change_as_root(own(), caller, downgrade::downgrade(own(), message))),
         Method::Status => later(watched, for_users(own(), caller, maintenance::status(own()))),
         Method::Alarm => later(watched, maintenance::alarm(own(), caller, message)),
-        Method::Defragment => later(watched, for_root(own(), caller, maintenance::defragment(own()))),
+        Method::Defragment => later(watched, maintain_as_root(own(), caller, maintenance::defragment(own()))),
         Method::Hash => later(watched, for_root(own(), caller.clone(), maintenance::hash(own(), caller))),
         Method::HashKv => later(
             watched,
@@ -173,7 +173,7 @@ fn dispatch(node: &Arc<Node>, entry: &'static Entry, caller: Caller, message: By
         Method::UserChangePassword => later(watched, auth::change_password(own(), caller, message)),
         Method::Auth(body) => later(watched, auth::propose(own(), caller, body, message)),
         Method::BackupStatus => later(watched, for_root(own(), caller, backup::status(own()))),
-        Method::BackupSnapshot => later(watched, for_root(own(), caller, backup::snapshot(own()))),
+        Method::BackupSnapshot => later(watched, maintain_as_root(own(), caller, backup::snapshot(own()))),
         Method::Report => later(watched, for_root(own(), caller, diagnostics::report(own()))),
         Method::Traffic => later(watched, for_root(own(), caller, diagnostics::traffic(own(), message))),
         Method::Space => later(watched, for_root(own(), caller, diagnostics::space(own(), message))),
@@ -217,6 +217,16 @@ async fn change_as_root(
     for_root(node, caller, answer).await
 }
 
+/// As [`for_root`], for costly work that needs no quorum.
+async fn maintain_as_root(
+    node: Arc<Node>,
+    caller: Caller,
+    answer: impl Future<Output = Result<Encoded, Status>>,
+) -> Result<Encoded, Status> {
+    node.try_catch_up_for_jwt(&caller).await;
+    for_root(node, caller, answer).await
+}
+
 async fn for_users(
     node: Arc<Node>,
     caller: Caller,
@@ -235,9 +245,13 @@ async fn serve_stream(
 ) -> Result<(), Status> {
     match method {
         Method::Watch => watch::serve(node, caller, requests, answers).await,
-        Method::LeaseKeepAlive => lease::keep_alive(node, caller, requests, answers).await,
+        Method::LeaseKeepAlive => {
+            node.try_catch_up_for_jwt(&caller).await;
+            lease::keep_alive(node, caller, requests, answers).await
+        }
         Method::RangeStream => kv::range_stream(node, caller, requests, answers).await,
         Method::Snapshot => {
+            node.try_catch_up_for_jwt(&caller).await;
             let permitted = node.require_root(&caller).await;
             node.audit_stream(method, &caller, &Bytes::new(), &permitted);
             permitted?;

@@ -61,6 +61,13 @@ impl Node {
         Ok(())
     }
 
+    /// As [`Node::catch_up_for_jwt`], for a call that must also work without a quorum.
+    pub(crate) async fn try_catch_up_for_jwt(&self, caller: &Caller) {
+        if self.progress().leader() != 0 {
+            let _ = tokio::time::timeout(self.limits.election, self.catch_up_for_jwt(caller)).await;
+        }
+    }
+
     /// A name for accounting, not for authorization: the token's user, else the certificate's common name, else empty.
     pub(crate) fn user_name(&self, caller: &Caller) -> String {
         self.user_of_token(caller)

@@ -151,8 +151,11 @@ fn tell_start(id: MemberId, cluster: &Cluster) {
 /// What was found in the data directory, and done about it.
 fn tell(notes: &[Note]) {
     for note in notes {
-        log::info(&note.to_string(), &[]);
-        if let Note::ForcedNewCluster { .. } | Note::V2Keys(_) = note {
+        match note {
+            Note::V2Keys(_) => log::warn(&note.to_string(), &[]),
+            _ => log::info(&note.to_string(), &[]),
+        }
+        if let Note::ForcedNewCluster { .. } = note {
             log::warn(
                 "this member is now a cluster of its own: restart it without --force-new-cluster from now on. Never \
                  start the other members with their old data directories; move those aside. Then, one member at a \

@@ -73,6 +73,7 @@ impl Machine for LogMachine {
                 LogCommand::RecordSnapshot(record) => {
                     self.write(&mut wal);
                     record_snapshot(&mut wal, &record);
+                    self.node.progress().note_snapshot_recorded(record.index());
                 }
                 LogCommand::Prepared(prepared) => wal.prepared(prepared),
                 LogCommand::Pass(passed) => {

@@ -145,4 +145,8 @@ fn a_corrupt_applied_entry_in_the_last_segment_is_an_error() {
     let mut tail = log.tail(3);
     assert_eq!(read(&mut tail, (2, 1), 1 << 20), [], "it may be a write in progress");
     assert!(tail.read((5, 1), 1 << 20).is_err());
+    assert!(
+        log.tail(1).read((5, 1), 1 << 20).is_err(),
+        "the entries before it are not known to be committed"
+    );
 }

@@ -70,6 +70,9 @@ impl Life {
         {
             out.reached.push("a leader with leases waited for its quorum for longer than a TTL");
         }
+        if !lessor.is_primary() && office.serving.is_none() {
+            out.violation = Some("has applied an entry of its term, and does not renew leases yet".to_owned());
+        }
         office.serving.get_or_insert(self.now);
         let backdates = self.planted == Some(Planted::LeasesRunFromElection) && lessor.is_primary();
         if backdates && !std::mem::replace(&mut office.is_backdated, true) {

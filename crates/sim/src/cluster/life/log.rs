@@ -67,6 +67,7 @@ impl Life {
                 LogCommand::RecordSnapshot(record) => {
                     self.parts.wal.save_snapshot(&record).map_err(stop)?;
                     self.parts.wal.release_locks_to(record.index.unwrap_or(0));
+                    self.parts.progress.note_snapshot_recorded(record.index());
                 }
                 LogCommand::Prepared(prepared) => self.parts.wal.prepared(prepared),
             }
