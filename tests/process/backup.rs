@@ -8,6 +8,7 @@ use ::backup::object::Relation;
 use ::backup::{History, Target};
 use api::pb::etcdserverpb as pb;
 use api::pb::quorate::{BackupSnapshotRequest, BackupStatusRequest, BackupStatusResponse};
+use etcdutl::recover::{self, Recover, recover_with};
 use etcdutl::restore::{Restore, Until, restore};
 use etcdutl::{backup, hashkv::hashkv, log, print::Format};
 use mvcc::HashKv;
@@ -293,6 +294,88 @@ async fn a_restored_cluster_names_its_parent_and_expires_it() {
     let link = single.histories()[0].parent().map(|link| (link.parent, link.relation));
     assert_eq!(link, Some((parent, Relation::Restored)));
     assert_eq!(single.restored_revision(&single.url), Ok(last), "a clean shutdown flushes");
+}
+
+#[tokio::test]
+async fn a_second_restore_replaces_the_first() {
+    let mut single = Single::new(&[]);
+    let mut last = 0;
+    for attempt in 1..=3 {
+        let member = single.plan.start();
+        last = back_up(&member).await;
+        assert!(member.terminate().success());
+        single.plan.data = single.folder.path().join(format!("attempt {attempt}"));
+        let what = Restore {
+            bump_revision: 1000 * attempt,
+            mark_compacted: true,
+            ..order(
+                &format!("{}/{}", single.url, single.histories()[0].name),
+                &single.plan.data,
+                Until::Newest,
+            )
+        };
+        restore(&disk(), &what, log::nowhere).unwrap();
+    }
+    assert_eq!(single.restored_revision(&single.url), Ok(last));
+    let histories = single.histories();
+    assert!(histories[2].link_to(histories[1].name).unwrap().is_to_sibling());
+}
+
+#[tokio::test]
+async fn recover_gives_up_no_backed_up_write_unasked_and_retention_keeps_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut story = Story::begin(folder.path());
+    story.cluster.put(0, "early", "1").await;
+    story.written(0).await;
+    let state = story.cluster.plans[0].data.join("member/backup.json");
+    until(async || so(state.exists(), "no backup state"), || story.cluster.log(0)).await;
+    story.cluster.kill(0);
+    story.cluster.put(1, "late", "2").await;
+    story.written(1).await;
+    (1..3).for_each(|place| story.cluster.kill(place));
+    let what = Recover {
+        data_dir: story.cluster.plans[0].data.clone(),
+        compare: Vec::new(),
+        output_dir: Some(folder.path().join("recovered")),
+        bump_revision: 1000,
+    };
+    let recover = |backup: Option<&str>, ignores_backup, is_dry_run| {
+        let options = recover::Options {
+            backup: backup.map(str::to_owned),
+            ignores_backup,
+            is_dry_run,
+            ..Default::default()
+        };
+        recover_with(&disk(), &what, &options, log::nowhere).unwrap_or_else(|failure| failure.text)
+    };
+    assert!(recover(None, false, false).starts_with("the backup holds writes"));
+    assert!(recover(Some("file:///missing"), false, true).contains("Warning: the backup could not be read"));
+    assert!(recover(None, true, false).contains("until you delete it"));
+
+    let histories = || History::list_all(&Target::open(&story.url).unwrap()).unwrap();
+    let old = histories();
+    let flags = [&*format!("--backup-to={}", story.url), "--backup-interval=1s", "--backup-keep=1s"];
+    let mut plan = Plan::new(folder.path()).with(&flags);
+    plan.data = what.output_dir.clone().unwrap();
+    let member = plan.start();
+    // Twice, because the first deletion may come before the link is as old as the retention.
+    for _ in 0..2 {
+        back_up(&member).await;
+        let oldest = || histories().pop().and_then(|history| Some(history.snapshots.first()?.index));
+        let before = oldest();
+        let has_expired = async || so(back_up(&member).await > 0 && oldest() > before, "nothing expires");
+        until(has_expired, || member.log_text()).await;
+    }
+    assert_eq!(histories()[..old.len()], old);
+    assert!(
+        story
+            .restore("default", Until::Newest)
+            .unwrap_err()
+            .contains("more than one history")
+    );
+    fs::rename(&plan.data, folder.path().join("moved")).unwrap();
+    let again = recover_with(&disk(), &what, &Default::default(), log::nowhere).unwrap_err();
+    assert!(again.to_string().contains(&histories()[old.len()].name.to_string()), "{again}");
 }
 
 #[tokio::test]

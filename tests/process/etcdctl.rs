@@ -212,6 +212,23 @@ fn imports_missing_keys_and_overwrites_only_when_asked() {
     assert_eq!(values(), "new\nold\nold\nold\nold\n");
     assert!(import(&["--overwrite"]).contains("0 created, 1 overwritten, 4 already equal"));
     assert_eq!(values(), "old\n".repeat(5));
+
+    let claim = r#"{"kind":"PersistentVolumeClaim","metadata":{"ownerReferences":[{"uid":"1"}]}}"#;
+    run(&["put", "/registry/persistentvolumeclaims/db/data", claim]);
+    run(&[
+        "put",
+        "/registry/statefulsets/db/db",
+        r#"{"kind":"StatefulSet","metadata":{"uid":"1"}}"#,
+    ]);
+    run(&["snapshot", "save", &file]);
+    run(&["del", "/registry/", "--prefix"]);
+    let owned = ["snapshot", "import", &file, "--prefix=/registry/", "--kubernetes-namespace=db"];
+    assert!(!begin(&member, &owned).wait().unwrap().success());
+    let created = run(&[&owned[..], &["--controllers-stopped"]].concat());
+    assert!(
+        created.starts_with("create /registry/statefulsets/db/db\ncreate /registry/persistent"),
+        "{created}"
+    );
 }
 
 /// Stopped behind each of its steps, `member replace` goes on when it is given again with the same words.

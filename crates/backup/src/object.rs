@@ -150,11 +150,19 @@ impl Relation {
 pub struct Link {
     pub parent: HistoryName,
     pub relation: Relation,
-    /// The Raft index that was restored; otherwise 0.
+    /// The Raft index that was restored, also in a link to a sibling; otherwise 0.
     pub index: u64,
     /// The parent's last index at the time. The link says nothing about later entries.
     pub tip: u64,
     pub clock: u64,
+}
+
+impl Link {
+    /// Whether the other history is of an earlier restore from the same parent. Nobody has chosen to give up its writes,
+    /// so it never expires.
+    pub fn is_to_sibling(&self) -> bool {
+        self.relation == Relation::Replaces && self.index != 0
+    }
 }
 
 impl fmt::Display for Link {

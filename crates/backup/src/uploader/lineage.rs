@@ -278,6 +278,11 @@ impl Uploader {
                            name one. If this member has lost its data, restore one of them";
             self.log(Severity::Warning, message, &[("histories", &unrelated.join(","))]);
         }
+        for (name, _) in parents.iter().filter(|(_, link)| matches!(link, (Relation::Replaces, 1.., _))) {
+            let message = "another cluster was restored from the same backup before. Restores now prefer this \
+                           cluster's history; delete the other one if it is no longer needed";
+            self.log(Severity::Warning, message, &[("history", name)]);
+        }
         if was_encrypted && self.settings.meta.recipients == 0 {
             let message = "the backup was encrypted, but this member has no --backup-recipients: writing plain text";
             self.log(Severity::Warning, message, &[("history", &own)]);
@@ -299,8 +304,10 @@ impl Uploader {
             for other in self.histories.values().map(|tracked| &tracked.history) {
                 let mut links = [other.link_to(name), self.histories[&name].history.link_to(other.name)].into_iter();
                 let is_same_log = links.any(|link| link.is_some_and(|link| link.relation == Relation::Continues));
-                if is_same_log || self.is_earlier_attempt(other, name) {
+                if is_same_log {
                     parents.entry(other.name).or_insert((Relation::Replaces, 0, other.tip()));
+                } else if self.is_earlier_attempt(other, name) {
+                    parents.entry(other.name).or_insert((Relation::Replaces, index, other.tip()));
                 }
             }
         }
@@ -309,7 +316,8 @@ impl Uploader {
             for link in history.links.iter().filter_map(|link| history.link_to(link.parent)) {
                 let continues = relation == Relation::Continues && link.relation == Relation::Continues;
                 let relation = if continues { Relation::Continues } else { Relation::Replaces };
-                parents.entry(link.parent).or_insert((relation, 0, link.tip));
+                let index = if link.is_to_sibling() { link.index } else { 0 };
+                parents.entry(link.parent).or_insert((relation, index, link.tip));
             }
         }
         parents.retain(|name, _| Some(*name) != self.current && self.histories.contains_key(name));

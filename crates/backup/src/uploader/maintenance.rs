@@ -218,7 +218,8 @@ impl Uploader {
                     && tip <= link.tip
                     && self.is_expired(current, link.clock)
             };
-            base.is_some() && current.history.link_to(parent.history.name).is_some_and(is_expired)
+            let link = current.history.link_to(parent.history.name).filter(|link| !link.is_to_sibling());
+            base.is_some() && link.is_some_and(is_expired)
         })
     }
 

@@ -42,7 +42,7 @@ use tracked::{Tracked, Verdict};
 /// A segment holds about this much of the Raft log at most.
 const MAX_SEGMENT_BYTES: usize = 4 << 20;
 
-/// However slow the target or the uploader is, a member waits at most this long per rank. It bounds the RPO.
+/// However slow the target or the uploader is, a member waits at most this long per rank for its next segment.
 const MAX_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The simulator shortens these.

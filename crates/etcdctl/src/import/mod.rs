@@ -28,6 +28,8 @@ use kubernetes::{Namespace, Object};
 /// A transaction stays well below etcd's default limits of 128 operations and 1.5 MiB.
 const BATCH_KEYS: usize = 32;
 const BATCH_BYTES: usize = 256 << 10;
+/// A key that has changed before so many writes in a row is skipped.
+const MAX_CONFLICTS: usize = 100;
 
 pub const IMPORT: Run = |context| Box::pin(import(context));
 
@@ -159,7 +161,7 @@ async fn import(mut context: Context) -> Result<(), Exit> {
         }
         None if is_namespace => print::complain(
             "Note: an operator can replace the secrets that it owns before they are imported; stop the namespace's \
-             operators first\n",
+             operators first. If more than secrets is encrypted at rest, also stop the controller manager\n",
         ),
         None => {}
     }
@@ -200,7 +202,7 @@ fn get(key: &Bytes) -> RangeRequest {
 impl Import {
     /// With `is_ordered`, later keys depend on earlier ones, so a refused key ends the import.
     async fn run(&mut self, file: &Keys, mut keys: &[KeyValue], is_ordered: bool) -> Result<(), Exit> {
-        let mut max_keys = BATCH_KEYS;
+        let (mut max_keys, mut conflicts) = (BATCH_KEYS, 0);
         while !keys.is_empty() {
             let (mut batch, mut bytes) = (Vec::new(), 0);
             for key in keys.iter().take(max_keys) {
@@ -211,7 +213,14 @@ impl Import {
                 }
                 batch.push(kv);
             }
-            match self.import_batch(&batch).await {
+            let mut result = self.import_batch(&batch).await;
+            conflicts = if matches!(result, Ok(false)) { conflicts + 1 } else { 0 };
+            let is_contended = conflicts >= MAX_CONFLICTS;
+            if is_contended {
+                (result, conflicts) =
+                    (Err(api::Status::new(api::Code::Aborted, "another client keeps changing it")), 0);
+            }
+            match result {
                 Ok(true) => (keys, max_keys) = (&keys[batch.len()..], BATCH_KEYS.min(max_keys + 1)),
                 // A key has changed since it was read. Smaller batches get past one that changes often.
                 Ok(false) => max_keys = max_keys.div_ceil(2),
@@ -219,7 +228,7 @@ impl Import {
                     max_keys = batch.len() / 2;
                 }
                 Err(error) if error.is(Error::LeaseNotFound) => self.leases.clear(),
-                Err(error) if batch[0].key == quotas::KEY || is_about_size(&error) => {
+                Err(error) if is_contended || batch[0].key == quotas::KEY || is_about_size(&error) => {
                     self.refuse(&batch[0], &error);
                     keys = &keys[1..];
                     if is_ordered {
@@ -258,6 +267,8 @@ impl Import {
         }
         if outcome == Outcome::Differs && kv.key == quotas::KEY {
             print::complain("Warning: the cluster has quotas of its own, so those of the snapshot are not imported\n");
+        } else if outcome == Outcome::Overwrite && kv.key == quotas::KEY {
+            print::complain("Warning: --overwrite replaces the cluster's own quotas with those of the snapshot\n");
         } else if outcome == Outcome::Differs && kubernetes::is_claim(&kv.key) {
             print::complain(&format!(
                 "Warning: the claim {key} differs; check that it is bound to the right volume\n"
@@ -343,7 +354,12 @@ impl Import {
             .filter(|(kind, count)| *count > 0 || kind.0 == Outcome::Create);
         let mut parts: Vec<String> = counted.map(|((_, _, words), count)| format!("{count} {words}")).collect();
         let left = total - self.counts.iter().sum::<usize>();
-        parts.extend((left > 0).then(|| format!("{left} not done (repeat the command to continue)")));
+        let next = if self.refusal.is_some() {
+            "once the refusal is resolved"
+        } else {
+            "to continue"
+        };
+        parts.extend((left > 0).then(|| format!("{left} not done (repeat the command {next})")));
         let lead = if self.is_dry_run { "Dry run, nothing was written. " } else { "" };
         let is_kept = self.counts[Outcome::Differs as usize] > 0;
         let advice = if is_kept { " --overwrite replaces differing values." } else { "" };

@@ -233,12 +233,13 @@ impl Mirror {
         };
         if let Err(error) = self.destination.txn(&txn).await {
             // Quotas are approximate, so the source can hold more than its own quotas admit here.
-            let lifted = if error.message.starts_with(quotas::REJECTED) {
-                self.quota_key.lift().await
-            } else {
-                None
+            if !error.message.starts_with(quotas::REJECTED) {
+                return Err(error.into());
+            }
+            let Some(settings) = self.quota_key.lift().await else {
+                let advice = "if the destination's quotas are from an earlier run, delete that key there";
+                return Err(Exit::new(ERROR, format!("{} ({}: {advice})", error.message, quotas::KEY)));
             };
-            let Some(settings) = lifted else { return Err(error.into()) };
             let result = self.destination.txn(&txn).await;
             self.quota_key.copy(Some(settings)).await;
             result?;

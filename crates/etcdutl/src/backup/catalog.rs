@@ -1,11 +1,11 @@
 //! A target's histories, their lineage, and which one holds a moment. Where more than one could be meant, the
 //! operator chooses.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ::backup::marks::{Mark, Match};
 use ::backup::name::format_millis;
-use ::backup::object::{FORMAT, Relation};
+use ::backup::object::{FORMAT, Point, Relation};
 use ::backup::segment::is_request;
 use ::backup::{History, HistoryName, Target};
 use api::pb::raftpb::Entry;
@@ -155,9 +155,10 @@ impl Catalog {
             ),
         };
         Err(Failure::new(text).advise(format!(
-            "Choose a restore point of {}/{}, or find a revision with etcdutl backup history:\n  {}",
+            "Choose a restore point of {}/{}{}, or find a revision with etcdutl backup history:\n  {}",
             self.target,
             history.name,
+            self.target.parameters(),
             choices.join("\n  ")
         )))
     }
@@ -181,8 +182,32 @@ impl Catalog {
             None => false,
             Some(tip) if shorter.tip() <= tip => true,
             // Both have grown since, as during a rolling upgrade. A copy of the cluster would look the same.
-            Some(_) => self.last_request(shorter).is_some_and(|request| self.holds(longer, &request)),
+            Some(_) => match self.last_request(shorter) {
+                Some(request) => self.holds(longer, &request),
+                None => self.reproduces(longer, shorter) == Some(true),
+            },
         }
+    }
+
+    /// Whether the entries of `longer` give the hashes in the names of the last segments of `shorter`, over at least one
+    /// request. This needs no key of `shorter`.
+    fn reproduces(&self, longer: &History, shorter: &History) -> Option<bool> {
+        let mut last = shorter.tip();
+        for _ in 0..COMPARED_SEGMENTS {
+            let [from, end] = shorter.segments.iter().rfind(|segment| segment.last == last)?.points()?;
+            let mut entries = BTreeMap::new();
+            for object in longer.path(from.index).into_iter().take_while(|object| object.first <= last) {
+                let read = download::segment(&self.target, longer.name, object).ok()?.entries;
+                entries.extend(read.into_iter().map(|entry| (entry.index(), entry)));
+            }
+            let compared = || entries.range(from.index + 1..=last).map(|(_, entry)| entry);
+            let is_equal = compared().fold(from, Point::after) == end;
+            if !is_equal || compared().any(is_request) {
+                return Some(is_equal);
+            }
+            last = from.index;
+        }
+        None
     }
 
     fn last_request(&self, history: &History) -> Option<Entry> {

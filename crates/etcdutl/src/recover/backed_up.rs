@@ -59,23 +59,24 @@ pub(super) fn compare(
             (format!("Warning: the backup could not be read: {problem}. {advice}.\n"), committed)
         }
         Err(problem) => (format!("The backup could not be read: {problem}.\n"), choice.reach.index),
-        Ok((target, histories)) => match histories.iter().rfind(|history| is_ahead(disk, history, choice, committed)) {
-            None => (format!("The backup at {target} holds no later write.\n"), choice.reach.index),
-            Some(ahead) => {
-                let url = shell_word(format!("{target}/{}{}", ahead.name, target.parameters()));
-                let (tip, summary) = (ahead.tip(), summary(ahead));
-                let text = format!("the backup holds writes that these directories lack, up to Raft index {tip}");
-                if !options.ignores_backup && !ahead.snapshots.is_empty() {
-                    return Err(Failure::new(text).advise(format!(
+        Ok(Listed { target, own, successors }) => {
+            match furthest(own.iter().filter(|history| is_ahead(disk, history, choice, committed)), successors) {
+                None => (format!("The backup at {target} holds no later write.\n"), choice.reach.index),
+                Some(ahead) => {
+                    let url = shell_word(format!("{target}/{}{}", ahead.name, target.parameters()));
+                    let (text, summary) = ("the backup holds writes that these directories lack", summary(ahead));
+                    if !options.ignores_backup && !ahead.snapshots.is_empty() {
+                        return Err(Failure::new(text).advise(format!(
                         "It reaches {summary}. To keep those writes, restore it instead:\n  etcdutl snapshot restore \
                          {url}\nTo recover without them, add --ignore-backup"
                     )));
+                    }
+                    (format!("Warning: {text}. They stay at {url} until you delete it.\n"), committed)
                 }
-                (format!("Warning: {text}. They stay at {url} until you delete it.\n"), committed)
             }
-        },
+        }
     };
-    let newest = histories.ok().and_then(|(_, histories)| Some(histories.last()?.name));
+    let newest = histories.ok().and_then(|listed| Some(listed.own.last()?.name));
     // Without a parent, a later restore would ask which history is meant.
     let origin = newest.or_else(|| verified?.name()).map(|history| {
         let mut state = State::restored_from(Bookmark::new(history, index));
@@ -85,8 +86,24 @@ pub(super) fn compare(
     Ok(Comparison { text, origin })
 }
 
-/// The histories of this cluster's Raft log, oldest first.
-fn list(url: &str, ours: &[&Found], verified: Option<&Bookmark>) -> Result<(Target, Vec<History>), String> {
+/// Histories, oldest first.
+struct Listed {
+    target: Target,
+    /// Of this cluster's Raft log.
+    own: Vec<History>,
+    /// Of clusters that were restored or recovered from it.
+    successors: Vec<History>,
+}
+
+/// The history that keeps the most.
+fn furthest<'h>(ahead: impl Iterator<Item = &'h History>, successors: &'h [History]) -> Option<&'h History> {
+    let own = ahead.max_by_key(|history| (!history.snapshots.is_empty(), history.tip()));
+    own.into_iter()
+        .chain(successors)
+        .max_by_key(|history| !history.snapshots.is_empty())
+}
+
+fn list(url: &str, ours: &[&Found], verified: Option<&Bookmark>) -> Result<Listed, String> {
     let target = Target::open(url)?;
     let mut all = History::list_all(&target).map_err(|error| error.to_string())?;
     let own = verified
@@ -100,10 +117,12 @@ fn list(url: &str, ours: &[&Found], verified: Option<&Bookmark>) -> Result<(Targ
         own.as_ref()
             .is_some_and(|own| history.name < own.name && own.link_to(history.name).is_none())
     };
-    all.retain(|history| !history.is_empty() && history.cluster() == cluster && !is_earlier(history));
-    match all.is_empty() {
+    all.retain(|history| !history.is_empty() && !is_earlier(history));
+    let (own, mut successors): (Vec<_>, Vec<_>) = all.into_iter().partition(|history| history.cluster() == cluster);
+    successors.retain(|history| own.iter().any(|own| history.link_to(own.name).is_some()));
+    match own.is_empty() {
         true => Err(format!("{target} holds no history of this cluster")),
-        false => Ok((target, all)),
+        false => Ok(Listed { target, own, successors }),
     }
 }
 

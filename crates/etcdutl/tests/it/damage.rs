@@ -65,7 +65,7 @@ fn a_snapshot_that_is_none() {
     assert_eq!(restoring(&changed(good.len() - 1), true), Ok(178));
 }
 
-/// Without a hash the structure is all there is to go by: each page is looked at.
+/// A member hashes what its disk returns, so a correct hash says nothing about the pages.
 #[test]
 fn a_copy_with_a_damaged_page() {
     let good = snapshot();
@@ -73,7 +73,10 @@ fn a_copy_with_a_damaged_page() {
     for page in 2..good.len() / 4096 {
         let mut bytes = good[..good.len() - 32].to_vec();
         bytes[page * 4096..][..16].fill(0xff);
-        refused += usize::from(restoring(&bytes, true).is_err_and(|said| said.contains("restore another copy")));
+        let is_refused = restoring(&bytes, true).is_err_and(|said| said.contains("restore another copy"));
+        bytes.extend(<sha2::Sha256 as sha2::Digest>::digest(&bytes));
+        assert_eq!(restoring(&bytes, false).is_err(), is_refused, "page {page}");
+        refused += usize::from(is_refused);
     }
     // The others are free.
     assert!(refused > 10, "{refused} pages were missed");

@@ -76,7 +76,8 @@ impl Rotation {
         match std::fs::rename(path, &old) {
             // A file that is mounted by itself.
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
-                let copied = io::copy(&mut File::open(path)?, &mut create_like(&old, &full)?);
+                let mut copy = create_like(&old, &full)?;
+                let copied = io::copy(&mut File::open(path)?, &mut copy).and_then(|_| copy.sync_all());
                 copied.inspect_err(|_| _ = std::fs::remove_file(&old))?;
                 OpenOptions::new().write(true).open(path)?.set_len(0)?;
             }
