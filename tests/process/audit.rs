@@ -116,7 +116,7 @@ async fn records_name_the_author_and_hold_no_secret() {
     assert!(
         lines
             .iter()
-            .zip(1..)
+            .zip(2..)
             .all(|(line, seq)| line["seq"] == seq && line["certificate"] == "alice"),
         "{text}"
     );

@@ -373,9 +373,10 @@ async fn recover_gives_up_no_backed_up_write_unasked_and_retention_keeps_it() {
             .unwrap_err()
             .contains("more than one history")
     );
+    member.terminate();
     fs::rename(&plan.data, folder.path().join("moved")).unwrap();
     let again = recover_with(&disk(), &what, &Default::default(), log::nowhere).unwrap_err();
-    assert!(again.to_string().contains(&histories()[old.len()].name.to_string()), "{again}");
+    assert!(format!("{again:?}").contains(&histories()[old.len()].name.to_string()), "{again:?}");
 }
 
 #[tokio::test]

@@ -48,8 +48,9 @@ async fn a_learner_is_added_everywhere_or_nowhere() {
 async fn the_update_of_a_learner_says_that_it_is_one() {
     let folder = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(folder.path(), None);
+    let added = crate::wait::until(async || add_learner(&cluster).await, String::new).await;
     let request = pb::MemberUpdateRequest {
-        id: add_learner(&cluster).await.unwrap().member.unwrap().id,
+        id: added.member.unwrap().id,
         peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_port())],
     };
     let _: pb::MemberUpdateResponse = cluster.ask(0, "/etcdserverpb.Cluster/MemberUpdate", &request).await;

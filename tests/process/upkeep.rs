@@ -133,10 +133,8 @@ async fn the_default_hash_check_reports_a_corrupt_member_and_stops_no_write() {
         write_and_compact(&mut cluster).await;
         let leader = cluster.leader().await;
         let endpoint = format!("127.0.0.1:{}", cluster.plans[leader].client_port);
-        let metrics = crate::harness::http(&endpoint, "GET /metrics").expect("metrics");
-        let count = metrics.lines().find_map(|line| line.strip_prefix("quorate_hash_mismatches_total "));
         // After the second one, an alarm for the first would have been applied.
-        if count.expect("the counter").parse::<u64>().expect("a number") >= 2 {
+        if crate::requests::metric(&endpoint, "quorate_hash_mismatches_total").expect("the counter") >= 2 {
             break leader;
         }
     };

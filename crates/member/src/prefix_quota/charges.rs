@@ -160,15 +160,15 @@ pub fn reaches_settings(request: &Request, exists: impl Fn() -> bool) -> bool {
     reaches
 }
 
-/// Rejects settings that would turn off all quotas by mistake. Those of a later format pass, because a newer member may
-/// read them.
+/// Rejects settings that would turn off all quotas by mistake. An empty value passes, and so does a later format, which
+/// a newer member may read.
 ///
 /// # Errors
 /// A branch of the request puts an invalid value in the settings key.
 pub fn check_settings(request: &Request) -> Result<(), Status> {
     let mut problem = None;
     request.each_operation(&mut |operation| match operation {
-        Operation::Put(put) if put.key == KEY && !put.ignore_value && !quotas::is_later_version(&put.value) => {
+        Operation::Put(put) if put.key == KEY && !put.value.is_empty() && !quotas::is_later_version(&put.value) => {
             problem = problem.take().or(Settings::parse(&put.value).err());
         }
         _ => {}

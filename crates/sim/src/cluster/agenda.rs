@@ -36,8 +36,8 @@ pub(super) enum Event {
     /// The time of a removed member is over.
     Gone(usize, u64),
     Fault,
-    /// A member has just voted, and is killed.
-    Voted(usize, u64),
+    /// A member has just voted or taken a snapshot, and is killed.
+    Restart(usize, u64),
     Mend,
     Calm,
     Look,

@@ -29,9 +29,8 @@ impl Cluster {
         if self.calm_since.is_some_and(|since| self.now > since + SECOND) {
             return;
         }
-        let turn = self.options.idle_turn;
-        if self.now.checked_div(turn).is_some_and(|turns| turns % 2 == 1) {
-            return self.plan(turn - self.now % turn, Event::Client(client));
+        if self.now < self.idle_until {
+            return self.plan(self.idle_until - self.now, Event::Client(client));
         }
         let call = self.clients.call(client, self.now, &mut self.chance);
         self.ask(client, call);

@@ -64,6 +64,15 @@ impl Cluster {
         }
     }
 
+    /// Leaves the end of the Raft log as it is for some seconds.
+    pub(super) fn begin_idle_period(&mut self, is_due: bool) {
+        if is_due && self.options.has_idle_periods && self.options.fault_every > 0 && self.now >= self.idle_until {
+            self.idle_until = self.now + self.chance.between(SECOND, 6 * SECOND);
+            self.trace
+                .mark(self.now, NONE, "clients are idle: for {s} s", [self.idle_until - self.now, 0, 0, 0]);
+        }
+    }
+
     /// Every second time the leader, where somebody knows it.
     fn victim(&mut self) -> usize {
         let host = self.chance.below(self.hosts.len() as u64) as usize;
@@ -147,10 +156,10 @@ impl Cluster {
         }
     }
 
-    /// Killed right after it has voted, and back while others still ask for its vote.
-    pub(super) fn kill_voter(&mut self, host: usize, life: u64) {
+    /// Killed right after a vote or a snapshot, and back while others still ask for its vote, or before the next entry.
+    pub(super) fn restart(&mut self, host: usize, life: u64) {
         if self.hosts[host].life.as_ref().is_some_and(|l| l.number == life) {
-            self.trace.mark(self.now, host, "has voted, and starts anew at once", [0; 4]);
+            self.trace.mark(self.now, host, "is killed, and starts anew at once", [0; 4]);
             self.hosts[host].kill(&mut self.chance);
             let after = self.chance.between(500, 30_000);
             self.plan(after, Event::Start(host));

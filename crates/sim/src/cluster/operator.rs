@@ -21,6 +21,8 @@ impl Cluster {
         self.plan(after, Event::Operate);
         self.keep_house();
         self.start_impostor();
+        let is_due = self.options.has_idle_periods && self.chance.one_in(30);
+        self.begin_idle_period(is_due);
         if self.chance.one_in(4) {
             self.look_through_a_database();
         }

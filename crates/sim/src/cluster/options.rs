@@ -80,8 +80,8 @@ pub struct Options {
     /// Of the others, those that have history deleted, and those of all kinds on other keys.
     pub compact_percent: u64,
     pub user_percent: u64,
-    /// Clients are busy and idle in turns of this length; 0: always busy.
-    pub idle_turn: Micros,
+    /// Clients are idle at times, often after an election. Members may restart meanwhile.
+    pub has_idle_periods: bool,
     /// There is one key. It is often deleted, and history is often compacted to the newest revision.
     pub is_sparse: bool,
     /// At times, appends take longer than a lease's TTL while heartbeats pass, as on a link that is full of backlog.
@@ -158,7 +158,7 @@ impl Options {
             lease_percent: c.pick(&[0, 5, 15]),
             compact_percent: c.pick(&[0, 1, 3]),
             user_percent: c.pick(&[0, 40, 80]),
-            idle_turn: 0,
+            has_idle_periods: false,
             is_sparse: false,
             slow_catch_up: false,
             tick: c.pick(&[50_000, 100_000, 100_000]),
@@ -221,13 +221,10 @@ impl Options {
     /// The shapes of a run in which the end of the Raft log, an empty store or a new leader lasts long enough to matter.
     fn vary(&mut self, settings: &Settings, c: &mut Chance) {
         let mut has = |part: &str, one_in: u64| c.one_in(one_in) && !settings.without.contains(&part);
-        let (is_idle, has_early_snapshots) = (has("idle", 3), has("early-snapshots", 4));
-        (self.slow_catch_up, self.is_sparse) = (has("slow-catch-up", 4), has("sparse", 10));
-        if is_idle {
-            self.idle_turn = c.between(SECOND, 4 * SECOND);
-        }
-        if has_early_snapshots {
-            self.snapshot_count = c.pick(&[0, 0, 2, 7]);
+        (self.has_idle_periods, self.slow_catch_up) = (has("idle", 3), has("slow-catch-up", 4));
+        self.is_sparse = has("sparse", 10);
+        if has("early-snapshots", if self.has_idle_periods { 2 } else { 6 }) {
+            self.snapshot_count = c.pick(&[0, 0, 0, 2, 7]);
         }
         if self.is_sparse {
             (self.keys, self.lease_percent, self.user_percent, self.compact_percent) = (1, 0, 0, 20);

@@ -46,6 +46,8 @@ pub(super) struct Cluster {
     pub trace: Trace,
     /// The faults are over since then.
     pub calm_since: Option<Micros>,
+    /// Clients begin no call before then.
+    pub idle_until: Micros,
     /// Members through which a write went after the faults.
     pub probed: Vec<bool>,
     pub change: Option<Change>,
@@ -131,6 +133,7 @@ impl Cluster {
             laws: Laws::default(),
             trace: Trace::default(),
             calm_since: None,
+            idle_until: 0,
             failure: None,
         };
         if cluster.options.planted == Some(Planted::WatchLate) {
@@ -237,7 +240,7 @@ impl Cluster {
             Event::GiveUp(id) => self.gave_up(id),
             Event::Poll(watcher) => self.poll(watcher),
             Event::Fault => self.fault(),
-            Event::Voted(host, life) => self.kill_voter(host, life),
+            Event::Restart(host, life) => self.restart(host, life),
             Event::Mend => {
                 self.trace.mark(self.now, NONE, "links and disks are mended", [0; 4]);
                 self.network.mend();
@@ -336,6 +339,7 @@ impl Cluster {
         }
         if is_elected {
             self.slow_catch_up();
+            self.begin_idle_period(self.laws.terms() > 1);
         }
         self.look_at(host, &mut out);
         self.take(host, number, out);
@@ -353,10 +357,14 @@ impl Cluster {
         if out.removed {
             self.goes(host, life);
         }
+        if out.has_snapshotted && self.now < self.idle_until && self.calm_since.is_none() && self.chance.one_in(2) {
+            let after = self.chance.between(1, 200_000);
+            self.plan(after, Event::Restart(host, life));
+        }
         for message in out.sends {
             let has_faults = self.options.fault_every > 0 && self.options.weights.kill > 0;
             if is_vote(&message) && has_faults && self.calm_since.is_none() && self.chance.one_in(6) {
-                self.plan(1, Event::Voted(host, life));
+                self.plan(1, Event::Restart(host, life));
             }
             self.send(host, life, message);
         }

@@ -68,6 +68,7 @@ impl Life {
                     self.parts.wal.save_snapshot(&record).map_err(stop)?;
                     self.parts.wal.release_locks_to(record.index.unwrap_or(0));
                     self.parts.progress.note_snapshot_recorded(record.index());
+                    out.has_snapshotted = true;
                 }
                 LogCommand::Prepared(prepared) => self.parts.wal.prepared(prepared),
             }

@@ -124,6 +124,8 @@ pub struct Out {
     /// What each new revision changed.
     pub changes: Vec<(i64, Vec<mvccpb::Event>)>,
     pub glimpses: Vec<Glimpse>,
+    /// The WAL has recorded a disk snapshot.
+    pub has_snapshotted: bool,
     /// The member has applied its own removal.
     pub removed: bool,
     /// Members whose removal it has applied.
@@ -316,6 +318,9 @@ impl Life {
             }
             let effects: Vec<Effect> = self.effects.drain().collect();
             for effect in effects {
+                if matches!(effect, Effect::BecameLeader(_)) {
+                    self.office = Office::begin(self.now);
+                }
                 let (effect, command) = driver::route(effect, &self.parts.progress);
                 if let Some(effect) = effect {
                     self.carry_out(effect, &mut inputs, out)?;
@@ -364,8 +369,7 @@ impl Life {
             Effect::RefuseReads(reads) => reads.iter().for_each(|read| self.finish(read.0, Reply::NotDone, out)),
             Effect::BadMessage(_, reason) => out.refused = reason.map(str::to_owned).or(out.refused.take()),
             Effect::LeaderChanged(leader, _) => self.fail_calls_of_other_leaders(leader, out),
-            Effect::LogStalled | Effect::ReadLate(_) => {}
-            Effect::BecameLeader(_) => self.office = Office::begin(self.now),
+            Effect::LogStalled | Effect::ReadLate(_) | Effect::BecameLeader(_) => {}
             Effect::Elected(election) if election.cause == ElectionCause::LeaderDisconnected => {
                 out.reached.push("a leader was elected after a disconnect")
             }
