@@ -91,6 +91,7 @@ fn the_quota_key_stops_no_import_and_no_mirror(folder: &std::path::Path, source:
     let (status, output) = text(&standby, &format!("snapshot import {file} --prefix=/"));
     assert!(status == Some(1) && output.contains("skip (refused) /z/2"), "{output}");
 
+    text(source, "quota set /z/ --keys=2");
     let mut mirror = begin(source, &["make-mirror", &standby.endpoint]);
     until("the mirror passes the quotas that it would copy", is_copied);
     text(&standby, "quota set /own/ --keys=1");

@@ -248,7 +248,7 @@ impl Client {
             // Boxed, since it is a call that may end here again.
             Some(credentials) => Box::pin(self.authenticate_as(&credentials)).await.is_ok(),
             // Who shows a certificate needs no token: rights were changed while the request was on its way.
-            None => refused.is(Error::AuthOldRevision),
+            None => refused.is(Error::AuthOldRevision) && self.inner.metadata.lock().get("token").is_none(),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use api::Status;
 use api::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
+use api::pb::mvccpb::KeyValue;
 use bytes::Bytes;
 use client::Client;
 use compat::strconv::printable;
@@ -18,12 +19,16 @@ pub(super) struct QuotaKey {
     copied: Option<Bytes>,
 }
 
-async fn read(client: &Client, key: Bytes) -> Result<Option<Bytes>, Status> {
+/// How many earlier values of the source's quotas are compared with the destination's.
+const MAX_VERSIONS: usize = 100;
+
+async fn read(client: &Client, key: Bytes, revision: i64) -> Result<Option<KeyValue>, Status> {
     let request = RangeRequest {
         key,
+        revision,
         ..RangeRequest::default()
     };
-    Ok(client.range(&request).await?.kvs.pop().map(|kv| kv.value))
+    Ok(client.range(&request).await?.kvs.pop())
 }
 
 fn warn(reason: &str) {
@@ -61,13 +66,23 @@ impl QuotaKey {
         self.write(None).await.ok().map(|()| held)
     }
 
-    /// The destination's value. One that equals the source's is from an earlier run.
+    /// The destination's value. One that the source has had is from an earlier run.
     async fn held(&mut self) -> Result<Option<Bytes>, Status> {
-        let held = read(&self.destination, KEY.into()).await?;
-        if let Some(origin) = self.origin.clone().filter(|_| held.is_some() && held != self.copied)
-            && read(&self.source, origin).await? == held
-        {
-            self.copied.clone_from(&held);
+        let held = read(&self.destination, KEY.into(), 0).await?.map(|kv| kv.value);
+        let Some(origin) = self.origin.as_ref().filter(|_| held.is_some() && held != self.copied) else {
+            return Ok(held);
+        };
+        let mut revision = 0;
+        for _ in 0..MAX_VERSIONS {
+            // A compaction ends the search, too.
+            let Ok(Some(version)) = read(&self.source, origin.clone(), revision).await else {
+                break;
+            };
+            if held == Some(version.value) {
+                self.copied.clone_from(&held);
+                break;
+            }
+            revision = version.mod_revision - 1;
         }
         Ok(held)
     }
