@@ -100,7 +100,7 @@ fn disks_that_are_put_back_make_no_second_history() {
 #[test]
 fn disks_that_are_put_back_forget_no_deciding_vote() {
     let path = "a copy of a disk was discarded, because it lacked a deciding vote";
-    holds_on_path(1, &with(3, Operations::PutDisksBack), path);
+    holds_on_path(19, &with(3, Operations::PutDisksBack), path);
 }
 
 /// Found by seed 100447: room was to be made up to a revision that clients had been told before the disks were put
@@ -291,38 +291,38 @@ fn each_shortcut_that_lost_or_hid_data_is_found() {
 #[test]
 fn a_cluster_that_grows_from_one_member_serves_no_stale_read() {
     let path = "a former only voter with a learner waited for a read index";
-    holds_on_path(1, &with(1, Operations::ChangeMembers), path);
+    holds_on_path(2, &with(1, Operations::ChangeMembers), path);
 }
 
 /// The leader hashed a revision without keys, while a follower had the hash of a compaction to that revision.
 #[test]
 fn an_empty_store_raises_no_false_alarm() {
-    holds_on_path(1, &of_members(3), "a leader hashed a store without keys");
-    holds_on_path(2, &of_members(3), "a leader had the hash of a compacted revision without keys");
+    holds_on_path(12, &of_members(3), "a leader hashed a store without keys");
+    holds_on_path(17, &of_members(3), "a leader had the hash of a compacted revision without keys");
 }
 
 /// A learner that had caught up and then failed was promoted.
 #[test]
 fn a_promotion_keeps_the_quorum() {
     let path = "a guard rejected the promotion of a learner that had caught up";
-    holds_on_path(1, &with(2, Operations::ChangeMembers), path);
+    holds_on_path(219, &with(2, Operations::ChangeMembers), path);
 }
 
 #[test]
 fn overwritten_entries_stay_overwritten() {
-    holds_on_path(1, &of_members(3), "a member started with overwritten entries after its snapshot");
+    holds_on_path(871, &of_members(3), "a member started with overwritten entries after its snapshot");
 }
 
 #[test]
 fn a_watch_has_no_gap_while_a_snapshot_is_installed() {
     let path = "watchers ran while a snapshot from beyond a compaction was installed";
-    holds_on_path(1, &of_members(3), path);
+    holds_on_path(15, &of_members(3), path);
 }
 
 #[test]
 fn leases_outlive_a_slow_catch_up() {
     holds_on_path(
-        1,
+        9,
         &of_members(3),
         "a leader with leases waited for its quorum for longer than a TTL",
     );

@@ -1,12 +1,15 @@
 //! What goes wrong, and the end of it.
 
 use api::pb::raftpb;
+use member::propose::Body;
 use member::replicate::Input;
 use world::sim::Fault;
 
 use super::SECOND;
 use super::agenda::Event;
+use super::housekeeping::NOBODY;
 use super::life::{Out, Stop};
+use super::requests::Request;
 use super::run::Cluster;
 use super::trace::NONE;
 
@@ -31,7 +34,10 @@ impl Cluster {
             here
         });
         match kind {
-            Some(0) => self.cut_off(&[host]),
+            Some(0) => {
+                self.cut_off(&[host]);
+                self.burst(host);
+            }
             Some(1) => self.one_way(host),
             Some(2) => self.split(),
             Some(3) => self.power_cut(host),
@@ -61,6 +67,14 @@ impl Cluster {
         match self.chance.below(2 * self.hosts.len() as u64) as usize {
             host if host < self.hosts.len() => self.network.appends_held[host] = self.now + time,
             _ => self.network.appends_held.fill(self.now + time),
+        }
+    }
+
+    /// Gives a leader that is cut off more entries than its successor will overwrite.
+    fn burst(&mut self, host: usize) {
+        for _ in 0..if self.options.has_idle_periods { 12 } else { 0 } {
+            let (body, raw) = (Body::AuthStatus, Vec::new());
+            self.at(host, None, |life, out| life.request(NOBODY, Request::Propose { body, raw }, out));
         }
     }
 

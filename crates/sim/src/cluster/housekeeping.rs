@@ -19,7 +19,7 @@ use super::trace::NONE;
 static NEWEST: LazyLock<Version> = LazyLock::new(Version::server_minor);
 
 /// Nobody waits for the answer.
-const NOBODY: u64 = 0;
+pub(super) const NOBODY: u64 = 0;
 
 /// How far a downgrade has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

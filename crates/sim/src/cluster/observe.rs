@@ -1,8 +1,10 @@
 //! Checks what a member showed of itself in one step against the invariants.
 
+use api::pb::mvccpb::event::EventType;
+
 use super::life::{Glimpse, Out};
-use super::nanos;
 use super::run::Cluster;
+use super::{SECOND, nanos};
 use crate::checkers::follow::Follower;
 
 impl Cluster {
@@ -35,6 +37,11 @@ impl Cluster {
         }
         for (revision, events) in out.changes.drain(..) {
             self.laws.revision(revision, self.now);
+            // A member that stays at a revision without keys, while the others compact past it.
+            let has_emptied = self.options.is_sparse && events.iter().any(|event| event.r#type() == EventType::Delete);
+            if has_emptied && self.calm_since.is_none() && self.chance.one_in(6) {
+                self.network.appends_held[host] = self.now + 3 * SECOND;
+            }
             if let Err(fault) = self.timeline.record(revision, events) {
                 self.fail(format!("m{host}: {fault}"));
             }

@@ -228,6 +228,7 @@ impl Options {
         }
         if self.is_sparse {
             (self.keys, self.lease_percent, self.user_percent, self.compact_percent) = (1, 0, 0, 20);
+            self.think = (50_000, 400_000);
             self.policies.corruption_check = Some(c.pick(&[Kind::Full, Kind::Compaction { forced: false }]));
         }
     }

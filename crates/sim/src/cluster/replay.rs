@@ -49,6 +49,8 @@ impl Cluster {
             Ok((true, true)) => self.reach("a member started with overwritten entries after its snapshot"),
             Ok((true, false)) => {}
             Ok((false, _)) => self.fail(format!("m{host} has a WAL from which etcd would replay overwritten entries")),
+            // A start does not read the old segments, so it does not meet their damage.
+            Err(_) if self.options.weights.rot + self.options.weights.misplaced_write > 0 => {}
             Err(error) => self.fail(format!("m{host} has started, and its WAL cannot be read: {error}")),
         }
     }

@@ -357,8 +357,8 @@ impl Cluster {
         if out.removed {
             self.goes(host, life);
         }
-        if out.has_snapshotted && self.now < self.idle_until && self.calm_since.is_none() && self.chance.one_in(2) {
-            let after = self.chance.between(1, 200_000);
+        if out.has_snapshotted && self.options.has_idle_periods && self.calm_since.is_none() {
+            let after = self.chance.between(1, 20_000);
             self.plan(after, Event::Restart(host, life));
         }
         for message in out.sends {

@@ -19,6 +19,7 @@ pub(super) enum LogCommand {
 pub(super) struct LogActor {
     waiting: VecDeque<LogCommand>,
     is_busy: bool,
+    has_overwritten: bool,
     /// What the sync under way will cover.
     unsynced: Option<LogAck>,
     /// [`Planted::VoteForgotten`].
@@ -68,7 +69,7 @@ impl Life {
                     self.parts.wal.save_snapshot(&record).map_err(stop)?;
                     self.parts.wal.release_locks_to(record.index.unwrap_or(0));
                     self.parts.progress.note_snapshot_recorded(record.index());
-                    out.has_snapshotted = true;
+                    out.has_snapshotted |= std::mem::take(&mut self.log.has_overwritten);
                 }
                 LogCommand::Prepared(prepared) => self.parts.wal.prepared(prepared),
             }
@@ -94,6 +95,7 @@ impl Life {
             hard_state: hard_state.as_ref(),
         };
         let wal = &mut self.parts.wal;
+        self.log.has_overwritten |= batch.entries.last().is_some_and(|last| last.index() < wal.last_index());
         match batch.snapshot {
             // It takes the place of the whole log.
             Some(snapshot) => {

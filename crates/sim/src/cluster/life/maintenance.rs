@@ -22,8 +22,8 @@ pub(super) struct Maintenance {
     check: Option<CorruptionCheck>,
     /// Each check abandons the one before it, whose results are then ignored.
     round: u64,
-    /// [`Planted::EmptyRevisionCompared`]: the hash that the peers are asked about.
-    ambiguous: Option<mvcc::HashKv>,
+    /// [`Planted::EmptyRevisionCompared`]: the hashes that the peers are asked about, from the end.
+    ambiguous: Vec<mvcc::HashKv>,
 }
 
 impl Maintenance {
@@ -35,7 +35,7 @@ impl Maintenance {
             defrag: policies.auto_defrag.then(|| AutoDefrag::new(MIN_FREE_BYTES)),
             check: policies.corruption_check.map(CorruptionCheck::new),
             round: 0,
-            ambiguous: None,
+            ambiguous: Vec::new(),
         }
     }
 }
@@ -113,14 +113,15 @@ impl Life {
         let is_ambiguous = |hash: &mvcc::HashKv| {
             hash.compact_revision > 0 && hash.revision < store.compact_revision() && !store.had_keys_at(hash.revision)
         };
-        match (event, self.maintenance.ambiguous.take()) {
-            (corruption::Event::Start, _) if self.leads() => {
-                let found = store.compaction_hashes().into_iter().rfind(is_ambiguous);
+        let hashes = &mut self.maintenance.ambiguous;
+        let is_comparing = match (event, hashes.pop()) {
+            (corruption::Event::Start, _) => {
+                *hashes = store.compaction_hashes();
+                hashes.retain(|hash| self.handles.leads() && is_ambiguous(hash));
                 out.reached
-                    .extend(found.map(|_| "a leader had the hash of a compacted revision without keys"));
-                self.maintenance.ambiguous = found.filter(|_| self.planted == Some(Planted::EmptyRevisionCompared));
-                out.hash_request = self.maintenance.ambiguous.map(|hash| (round, hash.revision));
-                out.hash_request.is_some()
+                    .extend(hashes.first().map(|_| "a leader had the hash of a compacted revision without keys"));
+                hashes.retain(|_| self.planted == Some(Planted::EmptyRevisionCompared));
+                !hashes.is_empty()
             }
             (corruption::Event::Responses(responses), Some(hash)) => {
                 let differs = |peer: &Option<_>| peer.and_then(|peer| corruption::differs(hash, peer)) == Some(true);
@@ -135,7 +136,9 @@ impl Life {
                 true
             }
             _ => false,
-        }
+        };
+        out.hash_request = hashes.last().map(|hash| (round, hash.revision));
+        is_comparing
     }
 
     pub(super) fn check(&mut self, round: u64, mut event: corruption::Event, out: &mut Out) -> Result<(), Stop> {

@@ -124,7 +124,7 @@ pub struct Out {
     /// What each new revision changed.
     pub changes: Vec<(i64, Vec<mvccpb::Event>)>,
     pub glimpses: Vec<Glimpse>,
-    /// The WAL has recorded a disk snapshot.
+    /// The WAL has recorded its first snapshot since entries were overwritten.
     pub has_snapshotted: bool,
     /// The member has applied its own removal.
     pub removed: bool,
@@ -212,8 +212,8 @@ impl Life {
         let mut parts = bootstrap::open(&disk, config, Duration::ZERO, unix_ms).map_err(stop)?;
         if planted == Some(Planted::OverwrittenEntriesReturn) {
             let start = &mut parts.start;
-            let all = super::replay::as_etcd(&disk, &config.wal_dir(), start.snapshot.0.0, true).map_err(stop)?;
-            start.entries.extend(all.into_iter().skip(start.entries.len()));
+            let all = super::replay::as_etcd(&disk, &config.wal_dir(), start.snapshot.0.0, true);
+            start.entries.extend(all.into_iter().flatten().skip(start.entries.len()));
         }
         let mut replicator = Replicator::new(parts.start.clone(), parts.progress.clone()).map_err(stop)?;
         // Simulated writes are small: only a small budget makes them queue.
@@ -318,7 +318,7 @@ impl Life {
             }
             let effects: Vec<Effect> = self.effects.drain().collect();
             for effect in effects {
-                if matches!(effect, Effect::BecameLeader(_)) {
+                if matches!(effect, Effect::LeaderChanged(leader, _) if leader == self.member) {
                     self.office = Office::begin(self.now);
                 }
                 let (effect, command) = driver::route(effect, &self.parts.progress);
