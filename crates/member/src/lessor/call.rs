@@ -152,7 +152,8 @@ impl LeaseCall {
         match result {
             Ok(outcome) => Step::Done(Ok(outcome)),
             Err(LeaseError::Expired) if now < self.deadline => Step::Sleep(REVOKE_POLL_INTERVAL),
-            Err(LeaseError::Expired | LeaseError::NotFound) => Step::Done(Ok(Outcome::NotFound)),
+            Err(LeaseError::NotFound) => Step::Done(Ok(Outcome::NotFound)),
+            // Also an expired lease whose revocation has not committed: the next leader may keep it.
             Err(_) => self.retry(),
         }
     }
