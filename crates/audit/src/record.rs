@@ -113,18 +113,22 @@ impl Record<'_> {
             line.id("request_id", id);
         }
         line.0.extend_from_slice(&subject.details.0);
-        let parts = subject.operations.len();
+        let parts = subject.operations.len().max(subject.comparisons.len());
         if parts == 0 {
             line.close("}\n");
             return line.0;
         }
-        let mut lines = Fields(Vec::with_capacity(parts * line.0.len() + 2 * subject.operations[0].0.len()));
-        for (part, operations) in (1..).zip(&subject.operations) {
+        let mut lines = Fields(Vec::with_capacity(2 * parts * line.0.len()));
+        for part in 0..parts {
             lines.0.extend_from_slice(&line.0);
             if parts > 1 {
-                lines.number("part", part).number("parts", parts);
+                lines.number("part", part + 1).number("parts", parts);
             }
-            lines.open_array("ops").0.extend_from_slice(&operations.0);
+            let operations = subject.operations.get(part).map_or(&[][..], |line| &line.0);
+            lines.open_array("ops").0.extend_from_slice(operations);
+            if let Some(comparisons) = subject.comparisons.get(part) {
+                lines.close("],").open_array("compares").0.extend_from_slice(&comparisons.0);
+            }
             lines.close("]}\n");
         }
         lines.0

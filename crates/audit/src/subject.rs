@@ -24,8 +24,9 @@ pub(crate) struct Subject {
     pub key: Vec<u8>,
     pub range_end: Vec<u8>,
     pub details: Fields,
-    /// The elements of `ops`, per line.
+    /// The elements of `ops` and of `compares`, per line.
     pub operations: Vec<Fields>,
+    pub comparisons: Vec<Fields>,
 }
 
 pub(crate) fn op(entry: &'static Entry) -> &'static str {
@@ -144,16 +145,8 @@ impl Subject {
         describe_lease(&mut self.details, lease).number("deleted", keys.len());
         self.operations.push(Fields::default());
         for key in keys {
-            self.open_operation("DeleteRange", (key, &[])).close("},");
+            open_element(&mut self.operations, "DeleteRange", (key, &[])).close("},");
         }
-    }
-
-    fn open_operation(&mut self, op: &str, (key, range_end): (&[u8], &[u8])) -> &mut Fields {
-        if self.operations.last().is_none_or(|line| line.0.len() >= OPERATIONS_BYTES) {
-            self.operations.push(Fields::default());
-        }
-        let line = self.operations.last_mut().expect("there is a line");
-        line.raw("{").text("op", op).text("key", key).text("range_end", range_end)
     }
 
     fn describe_branch(&mut self, txn: &pb::TxnRequest, response: &pb::TxnResponse) {
@@ -176,7 +169,7 @@ impl Subject {
                 Operation::Put(put) => ("Put", put.lease),
                 Operation::Delete(_) => ("DeleteRange", 0),
             };
-            let fields = describe_lease(self.open_operation(op, operation.range()), lease);
+            let fields = describe_lease(open_element(&mut self.operations, op, operation.range()), lease);
             if let Operation::Range(range) = operation {
                 describe_read_revision(fields, range);
             }
@@ -189,7 +182,7 @@ impl Subject {
         let mut named: HashSet<_> = operations.iter().map(|(operation, _)| operation.range()).collect();
         each_comparison(txn, &mut |range| {
             if named.insert(range) {
-                self.open_operation("Compare", range).close("},");
+                open_element(&mut self.comparisons, "Compare", range).close("},");
             }
         });
     }
@@ -283,6 +276,14 @@ fn collect_branch<'r>(
             _ => into.extend(Operation::of(op).map(|operation| (operation, None))),
         }
     }
+}
+
+fn open_element<'l>(lines: &'l mut Vec<Fields>, op: &str, (key, range_end): (&[u8], &[u8])) -> &'l mut Fields {
+    if lines.last().is_none_or(|line| line.0.len() >= OPERATIONS_BYTES) {
+        lines.push(Fields::default());
+    }
+    let line = lines.last_mut().expect("there is a line");
+    line.raw("{").text("op", op).text("key", key).text("range_end", range_end)
 }
 
 /// The key and range end of each comparison, in all branches.

@@ -122,7 +122,7 @@ fn a_long_record_takes_several_short_lines_and_names_nested_comparisons() {
         assert_eq!(json!([line["seq"], line["part"], line["parts"]]), json!([n, n, lines.len()]));
     }
     let ops: Vec<&Value> = lines.iter().flat_map(|line| line["ops"].as_array().unwrap()).collect();
-    assert_eq!(ops[1000..], [&json!({"op": "Compare", "key": "secret", "range_end": ""})]);
+    assert_eq!((ops.len(), &lines[0]["compares"][0]["key"]), (1000, &json!("secret")));
     assert!(policy(&["secret"], &[]).selects_keys(&Request::Txn(txn)));
 }
 
