@@ -308,6 +308,12 @@ fn a_promotion_keeps_the_quorum() {
     holds_on_path(219, &with(2, Operations::ChangeMembers), path);
 }
 
+/// A leader without a quorum reported an expired lease as not found.
+#[test]
+fn a_lease_that_cannot_be_revoked_is_not_reported_as_gone() {
+    holds_on_path(886, &Settings::default(), "a renewal of an expired lease timed out");
+}
+
 #[test]
 fn overwritten_entries_stay_overwritten() {
     holds_on_path(871, &of_members(3), "a member started with overwritten entries after its snapshot");

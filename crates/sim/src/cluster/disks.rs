@@ -80,7 +80,14 @@ impl Cluster {
         };
         self.trace.mark(self.now, host, what, [path.0 as u64, offset as u64, 0, 0]);
         match found(&disk, &config) {
-            Ok(after) if after.is_as_whole_as(&before) => self.reach("damage to a disk did no harm"),
+            Ok(after) if after.is_as_whole_as(&before) => {
+                self.reach("damage to a disk did no harm");
+                let segments = wal::segments(&whole.dyn_disk(), &config.wal_dir()).unwrap_or_default();
+                if segments.iter().rev().skip(1).any(|old| path.1.ends_with(old.to_string())) {
+                    let content = whole.read_file(&path.1).expect("it was listed");
+                    self.hosts[host].unread_damage.entry(path.1).or_insert(content);
+                }
+            }
             Ok(after) => self.fail(format!(
                 "m{host} starts although {} is damaged at {offset}, with {} entries and {:?}; there were {} and {:?}",
                 path.1.display(),
@@ -94,6 +101,24 @@ impl Cluster {
                 self.hosts[host].disk = whole;
             }
         }
+    }
+
+    /// A start reads the old WAL segments only if it has to search for its snapshot. If one has failed, the operator
+    /// puts back the damaged ones. Returns whether there were any.
+    pub(super) fn repair_old_segments(&mut self, host: usize) -> bool {
+        let host = &mut self.hosts[host];
+        if host.unread_damage.is_empty() || host.is_dead() || host.is_sick() {
+            return false;
+        }
+        host.disk = copy(&host.disk);
+        host.heal_disk();
+        for (path, content) in std::mem::take(&mut host.unread_damage) {
+            if host.disk.exists(&path).expect("the disk is healthy") {
+                host.disk.install_file(&path, &content).expect("the disk is healthy");
+            }
+        }
+        self.reach("damage to an old WAL segment was noticed at a later start");
+        true
     }
 
     /// What a power cut would leave of a member's database at this moment has to be whole.

@@ -1,5 +1,6 @@
 //! One machine: its disk, its clock, and the life of the member that runs on it, if any.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -24,6 +25,8 @@ pub struct Host {
     pub is_old: bool,
     pub config: Config,
     pub disk: SimDisk,
+    /// Old WAL segments that are damaged, with what they held.
+    pub unread_damage: BTreeMap<PathBuf, Vec<u8>>,
     pub life: Option<Life>,
     pub lives: u64,
     began: Micros,
@@ -50,6 +53,7 @@ impl Host {
             is_old: options.upgrade_from.is_some(),
             config: config(number, options),
             disk: SimDisk::new(),
+            unread_damage: BTreeMap::new(),
             life: None,
             lives: 0,
             began: 0,
@@ -222,6 +226,7 @@ impl Host {
         self.disk.power_off();
         self.life = None;
         self.disk = SimDisk::new();
+        self.unread_damage.clear();
         self.is_member = false;
         self.config.peer_urls = vec![peer_url(number)];
     }

@@ -287,8 +287,10 @@ impl Cluster {
             "starts: life {}, and comes up: {y}, as member {x}",
             [self.hosts[host].lives, u64::from(started.is_ok()), member, 0],
         );
-        if let Err(stop) = started {
-            return self.ended(host, &stop);
+        match started {
+            Err(_) if self.repair_old_segments(host) => return self.start_again(host),
+            Err(stop) => return self.ended(host, &stop),
+            Ok(()) => {}
         }
         self.places.insert(member, host);
         self.check_replay(host);

@@ -170,6 +170,13 @@ impl Life {
     }
 
     fn step_lease_call(&mut self, mut active: ActiveCall, event: Event, out: &mut Out) -> Result<(), Stop> {
+        let lease = self.handles.lessor.lookup(active.call.id(), self.now, false);
+        if self.now >= active.call.deadline()
+            && active.call.leader() == Some(self.member)
+            && lease.is_ok_and(|lease| lease.remaining <= 0)
+        {
+            out.reached.push("a renewal of an expired lease timed out");
+        }
         let mut step = active.call.step(self.now, &self.handles, event);
         if matches!(step, Step::ResetCheckpoint(_)) && self.planted == Some(Planted::CheckpointKept) {
             let lease = self.handles.lessor.lookup(active.call.id(), self.now, false);
