@@ -2,7 +2,7 @@
 //!
 //! The member of rank 0 always uploads. Any other takes over when an entry has been missing for its rank times the
 //! takeover time and no new segment appears, and steps back when it sees another member's segments. After a large
-//! segment it waits longer, because the next one is probably on its way over the same link.
+//! segment it waits longer, because the next one is probably in flight over the same link.
 
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ pub struct Progress {
     pub is_active: bool,
     /// When the last look at the end of the history began, and the first index of its last segment.
     looked: Option<(Duration, u64)>,
-    /// Another member's next segment may be under way until then.
+    /// Another member's next segment may be in flight until then.
     expected: Duration,
     /// This member's last upload took long enough for another member's to appear.
     was_slow: bool,

@@ -173,7 +173,7 @@ impl Cluster {
     /// Killed right after a vote or a snapshot, and back while others still ask for its vote, or before the next entry.
     pub(super) fn restart(&mut self, host: usize, life: u64) {
         if self.hosts[host].life.as_ref().is_some_and(|l| l.number == life) {
-            self.trace.mark(self.now, host, "is killed, and starts anew at once", [0; 4]);
+            self.trace.mark(self.now, host, "is killed, and restarts at once", [0; 4]);
             self.hosts[host].kill(&mut self.chance);
             let after = self.chance.between(500, 30_000);
             self.plan(after, Event::Start(host));

@@ -20,7 +20,7 @@ pub struct Network {
     /// When the last of the late messages comes.
     pub last_late: Micros,
     in_order: bool,
-    /// Per host, until when appends to it are under way.
+    /// Per host, until when appends to it are delayed.
     pub appends_held: Vec<Micros>,
 }
 
