@@ -15,13 +15,13 @@ const SECTIONS: &[&str] = &["flags", "values", "tls", "cluster", "config-file", 
 const NEED_A_PAST: &[&str] = &["in-use", "damaged"];
 
 fn data(name: &str) -> String {
-    let path = format!("{}/../../tests/data/golden/{name}", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/../../tests/golden/{name}", env!("CARGO_MANIFEST_DIR"));
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
 /// Makes the files that the script's lines `file NAME "content"` make.
 fn make_files(directory: &Path) {
-    for line in data("server.txt").lines() {
+    for line in data("scripts/server.txt").lines() {
         if let Some((name, content)) = line.strip_prefix("file ").and_then(|rest| rest.split_once(' ')) {
             let content = content.trim_matches('"').replace("\\n", "\n").replace("\\t", "\t");
             std::fs::write(directory.join(name), content).unwrap();

@@ -173,11 +173,11 @@ fn as_recorded() {
     fs::write(folder.join("snap.db"), gunzip("golden/etcdutl-snap.db.gz")).unwrap();
     restore(&disk(), &asked(&folder.join("snap.db"), &folder.join("m0")), log::nowhere).unwrap();
     let read = |name: &str| fs::read_to_string(data(name)).unwrap();
-    let steps = read("golden/etcdutl.jsonl");
+    let steps = read("../golden/etcdutl.jsonl");
     let steps = steps.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let steps: HashMap<String, Value> = steps.map(|step| (step["id"].as_str().unwrap().to_owned(), step)).collect();
     let (mut section, mut count, mut played, mut wrong) = ("top".to_owned(), 0, 0, Vec::new());
-    for text in read("golden/etcdutl.txt")
+    for text in read("../golden/scripts/etcdutl.txt")
         .lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
     {
