@@ -101,18 +101,18 @@ func measure(bin, folder string) map[string]float64 {
 	for verb, all := range took {
 		result[verb+" p50 ms"], result[verb+" p99 ms"] = quantile(all, 0.5), quantile(all, 0.99)
 	}
-	for _, member := range c.members {
-		result["etcd memory MiB"] += resident(member.Process.Pid) / float64(len(c.members))
+	for _, member := range c.Members {
+		result["etcd memory MiB"] += resident(member.PID()) / float64(len(c.Members))
 	}
 	return result
 }
 
 // cpu is what the members together and the API server have used, in seconds.
 func (c *cluster) cpu() (etcd, api float64) {
-	for _, member := range c.members {
-		etcd += cpu(member.Process.Pid)
+	for _, member := range c.Members {
+		etcd += cpu(member.PID())
 	}
-	return etcd, cpu(c.api.Process.Pid)
+	return etcd, cpu(c.api.PID())
 }
 
 func cpu(pid int) float64 {

@@ -38,11 +38,10 @@ func failover(bin string) {
 		// Time for the API server to reconnect to the restarted member.
 		time.Sleep(6 * time.Second)
 		leader := c.leader()
-		must(c.members[leader].Process.Kill())
-		_ = c.members[leader].Wait()
+		c.Members[leader].Kill()
 		time.Sleep(3 * time.Second)
-		c.startMember(leader)
-		c.awaitHealth()
+		c.Members[leader].Start()
+		c.AwaitReady()
 	}
 	done.Store(true)
 	writers.Wait()

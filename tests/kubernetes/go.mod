@@ -11,6 +11,7 @@ require (
 	golang.org/x/sync v0.19.0
 	k8s.io/apimachinery v0.36.3
 	k8s.io/client-go v0.36.3
+	quorate/tests/harness v0.0.0
 )
 
 require (
@@ -176,3 +177,5 @@ replace (
 )
 
 replace go.etcd.io/etcd/server/v3 => ./embed
+
+replace quorate/tests/harness => ../go/harness

@@ -11,6 +11,8 @@ import (
 	"fmt"
 	"os"
 	"time"
+
+	"quorate/tests/harness"
 )
 
 var background = context.Background()
@@ -62,15 +64,4 @@ func main() {
 
 func must(err error) { check(err == nil, "%v", err) }
 
-func check(ok bool, format string, args ...any) {
-	if !ok {
-		panic(fmt.Sprintf(format, args...))
-	}
-}
-
-// await waits for two minutes at most.
-func await(what string, isSo func() bool) {
-	for until := time.Now().Add(2 * time.Minute); !isSo(); time.Sleep(20 * time.Millisecond) {
-		check(time.Now().Before(until), "not so for two minutes: %s", what)
-	}
-}
+var check, await = harness.Check, harness.Await

@@ -108,6 +108,8 @@ func flood(c *cluster, objects dynamic.ResourceInterface, size int) {
 
 func (c *cluster) kubectl(args ...string) {
 	flags := []string{"--server=" + c.config.Host, "--certificate-authority=ca.pem", "--client-certificate=cert.pem", "--client-key=key.pem", "--cache-dir=kubectl"}
-	output, err := exec.Command("kubectl", append(flags, args...)...).CombinedOutput()
+	command := exec.Command("kubectl", append(flags, args...)...)
+	command.Dir = c.Dir
+	output, err := command.CombinedOutput()
 	check(err == nil, "kubectl %v: %v\n%s", args, err, output)
 }

@@ -58,9 +58,9 @@ func soak(bin string) {
 	}
 	for n := range 6 {
 		time.Sleep(soakTime / 8)
-		stop(c.members[n%3])
-		c.startMember(n % 3)
-		c.awaitHealth()
+		c.Members[n%3].Stop()
+		c.Members[n%3].Start()
+		c.AwaitReady()
 	}
 	writers.Wait()
 	held, err := c.etcd.Get(background, "/soak/", clientv3.WithPrefix(), clientv3.WithCountOnly())

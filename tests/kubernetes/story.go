@@ -3,7 +3,6 @@ package main
 import (
 	"fmt"
 	"os"
-	"path/filepath"
 	"strconv"
 	"strings"
 
@@ -327,21 +326,20 @@ func (s *story) kill() string {
 	for range 3 {
 		leader := s.leader()
 		before := load.writes.Load()
-		must(s.members[leader].Process.Kill())
-		_ = s.members[leader].Wait()
+		s.Members[leader].Kill()
 		await("it goes on without the leader", func() bool { return load.writes.Load() > before+200 && s.healthy("readyz") && s.healthy("livez") })
-		s.startMember(leader)
-		s.awaitHealth()
+		s.Members[leader].Start()
+		s.AwaitReady()
 	}
 	return ": " + load.stop(s.cluster)
 }
 
 func (s *story) restart() string {
 	load := startLoad(s.cluster)
-	for n := range s.members {
-		stop(s.members[n])
-		s.startMember(n)
-		s.awaitHealth()
+	for n := range s.Members {
+		s.Members[n].Stop()
+		s.Members[n].Start()
+		s.AwaitReady()
 		before := load.writes.Load()
 		await("it goes on", func() bool { return load.writes.Load() > before+200 })
 	}
@@ -358,23 +356,19 @@ func (s *story) defragment() string {
 
 func (s *story) restore() string {
 	before := list(s.configMaps, metav1.ListOptions{})
-	file := filepath.Join(s.folder, "snapshot.db")
+	file := s.file("snapshot.db")
 	s.tool("etcdctl", "--endpoints="+s.endpoints[0], "--cacert=ca.pem", "--cert=cert.pem", "--key=key.pem", "snapshot", "save", file)
 	createMany(s.configMaps, configMaps, 100, "made", "too-late")
 	last := now(s.configMaps)
-	stop(s.api)
-	for n, member := range s.members {
-		stop(member)
-		must(os.RemoveAll(s.data(n)))
-		name, peer, _ := strings.Cut(s.peers[n], "=")
+	s.api.Stop()
+	for _, m := range s.Members {
+		m.Stop()
+		must(os.RemoveAll(m.DataDir))
 		// What the snapshot lacks has had revisions too: new ones begin beyond them, and who knows an old one has to list anew.
 		s.tool("etcdutl", "snapshot", "restore", file, "--bump-revision=1000000", "--mark-compacted",
-			"--name="+name, "--initial-advertise-peer-urls="+peer, "--initial-cluster="+strings.Join(s.peers, ","), "--data-dir="+s.data(n))
+			"--name="+m.Name, "--initial-advertise-peer-urls="+m.PeerURL, "--initial-cluster="+s.InitialCluster(), "--data-dir="+m.DataDir)
 	}
-	for n := range s.members {
-		s.startMember(n)
-	}
-	s.awaitHealth()
+	s.Start()
 	s.startAPI()
 	after := list(s.configMaps, metav1.ListOptions{})
 	check(len(after.Items) == len(before.Items), "%d configmaps became %d", len(before.Items), len(after.Items))

@@ -1,0 +1,78 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
+	"quorate/tests/harness"
+)
+
+var background = context.Background()
+
+type member struct {
+	*harness.Member
+	client *clientv3.Client
+}
+
+type cluster struct {
+	*harness.Cluster
+	run
+	members []*member
+}
+
+func startCluster(r run, size int) *cluster {
+	config := harness.Config{Dir: r.dir}
+	if r.has("tls") {
+		config.TLS = &harness.Certificate{CommonName: "bench", RSA: true}
+	}
+	c := &cluster{Cluster: harness.New(config, slices.Repeat([]string{r.binary("etcd")}, size)...), run: r}
+	delays := must(filepath.Abs(cmp.Or(*wrapper, filepath.Join(*quorateDir, "production"))))
+	for _, m := range c.Members {
+		// The wrapper's own proxy adds the round trip. A relay in this process would be delayed by the load generator.
+		if r.has("production") {
+			advertised, listening := m.ProxyPeerURL()
+			m.Wrapper = []string{delays, advertised, listening}
+		} else if r.has("fsync") {
+			m.Wrapper = []string{delays, "--fsync-only"}
+		}
+		m.Flags = []string{"--quota-backend-bytes=17179869184"}
+		for _, flag := range r.flags {
+			m.Flags = append(m.Flags, strings.ReplaceAll(flag, "NAME", m.Name))
+		}
+		c.members = append(c.members, &member{Member: m})
+	}
+	c.Start()
+	for _, m := range c.members {
+		m.client = c.connect(m)
+	}
+	return c
+}
+
+func (r run) binary(name string) string { return must(filepath.Abs(filepath.Join(r.binaries, name))) }
+
+// connect returns a new connection, which closes with the cluster.
+func (c *cluster) connect(m *member) *clientv3.Client {
+	client := must(clientv3.New(clientv3.Config{Endpoints: []string{m.ClientURL}, TLS: c.ClientTLS, Logger: zap.NewNop()}))
+	c.Cleanup(func() { client.Close() })
+	return client
+}
+
+// restart returns the seconds from the start until readiness. It stops a running member gracefully first, and replaces its client,
+// whose reconnect backoff would outlast the restart.
+func (c *cluster) restart(m *member) float64 {
+	m.client.Close()
+	m.Stop()
+	start := time.Now()
+	m.Start()
+	m.AwaitReady()
+	took := time.Since(start)
+	m.client = c.connect(m)
+	return took.Seconds()
+}

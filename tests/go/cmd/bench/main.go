@@ -1,0 +1,193 @@
+// Command bench compares Quorate with etcd under load from etcd's own Go client. See docs/performance.md.
+package main
+
+import (
+	"flag"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"quorate/tests/harness"
+)
+
+var (
+	etcdDir     = flag.String("go", "", "directory with etcd's binaries")
+	quorateDir  = flag.String("ours", "", "directory with Quorate's binaries")
+	wrapper     = flag.String("production", "", "the binary of tests/production; by default the one in -ours")
+	rounds      = flag.Int("rounds", 5, "runs of each scenario on each side")
+	dataDir     = flag.String("dir", "", "directory for the members' data; writes are counted on its block device, so nothing else should use that")
+	chartFile   = flag.String("chart", "", "write the ratios of the first scenario to this SVG file")
+	overheadFor = flag.Duration("overhead", 0, "instead of scenarios, measure what quotas and the audit log cost, with this much load on each per round")
+)
+
+const usage = `usage: bench -go DIR -ours DIR [FLAG...] SCENARIO[,OPTION...]...
+       bench -ours DIR -overhead DURATION [FLAG...]
+
+Scenarios, with their default options:
+  kubernetes,rate=600,seconds=18  the requests of three API servers, per second; the option verify adds 1,000 leases and paged
+                                  lists, and fails if a lease is lost or a list is stale
+  leases,rate=1000,seconds=4      the highest rate of node Lease updates with a p99 under 50 ms, searched from this rate
+  small,seconds=3                 100 clients put and get 256 bytes
+  restart,megabytes=600           startup of one member after a clean stop
+  etcdctl,calls=20                one etcdctl process per request
+  growth/KIND,size=N,scale=1      the cost of one job of size times scale items; growth alone runs every kind
+
+Kinds of growth, with their default size:
+  watch-past 1000, watch-past-streams 10     watchers on one stream, or streams, read a history of events=100000
+  watchers-leave 1000, watchers-cancel 1000  watchers end with their connection, or one by one
+  compact 10000                              revisions are compacted
+  emptied 10000, bulk 10000                  memory settle=60 seconds after keys are deleted, or loaded
+  defrag-half 10000                          defragmentation after every second key is deleted
+  lease-of-keys 1000, leases 1000            keys of one lease, or leases with one key, are revoked
+  keys 100000, megabytes 100                 startup of a store, and seconds=3 each of gets, puts and pages
+  catch-up 10000                             a follower that missed writes restarts under load
+
+Options of every scenario:
+  tls         mTLS for clients and peers
+  fsync       every fsync takes 2 ms longer
+  production  both, and a 2 ms round trip between members
+`
+
+// A figure is one measurement of one run.
+type figure struct {
+	name  string
+	value float64
+}
+
+// A run is one scenario on one side.
+type run struct {
+	binaries, dir string
+	options       map[string]string
+	// Further flags of the members, with NAME for the member's name.
+	flags []string
+}
+
+type scenario struct {
+	measure  func(run) []figure
+	defaults map[string]string
+}
+
+var scenarios = map[string]scenario{
+	"kubernetes": {kubernetes, map[string]string{"rate": "600", "seconds": "18"}},
+	"leases":     {leases, map[string]string{"rate": "1000", "seconds": "4"}},
+	"small":      {small, map[string]string{"seconds": "3"}},
+	"restart":    {restart, map[string]string{"megabytes": "600"}},
+	"etcdctl":    {etcdctl, map[string]string{"calls": "20"}},
+}
+
+func (r run) number(option string) int { return must(strconv.Atoi(r.options[option])) }
+func (r run) duration() time.Duration  { return time.Duration(r.number("seconds")) * time.Second }
+
+func (r run) has(condition string) bool {
+	_, named := r.options[condition]
+	_, production := r.options["production"]
+	return named || production
+}
+
+func parse(argument string) (measure func(run) []figure, options map[string]string) {
+	words := strings.Split(argument, ",")
+	scenario, known := scenarios[words[0]]
+	if !known {
+		refuse("unknown scenario " + words[0])
+	}
+	options = maps.Clone(scenario.defaults)
+	for _, word := range words[1:] {
+		name, value, _ := strings.Cut(word, "=")
+		number, err := strconv.ParseFloat(value, 64)
+		isNumber := options[name] != "" && err == nil && number > 0 && (name == "scale" || strings.Trim(value, "0123456789") == "")
+		isVerify := word == "verify" && words[0] == "kubernetes"
+		if !isNumber && !isVerify && !slices.Contains([]string{"tls", "fsync", "production"}, word) {
+			refuse(fmt.Sprintf("invalid option %s of %s", word, words[0]))
+		}
+		options[name] = value
+	}
+	return scenario.measure, options
+}
+
+// expand replaces growth with each of its kinds.
+func expand(arguments []string) (expanded []string) {
+	for _, argument := range arguments {
+		if name, _, _ := strings.Cut(argument, ","); name != "growth" {
+			expanded = append(expanded, argument)
+			continue
+		}
+		for _, g := range growthScenarios {
+			expanded = append(expanded, strings.Replace(argument, "growth", "growth/"+g.name, 1))
+		}
+	}
+	return expanded
+}
+
+func refuse(reason string) {
+	fmt.Fprintln(os.Stderr, reason)
+	flag.Usage()
+	os.Exit(2)
+}
+
+func main() {
+	flag.Usage = func() {
+		fmt.Fprint(os.Stderr, usage, "\nFlags:\n")
+		flag.PrintDefaults()
+	}
+	flag.Parse()
+	// etcd needs minutes to open the largest stores.
+	harness.Timeout = 15 * time.Minute
+	if *overheadFor >= turnLength && *quorateDir != "" && *rounds > 0 {
+		overhead(*overheadFor)
+		return
+	}
+	if *etcdDir == "" || *quorateDir == "" || flag.NArg() == 0 || *rounds < 1 {
+		refuse("-go, -ours, a scenario and at least one round are required")
+	}
+	for _, argument := range expand(flag.Args()) {
+		parse(argument)
+	}
+	fmt.Print(tableHead)
+	for n, argument := range expand(flag.Args()) {
+		rows := compare(argument)
+		printRows(argument, rows)
+		if n == 0 && *chartFile != "" {
+			check(os.WriteFile(*chartFile, chart(rows), 0o644) == nil, "cannot write %s", *chartFile)
+		}
+	}
+}
+
+// afterScenario holds the cleanups of whatever a scenario keeps between its rounds.
+var afterScenario []func()
+
+// compare alternates which side goes first, so that a drift of the machine favors neither.
+func compare(argument string) (rows []row) {
+	measure, options := parse(argument)
+	defer func() {
+		for _, cleanup := range afterScenario {
+			cleanup()
+		}
+		afterScenario = nil
+	}()
+	for round := range *rounds {
+		for turn := range 2 {
+			side := (round + turn) % 2
+			for n, figure := range inNewDirectory(measure, run{binaries: []string{*etcdDir, *quorateDir}[side], options: options}) {
+				if n == len(rows) {
+					rows = append(rows, row{name: figure.name})
+				}
+				rows[n].values[side] = append(rows[n].values[side], figure.value)
+			}
+		}
+	}
+	return rows
+}
+
+func inNewDirectory(measure func(run) []figure, r run) []figure {
+	r.dir = must(os.MkdirTemp(*dataDir, "bench"))
+	defer os.RemoveAll(r.dir)
+	return measure(r)
+}
+
+func must[T any](value T, err error) T { return harness.Must(value, err) }
+
+var check, await = harness.Check, harness.Await

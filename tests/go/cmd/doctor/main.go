@@ -1,0 +1,141 @@
+// Command doctor injects faults into real clusters from outside their processes, and checks that `etcdctl doctor` names the right
+// cause and member first. See docs/testing.md.
+package main
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"quorate/tests/harness"
+)
+
+var (
+	ours     = flag.String("ours", "", "directory with Quorate's binaries")
+	goBin    = flag.String("go", "", "directory with etcd's binaries")
+	onEtcd   = flag.Bool("on-etcd", false, "run the members with etcd's binaries")
+	runs     = flag.Int("runs", 20, "new clusters per fault")
+	parallel = flag.Int("parallel", 4, "clusters at a time")
+	anyRun   = flag.Bool("any", false, "pass a fault at its first right run, instead of requiring 95% of them")
+)
+
+func main() {
+	flag.Parse()
+	selected := slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return flag.NArg() > 0 && !slices.Contains(flag.Args(), f.name) })
+	if *ours == "" || *goBin == "" || *runs < 1 || *parallel < 1 || len(selected) < flag.NArg() {
+		fmt.Fprint(os.Stderr, "usage: doctor -ours DIR -go DIR [FLAG...] [FAULT...]\nFaults:")
+		for _, f := range faults {
+			fmt.Fprint(os.Stderr, " ", f.name)
+		}
+		fmt.Fprintln(os.Stderr)
+		flag.PrintDefaults()
+		os.Exit(2)
+	}
+	if *onEtcd {
+		selected = slices.DeleteFunc(selected, func(f fault) bool { return f.needsQuorate })
+		if len(selected) < flag.NArg() {
+			fmt.Fprintln(os.Stderr, "a named fault needs Quorate members: remove it, or -on-etcd")
+			os.Exit(2)
+		}
+	}
+	harness.Timeout = time.Minute
+	results := make([]result, len(selected))
+	slots := make(chan struct{}, *parallel)
+	var all sync.WaitGroup
+	for run := range *runs {
+		for n, f := range selected {
+			if slots <- struct{}{}; *anyRun && results[n].hasPassed() {
+				<-slots
+				continue
+			}
+			all.Go(func() {
+				defer func() { <-slots }()
+				results[n].add(f.name, try(f, run))
+			})
+		}
+		if *anyRun {
+			all.Wait()
+		}
+	}
+	all.Wait()
+	fmt.Println("| fault | right | runs | longest verdict (s) |\n| --- | ---: | ---: | ---: |")
+	failed := false
+	for n, f := range selected {
+		r := &results[n]
+		fmt.Printf("| %s | %d | %d | %.1f |\n", f.name, r.right, r.runs, r.longest.Seconds())
+		failed = failed || r.right == 0 || !*anyRun && 20*r.right < 19*r.runs
+	}
+	if failed {
+		os.Exit(1)
+	}
+}
+
+type outcome struct {
+	problem string
+	took    time.Duration
+}
+
+type result struct {
+	sync.Mutex
+	right, runs int
+	longest     time.Duration
+}
+
+func (r *result) hasPassed() bool {
+	r.Lock()
+	defer r.Unlock()
+	return r.right > 0
+}
+
+func (r *result) add(name string, o outcome) {
+	r.Lock()
+	defer r.Unlock()
+	r.runs, r.longest = r.runs+1, max(r.longest, o.took)
+	if o.problem == "" {
+		r.right++
+	} else {
+		fmt.Fprintf(os.Stderr, "%s: %s\n", name, o.problem)
+	}
+}
+
+// try asks the doctor once. The victim changes with the run, so it is sometimes the leader.
+func try(f fault, run int) (o outcome) {
+	defer func() {
+		if reason := recover(); reason != nil {
+			o.problem = fmt.Sprint("cannot inject it: ", reason)
+		}
+	}()
+	c := newCluster(run)
+	defer c.stop()
+	if f.prepare != nil {
+		f.prepare(c)
+	}
+	c.start()
+	if f.inject != nil {
+		f.inject(c)
+	}
+	time.Sleep(f.lasts)
+	begun := time.Now()
+	first, output := c.doctor()
+	o.took = time.Since(begun)
+	expected := strings.TrimSpace(f.finding + " " + c.blamed)
+	if *onEtcd {
+		// It does not report its cgroup.
+		expected = strings.Replace(expected, "cpu-throttled", "cpu-starved", 1)
+	}
+	if !must(path.Match(expected, first)) {
+		o.problem = fmt.Sprintf("expected %q first, got %s", expected, output)
+	}
+	return o
+}
+
+func must[T any](value T, err error) T { return harness.Must(value, err) }
+
+func check(err error) { harness.Check(err == nil, "%v", err) }
+
+var await = harness.Await

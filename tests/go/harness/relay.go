@@ -1,0 +1,164 @@
+package harness
+
+import (
+	"bytes"
+	"io"
+	"net"
+	"sync"
+	"time"
+)
+
+// A Link describes the faults of connections. The zero value is a working link.
+type Link struct {
+	// Delay applies in each direction, in addition to [Config.RoundTrip].
+	Delay time.Duration
+	// BytesPerSecond limits each direction of each connection; 0 is unlimited.
+	BytesPerSecond int
+	// Cut closes open connections, and each new one.
+	Cut bool
+}
+
+// A Relay is a TCP proxy on a member's advertised peer address, so it carries the connections that other members open.
+//
+// It identifies the source of a connection by the X-PeerURLs header of the first request, which is impossible under TLS.
+type Relay struct {
+	member   *Member
+	listener net.Listener
+	target   string
+
+	mutex sync.Mutex
+	// The nil key applies to sources without an entry.
+	links map[*Member]Link
+	// The source of each open connection, or nil if it is unknown.
+	sources map[net.Conn]*Member
+}
+
+func startRelay(m *Member) *Relay {
+	advertised, listening := m.ProxyPeerURL()
+	r := &Relay{member: m, listener: Must(net.Listen("tcp", advertised)), target: listening}
+	r.links, r.sources = map[*Member]Link{}, map[net.Conn]*Member{}
+	m.cluster.Cleanup(r.Close)
+	go func() {
+		for conn, err := r.listener.Accept(); err == nil; conn, err = r.listener.Accept() {
+			go r.forward(conn)
+		}
+	}()
+	return r
+}
+
+// Impair sets the faults of the connections from a member. A nil source sets the default.
+func (r *Relay) Impair(source *Member, link Link) {
+	Check(source == nil || r.member.cluster.TLS == nil, "a relay cannot tell members apart under TLS")
+	r.mutex.Lock()
+	r.links[source] = link
+	r.mutex.Unlock()
+	if link.Cut {
+		r.Reset(source)
+	}
+}
+
+// Reset closes the open connections from a member, or all if the source is nil. It returns their number.
+func (r *Relay) Reset(source *Member) (closed int) {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	for conn, from := range r.sources {
+		if source == nil || from == source {
+			conn.Close()
+			closed++
+		}
+	}
+	return closed
+}
+
+// Close is a permanent one-way cut: connections to the member are refused, while it can still open its own.
+func (r *Relay) Close() {
+	r.listener.Close()
+	r.Impair(nil, Link{Cut: true})
+}
+
+func (r *Relay) link(source *Member) Link {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	link, found := r.links[source]
+	if !found {
+		link = r.links[nil]
+	}
+	link.Delay += r.member.cluster.RoundTrip / 2
+	return link
+}
+
+func (r *Relay) forward(in net.Conn) {
+	defer in.Close()
+	head := make([]byte, 4096)
+	n, err := in.Read(head)
+	if err != nil {
+		return
+	}
+	var source *Member
+	for _, m := range r.member.cluster.Members {
+		if bytes.Contains(head[:n], []byte(m.PeerURL)) {
+			source = m
+		}
+	}
+	// Register before reading the link, so that a concurrent cut cannot miss this connection.
+	r.mutex.Lock()
+	r.sources[in] = source
+	r.mutex.Unlock()
+	defer func() {
+		r.mutex.Lock()
+		defer r.mutex.Unlock()
+		delete(r.sources, in)
+	}()
+	link := r.link(source)
+	time.Sleep(2 * link.Delay) // the TCP handshake
+	if link.Cut {
+		return
+	}
+	out, err := net.Dial("tcp", r.target)
+	if err != nil {
+		return
+	}
+	defer out.Close()
+	done := make(chan struct{}, 2)
+	go r.copy(out, io.MultiReader(bytes.NewReader(head[:n]), in), source, done)
+	go r.copy(in, out, source, done)
+	<-done
+}
+
+// copy queues data until it is due, so that a delay does not reduce throughput.
+func (r *Relay) copy(to io.Writer, from io.Reader, source *Member, done chan<- struct{}) {
+	type chunk struct {
+		data []byte
+		due  time.Time
+	}
+	chunks := make(chan chunk, 1024)
+	go func() {
+		defer close(chunks)
+		buffer := make([]byte, 32<<10)
+		for {
+			n, err := from.Read(buffer)
+			link := r.link(source)
+			// Throttle before the queue, so that the sender gets backpressure.
+			if link.BytesPerSecond > 0 {
+				time.Sleep(time.Duration(n) * time.Second / time.Duration(link.BytesPerSecond))
+			}
+			chunks <- chunk{bytes.Clone(buffer[:n]), time.Now().Add(link.Delay)}
+			if err != nil {
+				return
+			}
+		}
+	}()
+	for chunk := range chunks {
+		time.Sleep(time.Until(chunk.due))
+		for r.member.partitioned.Load() || source != nil && source.partitioned.Load() {
+			time.Sleep(5 * time.Millisecond)
+		}
+		if _, err := to.Write(chunk.data); err != nil {
+			break
+		}
+	}
+	done <- struct{}{}
+	// Unblock the reader, which ends when forward closes the connections.
+	for range chunks {
+	}
+}
