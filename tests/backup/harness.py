@@ -1,4 +1,4 @@
-"""Processes, members and checks for the backup tests. Everything listens on loopback."""
+"""Mock servers, member clients and checks for the backup tests. Everything listens on loopback."""
 
 import base64
 import contextlib
@@ -6,8 +6,6 @@ import http.client
 import json
 import os
 import shutil
-import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -17,11 +15,13 @@ import traceback
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "cluster"))
+import launcher
+
 # In seconds. It only ends a test that would hang.
 TIMEOUT = 120
 MIB = 1 << 20
 KEYS = {"AWS_ACCESS_KEY_ID": "environment-id", "AWS_SECRET_ACCESS_KEY": "environment-secret"}
-reserved_ports = []
 
 
 class Failure(Exception):
@@ -48,15 +48,6 @@ def wait_for(what, condition):
             error = f": {caught}"
         time.sleep(0.1)
     raise Failure(f"timed out waiting for {what}{error}")
-
-
-def free_port():
-    """The socket stays bound, so the kernel gives the port only to a server that asks for it with SO_REUSEADDR."""
-    holder = socket.socket()
-    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    holder.bind(("127.0.0.1", 0))
-    reserved_ports.append(holder)
-    return holder.getsockname()[1]
 
 
 def fetch(port, method, path, body=None, headers=None):
@@ -174,6 +165,9 @@ class Sandbox(contextlib.ExitStack):
     def serve(self, respond, tls=None):
         return self.enter_context(Server(respond, tls))
 
+    def free_port(self):
+        return self.enter_context(launcher.Cluster(0)).reserve_port()
+
     def write(self, name, text):
         path = self.directory / name
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -182,9 +176,9 @@ class Sandbox(contextlib.ExitStack):
         return str(path.with_suffix(".new").replace(path))
 
     def spawn(self, name, *command, env=None):
+        """Starts an object store."""
         log = self.directory / f"{name}.log"
-        if log not in self.logs:
-            self.logs.append(log)
+        self.logs.append(log)
         with log.open("ab") as out:
             options = {"cwd": self.directory, "env": self.env | (env or {}), "stdin": subprocess.DEVNULL}
             process = subprocess.Popen(command, stdout=out, stderr=out, **options)
@@ -210,12 +204,9 @@ def key_value(key, value):
 
 
 class Member:
-    def __init__(self, box, name):
-        self.box, self.name = box, name
-        self.port, self.peer_url = free_port(), f"http://127.0.0.1:{free_port()}"
-        self.url = f"http://127.0.0.1:{self.port}"
-        self.data = box.directory / name
-        self.process = None
+    def __init__(self, box, process):
+        self.box, self.process = box, process
+        self.name, self.url, self.port = process.name, process.client_url, int(process.address.split(":")[1])
 
     def call(self, path, **request):
         status, _, body = fetch(self.port, "POST", f"/v3/{path}", json.dumps(request))
@@ -241,16 +232,12 @@ class Member:
         reply = self.call("maintenance/hashkv")
         return {"revision": reply["header"]["revision"], "hash": reply["hash"]}
 
-    def is_healthy(self):
-        expect(self.process.poll() is None, f"{self.name} exited with status {self.process.returncode}")
-        return fetch(self.port, "GET", "/health")[0] == 200
-
     def etcdctl(self, *arguments, succeeds=True):
         command = [self.box.binaries / "etcdctl", f"--endpoints={self.url}", f"--command-timeout={TIMEOUT}s"]
         return self.box.run(*command, *arguments, succeeds=succeeds)
 
     def log(self):
-        return (self.box.directory / f"{self.name}.log").read_text()
+        return self.process.log_file.read_text()
 
     def metrics(self):
         return fetch(self.port, "GET", "/metrics")[2].decode()
@@ -264,37 +251,32 @@ class Member:
 class Cluster:
     def __init__(self, box, size=1):
         self.box = box
-        self.members = [Member(box, f"member{number}") for number in range(size)]
+        self.processes = box.enter_context(launcher.Cluster(size, box.directory))
+        self.members = [Member(box, process) for process in self.processes.members]
         self.first = self.members[0]
 
-    def identity(self, member):
-        peers = ",".join(f"{peer.name}={peer.peer_url}" for peer in self.members)
-        flags = [f"--name={member.name}", f"--data-dir={member.data}", f"--initial-cluster={peers}"]
-        return [*flags, f"--initial-advertise-peer-urls={member.peer_url}"]
-
     def start(self, *flags, env=None):
-        for member in self.members:
-            urls = [f"--listen-client-urls={member.url}", f"--advertise-client-urls={member.url}"]
-            command = [self.box.binaries / "etcd", *self.identity(member), *urls, f"--listen-peer-urls={member.peer_url}"]
-            member.process = self.box.spawn(member.name, *command, *flags, env=env)
-        for member in self.members:
-            wait_for(f"{member.name} to be healthy", member.is_healthy)
+        for process in self.processes.members:
+            process.start(self.box.binaries / "etcd", *flags, env=self.box.env | (env or {}))
+            if process.log_file not in self.box.logs:
+                self.box.logs.append(process.log_file)
+        self.processes.await_ready()
         return self
 
-    def stop(self, how=signal.SIGTERM):
-        for member in self.members:
-            member.process.send_signal(how)
-        for member in self.members:
-            member.process.wait(TIMEOUT)
+    def stop(self):
+        for process in self.processes.members:
+            process.stop()
 
     def destroy(self):
-        self.stop(signal.SIGKILL)
-        for member in self.members:
-            shutil.rmtree(member.data)
+        for process in self.processes.members:
+            process.kill()
+        for process in self.processes.members:
+            shutil.rmtree(process.data_dir)
 
     def restore_and_compare(self, url, expected):
-        for member in self.members:
-            self.box.etcdutl("snapshot", "restore", url, "--bump-revision=0", *self.identity(member))
+        for process in self.processes.members:
+            flags = [f"--name={process.name}", f"--data-dir={process.data_dir}", f"--initial-advertise-peer-urls={process.peer_url}"]
+            self.box.etcdutl("snapshot", "restore", url, "--bump-revision=0", f"--initial-cluster={self.processes.initial_cluster}", *flags)
         self.start()
         for member in self.members:
             equal(member.hash(), expected, f"HashKV of {member.name} after the restore")

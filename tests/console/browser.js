@@ -6,13 +6,13 @@ import { join } from "node:path";
 import { setTimeout } from "node:timers/promises";
 import { parseArgs } from "node:util";
 import { chromium } from "playwright-core";
-import { Cluster, until } from "./cluster.js";
+import { Cluster } from "./cluster.js";
 
 const { values, positionals } = parseArgs({ allowPositionals: true, options: { keys: { type: "string" }, screenshots: { type: "string" } } });
 const MARKUP = "<img src=x onerror=alert(1)>";
 const RESOURCES = { pods: 6000, "leases/kube-node-lease": 400, events: 900, configmaps: 3000, "cert-manager.io/certificates": 2000 };
 
-const cluster = new Cluster(positionals[0]);
+const cluster = new Cluster();
 const browser = await chromium.launch({
   executablePath: execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim(),
   args: ["--disable-gpu", "--disable-background-networking", "--disable-component-update"],
@@ -111,7 +111,7 @@ async function keyBrowser() {
 }
 
 async function failures(url, child) {
-  cluster.members.slice(1).forEach((member) => member.kill("SIGKILL"));
+  await Promise.all([cluster.kill(1), cluster.kill(2)]);
   await page.goto("about:blank");
   await page.goto(url);
   await sees("quorum lost");
@@ -124,7 +124,7 @@ async function failures(url, child) {
 }
 
 try {
-  await until("the cluster serves", () => Promise.all(cluster.endpoints.map((_, n) => cluster.get("key", n))));
+  await cluster.start(positionals[0]);
   const { url, child } = await cluster.console();
   assert.equal((await fetch(new URL("/api/keys", url))).status, 403);
   await page.goto(url);

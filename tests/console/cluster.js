@@ -1,51 +1,31 @@
 // Three members with a backup and a Kubernetes-shaped load, and the console in front of them.
 
 import { execFileSync, spawn } from "node:child_process";
-import { randomInt } from "node:crypto";
 import { once } from "node:events";
-import { mkdirSync, mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
-import { setTimeout } from "node:timers/promises";
+import { createCluster } from "../cluster/launcher.mjs";
 
 const base64 = (text) => Buffer.from(text).toString("base64");
 
-export async function until(what, condition) {
-  const deadline = Date.now() + 60_000;
-  while (!(await condition().catch(() => false))) {
-    if (Date.now() > deadline) throw new Error(`timed out waiting until ${what}`);
-    await setTimeout(50);
-  }
-}
-
 export class Cluster {
-  #directory = mkdtempSync(join(tmpdir(), "console"));
-  #processes = [];
-  // A loopback address of its own, on which every port is free.
-  #host = `127.${randomInt(1, 255)}.${randomInt(256)}.${randomInt(1, 255)}`;
-  endpoints = [0, 1, 2].map((n) => `http://${this.#host}:${23100 + n}`);
+  #processes;
+  #console;
 
-  constructor(bin) {
+  async start(bin) {
     this.bin = bin;
-    mkdirSync(join(this.#directory, "backup"));
-    const peers = [0, 1, 2].map((n) => `http://${this.#host}:${23200 + n}`);
-    this.members = this.endpoints.map((endpoint, n) =>
-      this.#spawn("etcd", [
-        `--name=etcd-${n}`,
-        `--initial-cluster=${peers.map((peer, m) => `etcd-${m}=${peer}`)}`,
-        ...["listen-client", "advertise-client"].map((flag) => `--${flag}-urls=${endpoint}`),
-        ...["listen-peer", "initial-advertise-peer"].map((flag) => `--${flag}-urls=${peers[n]}`),
-        `--backup-to=file://${this.#directory}/backup`,
-        "--max-txn-ops=1000",
-      ]),
-    );
+    this.#processes = await createCluster({ size: 3, name_prefix: "etcd-" });
+    const { dir, members, request } = this.#processes;
+    this.endpoints = members.map((member) => member.client_url);
+    mkdirSync(join(dir, "backup"));
+    const flags = [`--backup-to=file://${dir}/backup`, "--max-txn-ops=1000"];
+    for (const member of members.keys()) await request("start", { member, binary: join(bin, "etcd"), flags });
+    for (const member of members.keys()) await request("ready", { member });
   }
 
-  #spawn(program, flags) {
-    const child = spawn(join(this.bin, program), flags, { cwd: this.#directory, stdio: ["ignore", "pipe", "ignore"] });
-    this.#processes.push(child);
-    return child;
+  kill(member) {
+    return this.#processes.request("kill", { member });
   }
 
   etcdctl(...words) {
@@ -74,14 +54,14 @@ export class Cluster {
   }
 
   async console() {
-    const child = this.#spawn("etcdctl", ["console", `--endpoints=${this.endpoints[0]}`]);
+    const child = spawn(join(this.bin, "etcdctl"), ["console", `--endpoints=${this.endpoints[0]}`], { stdio: ["ignore", "pipe", "ignore"] });
+    this.#console = child;
     const [url] = await once(createInterface({ input: child.stdout }), "line");
     return { url, child };
   }
 
   async stop() {
-    const running = this.#processes.filter((child) => child.exitCode === null && child.signalCode === null);
-    await Promise.all(running.map((child) => child.kill("SIGKILL") && once(child, "exit")));
-    rmSync(this.#directory, { recursive: true });
+    this.#console?.kill("SIGKILL");
+    await this.#processes?.close();
   }
 }

@@ -1,114 +1,33 @@
 """Three members with certificates of their own authority, and what makes them suffer."""
-import asyncio
 import base64
 import http.client
 import json
 import ssl
-import subprocess
+import sys
 import threading
 import time
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "cluster"))
+import launcher
 
 QUOTA = 24 << 20
 SETTLED = 60  # seconds after which an answer must have come
 
 
-def certificates(folder):
-    """An authority, and a certificate that members and clients alike show."""
-    extensions = "subjectAltName=IP:127.0.0.1\nextendedKeyUsage=serverAuth,clientAuth\n"
-    (folder / "extensions").write_text(extensions)
-    new_key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"]
-    commands = [
-        ["req", "-x509", *new_key, "-keyout", "ca.key", "-out", "ca.pem", "-subj", "/CN=authority", "-days", "90"],
-        ["req", *new_key, "-keyout", "member.key", "-out", "member.csr", "-subj", "/CN=member"],
-        ["x509", "-req", "-in", "member.csr", "-CA", "ca.pem", "-CAkey", "ca.key", "-CAcreateserial", "-days", "90"]
-        + ["-extfile", "extensions", "-out", "member.pem"],
-    ]
-    for command in commands:
-        subprocess.run(["openssl", *command], cwd=folder, check=True, capture_output=True)
-
-
-class SlowLink:
-    """Hands bytes on from one port to another, `delay` seconds later in each direction."""
-
-    def __init__(self, port, target):
-        self.delay = 0
-        self.port, self.target = port, target
-        ready = threading.Event()
-        threading.Thread(target=lambda: asyncio.run(self.serve(ready)), daemon=True).start()
-        assert ready.wait(SETTLED)
-
-    async def serve(self, ready):
-        server = await asyncio.start_server(self.connected, "127.0.0.1", self.port)
-        ready.set()
-        await server.serve_forever()
-
-    async def connected(self, reader, writer):
-        try:
-            far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self.target)
-        except OSError:
-            writer.close()
-            return
-        await asyncio.gather(self.hand_on(reader, far_writer), self.hand_on(far_reader, writer))
-
-    async def hand_on(self, reader, writer):
-        waiting = asyncio.Queue()
-
-        async def deliver():
-            while (item := await waiting.get()) is not None:
-                due, data = item
-                await asyncio.sleep(max(0, due - time.monotonic()))
-                writer.write(data)
-                await writer.drain()
-
-        delivering = asyncio.create_task(deliver())
-        try:
-            while data := await reader.read(1 << 16):
-                waiting.put_nowait((time.monotonic() + self.delay, data))
-            waiting.put_nowait(None)
-            await delivering
-        except OSError:
-            delivering.cancel()
-        writer.close()
-
-
 class Member:
-    """One member as a process. Others reach its peer port through `advertised`."""
-
-    def __init__(self, etcd, folder, number):
-        self.etcd, self.folder, self.name = etcd, folder, f"m{number}"
-        self.client = f"127.0.0.1:{2379 + 100 * number}"
-        self.listening = 2380 + 100 * number
-        self.advertised = self.listening
-        self.failpoints = f"127.0.0.1:{2381 + 100 * number}"
-        self.process = None
-
-    def told(self, initial):
-        peer = f"https://127.0.0.1:{self.advertised}"
-        certificate = ["--{}cert-file=member.pem", "--{}key-file=member.key", "--{}trusted-ca-file=ca.pem", "--{}client-cert-auth"]
-        self.arguments = [
-            f"--name={self.name}",
-            f"--data-dir={self.name}",
-            f"--listen-client-urls=https://{self.client}",
-            f"--advertise-client-urls=https://{self.client}",
-            f"--listen-peer-urls=https://127.0.0.1:{self.listening}",
-            f"--initial-advertise-peer-urls={peer}",
-            f"--initial-cluster={initial}",
-            f"--quota-backend-bytes={QUOTA}",
-            # Patient, so that a slow disk or link alone costs nobody the leadership.
-            "--heartbeat-interval=300",
-            "--election-timeout=3000",
-            *(flag.format(of) for of in ["", "peer-"] for flag in certificate),
-        ]
+    def __init__(self, etcd, process):
+        self.etcd, self.process = etcd, process
+        self.client = process.address
+        self.failpoints = f"127.0.0.1:{process.cluster.reserve_port()}"
 
     def start(self):
-        log = open(self.folder / f"{self.name}.log", "a")
-        self.process = subprocess.Popen(
-            [self.etcd, *self.arguments], cwd=self.folder, stderr=log, env={"GOFAIL_HTTP": self.failpoints}
-        )
+        # Patient, so that a slow disk or link alone costs nobody the leadership.
+        flags = [f"--quota-backend-bytes={QUOTA}", "--heartbeat-interval=300", "--election-timeout=3000"]
+        self.process.start(self.etcd, *flags, env={"GOFAIL_HTTP": self.failpoints})
 
     def kill(self):
         self.process.kill()
-        self.process.wait()
 
     def failpoint(self, name, terms):
         connection = http.client.HTTPConnection(self.failpoints, timeout=10)
@@ -149,15 +68,11 @@ def encoded(text):
 
 class Cluster:
     def __init__(self, etcd, folder):
-        certificates(folder)
-        self.members = [Member(etcd, folder, number) for number in range(3)]
-        self.members[0].advertised = 2480 + 900
-        self.slow_link = SlowLink(self.members[0].advertised, self.members[0].listening)
-        initial = ",".join(f"{member.name}=https://127.0.0.1:{member.advertised}" for member in self.members)
+        self.processes = launcher.Cluster(3, folder, tls=True, relays=True)
+        self.members = [Member(etcd, process) for process in self.processes.members]
         self.tls = ssl.create_default_context(cafile=folder / "ca.pem")
-        self.tls.load_cert_chain(folder / "member.pem", folder / "member.key")
+        self.tls.load_cert_chain(folder / "cert.pem", folder / "key.pem")
         for member in self.members:
-            member.told(initial)
             member.start()
 
     def post(self, member, path, body, timeout=10):
@@ -216,5 +131,4 @@ class Cluster:
                 self.post(member, "/v3/maintenance/defragment", {}, timeout=SETTLED)
 
     def stop(self):
-        for member in self.members:
-            member.kill()
+        self.processes.close()

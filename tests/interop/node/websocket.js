@@ -1,53 +1,25 @@
 // Watches through the gateway's WebSocket as pages of browsers do (undici has their WebSocket) and as programs do (ws):
-// with a token, over TLS, through a restart of the member. websocket.js ETCD FOLDER
+// with a token, over TLS, through a restart of the member. websocket.js ETCD
 const assert = require('node:assert');
-const { spawn } = require('node:child_process');
 const fs = require('node:fs');
-const net = require('node:net');
-const { once } = require('node:events');
+const { resolve } = require('node:path');
 const { setTimeout: sleep } = require('node:timers/promises');
 const undici = require('undici');
 const Ws = require('ws');
 
-const [etcd, folder] = process.argv.slice(2);
+const etcd = resolve(process.argv[2]);
 const base64 = (text) => Buffer.from(text).toString('base64');
-const members = [];
-
-// Below the ports that the system hands to clients: those may be taken before the member starts, or while it restarts.
-async function freePort() {
-  const probe = net.createServer();
-  do {
-    probe.listen(10000 + Math.floor(22000 * Math.random()), '127.0.0.1');
-  } while (!(await once(probe, 'listening').catch(() => false)));
-  const { port } = probe.address();
-  await new Promise((closed) => probe.close(closed));
-  return port;
-}
+let cluster;
 
 // What a browser would know by itself: which certificate to trust.
 let ca, dispatcher;
 
-async function start(client, peer) {
-  const log = fs.openSync(`${folder}/websocket.log`, 'a');
-  const member = spawn(
-    etcd,
-    [
-      ...['--data-dir', `${folder}/websocket`, '--auto-tls', '--listen-client-urls', client, '--advertise-client-urls', client],
-      ...['--listen-peer-urls', peer, '--initial-advertise-peer-urls', peer, '--initial-cluster', `default=${peer}`],
-    ],
-    { stdio: ['ignore', log, log] },
-  );
-  members.push(member);
-  const certificate = `${folder}/websocket/fixtures/client/cert.pem`;
-  for (;;) {
-    assert.equal(member.exitCode, null, 'the member has ended');
-    try {
-      ca = fs.readFileSync(certificate);
-      dispatcher = new undici.Agent({ connect: { ca } });
-      if ((await undici.fetch(`${client}/health`, { dispatcher })).ok) return member;
-    } catch {}
-    await sleep(50);
-  }
+async function start(client) {
+  const flags = ['--auto-tls', `--listen-client-urls=${client}`, `--advertise-client-urls=${client}`];
+  await cluster.request('start', { member: 0, binary: etcd, flags });
+  await cluster.request('ready', { member: 0 });
+  ca = fs.readFileSync(`${cluster.members[0].data_dir}/fixtures/client/cert.pem`);
+  dispatcher = new undici.Agent({ connect: { ca } });
 }
 
 async function call(url, path, request, token) {
@@ -96,8 +68,10 @@ async function until(what, condition) {
 }
 
 (async () => {
-  const [client, peer] = [`https://127.0.0.1:${await freePort()}`, `http://127.0.0.1:${await freePort()}`];
-  const first = await start(client, peer);
+  const { createCluster } = await import('../../cluster/launcher.mjs');
+  cluster = await createCluster({ size: 1 });
+  const client = cluster.members[0].client_url.replace('http', 'https');
+  await start(client);
   await call(client, 'auth/user/add', root);
   await call(client, 'auth/user/grant', { user: 'root', role: 'root' });
   await call(client, 'auth/enable', {});
@@ -114,10 +88,9 @@ async function until(what, condition) {
   await all(({ codes }) => codes.length === 1);
   await put(0, 20);
   await all(({ seen }) => seen.length === 20);
-  first.kill('SIGTERM');
-  await once(first, 'exit');
+  await cluster.request('stop', { member: 0 });
   await all(({ codes }) => codes.includes(1001));
-  await start(client, peer);
+  await start(client);
   await put(20, 40);
   await all(({ seen }) => seen.length >= 40);
   for (const { name, seen } of watchers) {
@@ -129,7 +102,7 @@ async function until(what, condition) {
     () => 0,
     (error) => (console.error(error), 1),
   )
-  .then((status) => {
-    for (const member of members) member.kill('SIGKILL');
+  .then(async (status) => {
+    await cluster?.close();
     process.exit(status);
   });
