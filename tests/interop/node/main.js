@@ -50,12 +50,15 @@ const scenarios = {
   },
 };
 
+// Node exits normally when a promise can no longer settle, so only the end of the last scenario counts as success.
+process.exitCode = 1;
 (async () => {
   for (const [name, run] of Object.entries(scenarios)) {
     await run();
     console.log('ok', name);
   }
   client.close();
+  process.exitCode = 0;
 })().catch((error) => {
   console.error(error);
   process.exit(1);
