@@ -13,16 +13,15 @@ pub use self::throttling::throttled_time;
 
 /// The minimum of [`reserved_files`]: for the WAL, the database and peers.
 pub const RESERVED_FILES: u64 = 150;
-/// How many of them connections of other members may take, when clients have taken all others.
+/// The reserved file descriptors that peer connections may use when clients have taken all others.
 pub const FILES_FOR_PEERS: u64 = 50;
-/// How many of them are for the connections of metrics listeners, which take no others.
+/// The reserved file descriptors for connections to the metrics listeners, which use no others.
 pub const FILES_FOR_METRICS: u64 = 32;
 
-/// Tells the service manager that the server serves, if one asked for it with `NOTIFY_SOCKET`. `Ok(false)` when none
-/// did.
+/// Sends `READY=1` to systemd. Returns `Ok(false)` if `NOTIFY_SOCKET` is unset or empty.
 ///
 /// # Errors
-/// The manager's socket can't be written to.
+/// The socket cannot be written to.
 pub fn notify_ready() -> io::Result<bool> {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else {
         return Ok(false);
@@ -31,7 +30,7 @@ pub fn notify_ready() -> io::Result<bool> {
     Ok(true)
 }
 
-/// Sends one message. A name that begins with `@` is not a file but lives in the kernel alone.
+/// Sends one datagram. A name that begins with `@` is in Linux's abstract socket namespace.
 fn notify(socket: &[u8], message: &[u8]) -> io::Result<()> {
     use std::os::unix::ffi::OsStrExt;
     let address = match socket.strip_prefix(b"@") {
@@ -41,11 +40,11 @@ fn notify(socket: &[u8], message: &[u8]) -> io::Result<()> {
     UnixDatagram::unbound()?.send_to_addr(message, &address).map(drop)
 }
 
-/// Arms the failpoints of `GOFAIL_FAILPOINTS` and serves gofail's pages at `GOFAIL_HTTP`, in builds that have
-/// failpoints; the first thing such a process does.
+/// Arms the failpoints in `GOFAIL_FAILPOINTS`, and serves gofail's HTTP API at `GOFAIL_HTTP`. It does nothing in builds
+/// without failpoints. Call it before anything that has a failpoint.
 ///
 /// # Errors
-/// The reason, in gofail's words; the process ends then.
+/// gofail's error message. The process should then exit.
 pub fn arm_failpoints() -> Result<(), String> {
     #[cfg(feature = "failpoints")]
     {
@@ -55,48 +54,48 @@ pub fn arm_failpoints() -> Result<(), String> {
     Ok(())
 }
 
-/// Passes a failpoint on the way of a call. It may sleep there, and the other calls of this thread do not wait for
-/// that.
+/// Evaluates a failpoint from async code. It runs on a blocking thread, so that a sleep there does not delay this
+/// thread's other calls.
 pub async fn failpoint(name: &'static str) {
     if cfg!(feature = "failpoints") {
-        // There is no error to hear of: a panic ends the process.
+        // The only possible error is a panic, which ends the process.
         let _ = tokio::task::spawn_blocking(move || world::fail::point(name)).await;
     }
 }
 
-/// How many files the process may have open; `u64::MAX` when there is no limit.
+/// The soft limit on file descriptors; `u64::MAX` if there is none.
 pub fn file_limit() -> u64 {
     rustix::process::getrlimit(rustix::process::Resource::Nofile)
         .current
         .unwrap_or(u64::MAX)
 }
 
-/// Raises the limit as far as the system lets an ordinary process, as Go's runtime does at start-up, and returns it.
+/// Raises the soft limit on file descriptors to the hard limit, as Go's runtime does at startup. Returns the new limit.
 pub fn raise_file_limit() -> u64 {
     let mut limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     if limit.current != limit.maximum {
         limit.current = limit.maximum;
-        // A refusal leaves the old limit, which is what `file_limit` then says.
+        // A failure leaves the old limit, which `file_limit` then returns.
         let _ = rustix::process::setrlimit(rustix::process::Resource::Nofile, limit);
     }
     file_limit()
 }
 
-/// Keeps all memory of the process, and what it maps later, from being swapped out once it was touched. What was never
-/// read of the database is not read for that.
+/// Locks all current and future memory against swapping. Pages are locked on first access, so this does not read the
+/// database into memory.
 ///
 /// # Errors
-/// The system's; usually the limit of `ulimit -l`.
+/// `mlockall` fails, usually because of `ulimit -l`.
 pub fn lock_memory() -> io::Result<()> {
     use rustix::mm::{MlockAllFlags, mlockall};
     mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)?;
     Ok(())
 }
 
-/// How many connections of clients there may be at a time.
+/// The maximum number of concurrent client connections: the file descriptor limit minus [`reserved_files`].
 ///
 /// # Errors
-/// The limit itself when nothing would be left for clients.
+/// The file descriptor limit, if it leaves none for clients.
 pub fn connection_limit() -> Result<u64, u64> {
     let reserved = reserved_files();
     match file_limit() {

@@ -68,7 +68,7 @@ pub fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<Thre
     Ok(thread)
 }
 
-/// Aborts the process if a panic unwinds through it: a member must not go on with half of its state machines.
+/// Aborts the process if a panic unwinds through it: a member must not continue without one of its state machines.
 pub struct AbortOnPanic;
 
 impl Drop for AbortOnPanic {

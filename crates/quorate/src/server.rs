@@ -101,7 +101,8 @@ impl Server {
         Err(self.startup_error().unwrap_or(Error::Stopped))
     }
 
-    /// Completes when the member stops by itself: it failed to start, or was removed from the cluster.
+    /// Completes when the member stops without a call to [`Server::shutdown`]: it failed to start, or was removed from
+    /// the cluster.
     pub async fn stopped(&self) {
         self.reaches(Phase::Stopped).await;
     }

@@ -32,6 +32,7 @@ pub mod serve {
 
     use crate::grpc::Services;
 
+    /// The configuration of one listener, with a member's services as the default.
     pub type Door<S = Services> = gateway::workers::Door<S>;
     pub type Workers<S = Services> = gateway::workers::Workers<S>;
 }
@@ -44,7 +45,7 @@ pub use net::{accept, tls, upstream};
 pub use service::{auth, grpc, node, peers, threads};
 pub use telemetry::{log, metrics};
 
-/// Runs the server with these arguments (its own name first) and variables; the exit status.
+/// Runs the server and returns its exit status. `arguments` begins with the program's name.
 pub fn main(arguments: &[String], environment: &[(String, String)]) -> u8 {
     abort_on_panic();
     client::net::set_notice_handler(|notice| log::warn(notice, &[]));
@@ -63,10 +64,10 @@ fn run_configured(arguments: &[String], environment: &[(String, String)]) -> u8 
         Ok(prepared) => match run::run(&prepared) {
             Ok(()) => 0,
             Err(run::RunError::Refused(refusal)) => refusal.report().0 as u8,
-            // etcd dies of a database it can't open, with a panic's status.
+            // etcd panics on a database that it cannot open, so this exits with a panic's status.
             Err(run::RunError::Open(OpenError::Backend(BackendError::Open(error)))) => {
                 let reason = match &error {
-                    // People search for the short text.
+                    // Operators search for etcd's short text.
                     backend::OpenError::TooSmall { size, .. } => format!("file size too small {size}"),
                     error => error.to_string(),
                 };
@@ -78,14 +79,15 @@ fn run_configured(arguments: &[String], environment: &[(String, String)]) -> u8 
                 "file descriptor limit of etcd process is too low; please set higher",
                 &[log::field("limit", limit), log::field("recommended-limit", host::RESERVED_FILES)],
             ),
-            // etcd's heading for all that goes wrong before it serves.
+            // etcd logs this message for every failure before it serves.
             Err(error) => log::fatal("discovery failed", &[log::error_field(&error)]),
         },
         Err(config::Exit(status)) => status as u8,
     }
 }
 
-/// A thread that panics takes the process with it, also where panics unwind: nobody goes on with half of the threads.
+/// Makes a panic in any thread abort the process, even in builds that unwind. A member must not continue without one of
+/// its threads.
 fn abort_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

@@ -1,6 +1,6 @@
 //! A running member: wires the state machines of `member` to threads, listeners and gRPC handlers.
 //!
-//! Modules depend only on those listed after them: `run`; `peers`, `grpc`, `upkeep`; `threads`; `report`, `backup`;
+//! Modules depend only on those listed after them: `run`; `peers`, `grpc`, `background`; `threads`; `report`, `backup`;
 //! `node`; `tracing`, `peer_client`; `auth`; `queues`.
 
 pub mod auth;

@@ -1,4 +1,4 @@
-//! A call's surroundings: what came with it beside its message.
+//! The origin of a call: its metadata, deadline, address and credentials.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::SocketAddr;
@@ -11,13 +11,13 @@ use member::admission::Origin;
 
 use crate::queues::Client;
 
-/// Who calls, by which door. Looks at nothing until it is asked.
+/// The caller of an RPC, by the transport that it used. Metadata is read only on demand.
 #[derive(Clone)]
 pub enum Caller {
     Grpc(http2::Context),
-    /// The JSON gateway: its certificates name nobody.
+    /// A call through the JSON gateway. A client certificate does not authenticate such a call.
     Gateway(Metadata),
-    /// This member itself.
+    /// A call that this member makes on its own behalf.
     Itself,
 }
 
@@ -30,7 +30,7 @@ impl Caller {
         }
     }
 
-    /// When it gives up by itself.
+    /// The deadline that a gRPC client has set.
     pub fn deadline(&self) -> Option<Instant> {
         match self {
             Caller::Grpc(context) => context.deadline.map(tokio::time::Instant::into_std),
@@ -38,7 +38,7 @@ impl Caller {
         }
     }
 
-    /// With whom it takes turns where work is done for it.
+    /// The key by which the thread pools share their time among clients.
     pub fn client(&self) -> Client {
         match self {
             Caller::Grpc(context) => Client::Connection(Arc::as_ptr(&context.connection).cast::<()>() as usize),
@@ -60,12 +60,12 @@ impl Caller {
         }
     }
 
-    /// The client asks not to be served without a leader.
+    /// Whether the client requires a leader (`WithRequireLeader` in clientv3).
     pub fn needs_leader(&self) -> bool {
         self.field("hasleader") == Some(b"true")
     }
 
-    /// `client-api-version`, for the metrics.
+    /// The `client-api-version` metadata, which labels a metric.
     pub fn client_version(&self) -> Option<&[u8]> {
         self.field("client-api-version")
     }
@@ -89,7 +89,7 @@ impl Caller {
         }
     }
 
-    /// The token, under etcd's own name or HTTP's.
+    /// The auth token, from etcd's `token` metadata or else from `authorization`, without a `Bearer ` prefix.
     pub fn token(&self) -> Option<&[u8]> {
         let token = self.field("token").or_else(|| self.field("authorization"))?;
         Some(token.strip_prefix(b"Bearer ").unwrap_or(token))
@@ -120,8 +120,8 @@ impl Caller {
         .unwrap_or_default()
     }
 
-    /// The name in the client's certificate; empty for one without. A gateway that somebody else runs shows its own,
-    /// not its client's.
+    /// The common name that may authenticate the caller; empty for a TLS client without one. `None` without TLS and for
+    /// calls through a JSON gateway: an external gateway presents its own certificate, not its client's.
     pub fn common_name(&self) -> Option<&str> {
         let peer = self.peer().filter(|peer| peer.tls)?;
         let passed_on = self.field("grpcgateway-accept").is_some();
@@ -129,7 +129,7 @@ impl Caller {
     }
 }
 
-/// How a call ends that nobody waits for any more.
+/// The status of a call that was dropped before its response: it timed out, or the client cancelled it.
 pub(crate) fn given_up(deadline: Option<Instant>) -> Status {
     if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
         Status::new(Code::DeadlineExceeded, "context deadline exceeded")

@@ -1,7 +1,7 @@
-//! JSON web tokens, as etcd signs and reads them.
+//! Signs and verifies JSON Web Tokens in etcd's format.
 //!
-//! On the cryptography that TLS has brought already: the method is fixed by the flags, so what is left of the format is
-//! three texts between dots. Never trusts a token's own word on how it is signed.
+//! It uses aws-lc-rs, which TLS needs anyway. `--auth-token` fixes the algorithm, so the rest of the format is three
+//! base64 parts separated by dots. A token's `alg` header must match that algorithm, and never selects it.
 
 use std::time::Duration;
 
@@ -20,10 +20,10 @@ use telemetry::log::{self, error_field, field};
 
 pub const INVALID_OPTIONS: &str = "auth: invalid auth options";
 
-/// How long a token is valid where the flag does not say.
+/// The lifetime of a token if `--auth-token` has no `ttl`.
 const DEFAULT_TIME_TO_LIVE: Duration = Duration::from_secs(300);
 
-/// Why the keys can't be used.
+/// Why the JWT options or keys cannot be used.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub enum KeyError {
     #[error("{INVALID_OPTIONS}")]
@@ -36,7 +36,7 @@ pub enum KeyError {
     Unusable(&'static str, &'static str),
 }
 
-/// A signature method under its name in tokens.
+/// A signing algorithm, with its name in the `alg` header.
 struct Method {
     name: &'static str,
     kind: Kind,
@@ -91,7 +91,7 @@ impl Signer {
         })
     }
 
-    /// The other half of the key, as it stands in certificates.
+    /// The public key as a DER SubjectPublicKeyInfo; `None` for HMAC.
     fn public_key(&self) -> Option<Vec<u8>> {
         let der: Result<PublicKeyX509Der<'_>, _> = match self {
             Signer::Hmac(_) => return None,
@@ -103,12 +103,12 @@ impl Signer {
     }
 }
 
-/// Signs tokens, and reads them.
+/// The JWT provider: an algorithm, its keys and the token lifetime.
 pub struct Jwt {
     method: &'static Method,
-    /// `None`: there is only a public key.
+    /// `None` if only a public key is configured.
     signer: Option<Signer>,
-    /// `None` for secrets that both sides share.
+    /// `None` for HMAC, which uses a shared secret.
     public_key: Option<Vec<u8>>,
     time_to_live: Duration,
 }
@@ -120,7 +120,7 @@ struct Header {
     typ: serde_json::Value,
 }
 
-/// What etcd writes into a token, in the order of Go's maps.
+/// The claims that etcd writes. The fields are sorted by name, as in Go's JSON encoding of a map.
 #[derive(Serialize)]
 struct Claims<'c> {
     exp: u64,
@@ -128,7 +128,7 @@ struct Claims<'c> {
     username: &'c str,
 }
 
-/// What a token has to say; whoever else signs for this cluster may leave the times out.
+/// The claims that verification reads. An external issuer may omit `exp` and `nbf`.
 #[derive(Deserialize)]
 struct Said {
     username: String,
@@ -141,7 +141,7 @@ impl Jwt {
     /// Reads the options `sign-method`, `priv-key`, `pub-key` (files) and `ttl`.
     ///
     /// # Errors
-    /// `KeyError`; what is behind it is logged.
+    /// An option or a key is invalid. For `KeyError::Options`, the cause is logged.
     pub fn new(options: &[(&str, &str)]) -> Result<Jwt, KeyError> {
         let option = |wanted: &str| options.iter().find(|(name, _)| *name == wanted).map_or("", |(_, value)| *value);
         let unknown: Vec<&str> = options
@@ -204,10 +204,10 @@ impl Jwt {
         UnparsedPublicKey::new(verifier, key).verify(message, signature).is_ok()
     }
 
-    /// A token for a user, as of these permissions.
+    /// Issues a token for a user and an auth revision.
     ///
     /// # Errors
-    /// When there is only a public key.
+    /// Only a public key is configured, or signing fails.
     pub fn sign(&self, asker: &Asker, unix_seconds: u64) -> Result<String, Status> {
         let Some(signer) = &self.signer else {
             let text = "auth: token signing attempted with verify-only key";
@@ -231,7 +231,7 @@ impl Jwt {
         Ok(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
     }
 
-    /// Whom a token names, if it is signed with this cluster's key and its time has not passed.
+    /// Returns the token's user and auth revision, if its signature is valid and `exp` and `nbf` allow its use now.
     pub fn verify(&self, token: &str, unix_seconds: u64) -> Option<Asker> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.').filter(|(_, claims)| !claims.contains('.'))?;
@@ -252,13 +252,14 @@ impl Jwt {
     }
 }
 
-/// etcd says no more than that the options are wrong; the log says why.
+/// Logs the cause, because etcd's error says only that the options are invalid.
 fn problem(error: &dyn std::fmt::Display) -> KeyError {
     log::error("problem loading JWT options", &[error_field(error)]);
     KeyError::Options
 }
 
-/// The first key in the file that fits the method. Labels don't count: each tool has its own.
+/// Loads the HMAC secret, or the first PEM block that is a private key for the method. PEM labels are ignored, because
+/// they differ between tools.
 fn signer(method: &Method, file: &[u8]) -> Result<Signer, KeyError> {
     let read = |der: &[u8]| match &method.kind {
         Kind::Hmac(_) => None,
@@ -278,7 +279,8 @@ fn signer(method: &Method, file: &[u8]) -> Result<Signer, KeyError> {
     }
 }
 
-/// The same of a public key in either of its forms, or of a certificate with the key in it.
+/// Loads the first PEM block that is a public key for the method (SubjectPublicKeyInfo or PKCS #1), or a certificate
+/// with such a key.
 fn public_key(method: &Method, file: &[u8]) -> Result<Vec<u8>, KeyError> {
     let verifier: &'static dyn VerificationAlgorithm = match method.kind {
         Kind::Rsa(_, verifier) | Kind::Ecdsa(_, verifier) => verifier,

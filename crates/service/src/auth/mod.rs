@@ -1,6 +1,6 @@
-//! Who calls, and what proves it: tokens of two kinds and the names in client certificates.
+//! Authentication: identifies callers by a simple token, a JWT or a client certificate.
 //!
-//! What somebody may do is the member's business (`member::auth`); here only names are found.
+//! Authorization is in `member::auth`.
 
 mod caller;
 pub mod jwt;
@@ -17,23 +17,23 @@ pub use caller::Caller;
 pub(crate) use caller::given_up;
 use jwt::Jwt;
 
-/// Letters of a simple token.
+/// The number of random letters in a simple token.
 const SIMPLE_LETTERS: usize = 16;
 
 /// `--auth-token`.
 pub(crate) enum Tokens {
-    /// Random letters, which every member learns from the log.
+    /// Random letters, which reach every member through the Raft log.
     Simple,
     Jwt(Box<Jwt>),
-    /// None are given out, and none accepted.
+    /// No token is issued or accepted.
     None,
 }
 
-/// What the flags say about authentication.
+/// The authentication settings, with their keys loaded.
 #[derive(Clone)]
 pub struct Proofs {
     pub(crate) tokens: Arc<Tokens>,
-    /// `--client-cert-auth`: a certificate's name is its user's.
+    /// `--client-cert-auth`: the common name of a client certificate is the user name.
     pub(crate) certificates: bool,
     /// `--bcrypt-cost`.
     pub(crate) cost: u32,
@@ -43,7 +43,7 @@ impl Proofs {
     /// Reads the keys of `--auth-token`.
     ///
     /// # Errors
-    /// `Refusal` for options that can't be used.
+    /// `--auth-token` is malformed, or its keys cannot be used.
     pub fn new(config: &Config) -> Result<Proofs, Refusal> {
         let (kind, options) = options(&config.auth_token)?;
         let tokens = match kind {
@@ -63,10 +63,10 @@ impl Proofs {
     }
 }
 
-/// Names and values behind the kind of token.
+/// The `name=value` pairs that follow the token type.
 type Options<'t> = Vec<(&'t str, &'t str)>;
 
-/// `simple`, or `jwt,name=value,...`
+/// Parses `--auth-token`: `simple`, or `jwt,name=value,...`. A repeated name is an error.
 fn options(text: &str) -> Result<(&str, Options<'_>), Refusal> {
     let mut parts = text.split(',');
     let kind = parts.next().unwrap_or_default();
@@ -81,7 +81,7 @@ fn options(text: &str) -> Result<(&str, Options<'_>), Refusal> {
     Ok((kind, options))
 }
 
-/// bcrypt knows costs from 4 to 31.
+/// Falls back to the default outside bcrypt's range of 4 to 31.
 fn cost(given: u64) -> u32 {
     match u32::try_from(given) {
         Ok(cost @ 4..=31) => cost,
@@ -102,14 +102,14 @@ pub(crate) fn unix_seconds() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
-/// Letters for a simple token, from the system's own chance.
+/// The random part of a simple token, from a cryptographically secure RNG.
 pub(crate) fn letters() -> String {
     const ALPHABET: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
     let mut letters = String::with_capacity(SIMPLE_LETTERS);
     while letters.len() < SIMPLE_LETTERS {
         let mut bytes = [0; 32];
         fill(&mut bytes);
-        // Those above a multiple of 52 would make the first letters likelier.
+        // Rejects bytes from 208 (4 × 52) on, to avoid modulo bias.
         let fair = bytes.iter().filter(|byte| **byte < 208).map(|byte| ALPHABET[*byte as usize % 52]);
         letters.extend(fair.map(char::from).take(SIMPLE_LETTERS - letters.len()));
     }

@@ -1,4 +1,4 @@
-//! Steps the uploader and carries out its effects. Decides nothing.
+//! Steps the uploader and runs its effects. The uploader makes all decisions.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -89,7 +89,7 @@ impl Driver {
         })
     }
 
-    /// Returns after a stop, when the last entries are uploaded or the target has failed or takes too long.
+    /// Runs until `Input::Stop`, and then until the last entries are uploaded, the target fails or the flush times out.
     pub fn run(mut self, inputs: &Receiver<Input>) {
         let mut stopped: Option<std::time::Instant> = None;
         while !stopped.is_some_and(|at| self.uploader.is_flushed() || at.elapsed() >= super::FLUSH_TIMEOUT) {

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use world::DynDisk;
 
-/// WAL segments that are kept for an unavailable target, whatever `--max-wals` says: 4 GB.
+/// The maximum number of WAL segments (4 GB) that an unavailable target can hold back, regardless of `--max-wals`.
 const MAX_HELD: usize = 64;
-/// The backup leaves this fraction of the file system free.
+/// The backup leaves a quarter of the file system free.
 const FREE_SHARE: u64 = 4;
 
 #[derive(Default)]
@@ -25,7 +25,7 @@ impl WalHold {
         self.needed_index.store(needed_index, Ordering::Relaxed);
     }
 
-    /// How many WAL segments to keep.
+    /// The number of newest WAL segments that the backup needs; 0 if the disk is short of space.
     pub fn segments(&self, disk: &DynDisk, wal_dir: &Path) -> usize {
         let needed = self.needed_index.load(Ordering::Relaxed);
         let Ok(names) = wal::segments(disk, wal_dir) else { return 0 };

@@ -1,9 +1,9 @@
 //! Runs `backup::uploader` for `--backup-to`: one thread steps it, and one thread per lane waits for the target. No
 //! request waits for any of them.
 //!
-//! | module | its job |
+//! | Module | Responsibility |
 //! | --- | --- |
-//! | `driver` | steps the uploader and carries out its effects |
+//! | `driver` | steps the uploader and runs its effects |
 //! | `entries` | reads the WAL |
 //! | `snapshots` | pins, streams and spools a view of the database |
 //! | `hold` | keeps the WAL segments that are still needed |
@@ -31,19 +31,19 @@ use driver::{Driver, Input};
 pub use hold::WalHold;
 use snapshots::Pinned;
 
-/// Between two observations: the usual precision of `--to-time`.
+/// The time between observations, and so the usual precision of `--to-time`.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long an observation waits for a quorum.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a clean shutdown waits for the last entries to be uploaded.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
-/// A backup that is this many seconds behind is logged.
+/// A backup that lags by more than this is logged.
 const LATE_SECONDS: u64 = 60;
 
 #[derive(Clone)]
 pub struct Settings {
     pub target: Target,
-    /// Between two snapshots.
+    /// The time between snapshots.
     pub interval: Duration,
     pub keep: Duration,
     pub disk: DynDisk,
@@ -51,7 +51,7 @@ pub struct Settings {
     pub wal_dir: PathBuf,
 }
 
-/// What the handlers and the threads of the backup share.
+/// The state that the gRPC handlers share with the backup's threads.
 #[derive(Clone)]
 pub struct Handle {
     target: String,

@@ -20,11 +20,11 @@ use super::hold::has_room;
 use crate::node::Node;
 use crate::queues::CommitCommand;
 
-/// How much of the database is read at once.
+/// The size of one read from the database.
 const CHUNK: usize = 1 << 20;
-/// The database may grow by this fraction of its remaining quota while a view is pinned.
+/// The database may grow by a quarter of its remaining quota while a view is pinned.
 const HEADROOM_SHARE: u64 = 4;
-/// A stalled upload must not hold up defragmentation for longer.
+/// An upload without progress for this long loses its view, which would block defragmentation.
 const STALL: Duration = Duration::from_secs(5);
 /// The spool file is synced in steps, so that its dirty pages do not delay the WAL's fsync.
 const SYNC_BYTES: u64 = 16 << 20;
@@ -139,7 +139,7 @@ fn revision(view: &ReadView) -> Result<i64, backend::BackendError> {
         Some(keys) => keys.cursor().last()?.and_then(|(key, _)| RevisionKey::parse(key)),
         None => None,
     };
-    // Of a key that was deleted and compacted away only the compaction knows the revision.
+    // If the last write was a delete and has been compacted, only the compaction record still has its revision.
     let mut compacted = None;
     view.scan(Bucket::Meta, schema::SCHEDULED_COMPACT, &[], &mut |key, value| {
         compacted = (key == schema::SCHEDULED_COMPACT).then(|| RevisionKey::parse(value)).flatten();

@@ -1,4 +1,5 @@
-//! Auth: users, roles, permissions, the switch, and tokens. All of it goes through the log.
+//! The Auth service: users, roles, permissions, enabling authentication, and tokens. Every method goes through the Raft
+//! log, including those that only read.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -18,9 +19,9 @@ use super::kv::unexpected;
 use crate::auth::Caller;
 use crate::node::{Node, encode};
 
-/// Answers every method that needs nothing done before or after its entry.
+/// Handles the Auth methods whose request is proposed unchanged.
 pub async fn propose(node: Arc<Node>, caller: Caller, body: Body, message: Bytes) -> Result<Encoded, Status> {
-    // What can't be read must not get into the log.
+    // A malformed request must not enter the Raft log.
     let request = Request::read(body, message.clone());
     let request =
         request.map_err(|error| Status::new(Code::Internal, format!("grpc: error unmarshalling request: {error}")))?;
@@ -37,14 +38,14 @@ fn answer(node: &Node, response: Response) -> Result<Encoded, Status> {
     };
     let header = Some(node.header(revision));
     Ok(match found {
-        // All answers have their header in the same field, and those without anything else are the same bytes.
+        // The header is field 1 of every response, so all responses with only a header have the same encoding.
         AuthAnswer::Done => Encoded::message(&pb::AuthEnableResponse { header }),
         AuthAnswer::Status { enabled, revision } => Encoded::message(&pb::AuthStatusResponse {
             header,
             enabled,
             auth_revision: revision,
         }),
-        // So are lists of users, of roles, and of a user's roles.
+        // UserList, RoleList and UserGet responses also share one encoding.
         AuthAnswer::Names(users) => Encoded::message(&pb::AuthUserListResponse { header, users }),
         AuthAnswer::Permissions(perm) => Encoded::message(&pb::AuthRoleGetResponse { header, perm }),
         AuthAnswer::Authenticated { asker, simple_token } => {
@@ -54,7 +55,7 @@ fn answer(node: &Node, response: Response) -> Result<Encoded, Status> {
     })
 }
 
-/// Answers a UserAdd. The log holds no password, only its hash.
+/// Handles UserAdd. The Raft entry holds the password's hash, never the password.
 pub async fn add_user(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let mut request: pb::AuthUserAddRequest = decode(message)?;
     check_name(&request.name)?;
@@ -64,7 +65,7 @@ pub async fn add_user(node: Arc<Node>, caller: Caller, message: Bytes) -> Result
     answer(&node, node.propose_for(&caller, Body::AuthUserAdd, &encode(&request)).await?)
 }
 
-/// Answers a UserChangePassword. With an empty one nobody gets in any more.
+/// Handles UserChangePassword. After a change to an empty password, no password authenticates the user.
 pub async fn change_password(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let mut request: pb::AuthUserChangePasswordRequest = decode(message)?;
     if !request.password.is_empty() {
@@ -76,8 +77,8 @@ pub async fn change_password(node: Arc<Node>, caller: Caller, message: Bytes) ->
     )
 }
 
-/// Answers an Authenticate: the password is compared here, and the entry says no more than who may have a token. Should
-/// the users change in between, it is compared again, as long as a request may take.
+/// Handles Authenticate. This member verifies the password, so the Raft entry holds only the user name and the token
+/// prefix. If the auth revision changes in between, it verifies the password again, until the request timeout.
 pub async fn authenticate(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::AuthenticateRequest = decode(message)?;
     node.read_index().await?;
@@ -102,7 +103,7 @@ pub async fn authenticate(node: Arc<Node>, caller: Caller, message: Bytes) -> Re
     }
 }
 
-/// The revision of users at which the password was right.
+/// Verifies the password, and returns the auth revision at which it was valid.
 async fn check_password(node: &Node, caller: &Caller, request: &pb::AuthenticateRequest) -> Result<u64, Status> {
     let refused = |status: Status| {
         if status != Status::from(Error::AuthNotEnabled) {
@@ -113,7 +114,7 @@ async fn check_password(node: &Node, caller: &Caller, request: &pb::Authenticate
     };
     let (kept, revision) = node.auth().password_of(&request.name).map_err(refused)?;
     let given = request.password.clone();
-    // As long as it takes to hash one: not on a network thread.
+    // Verifying costs a bcrypt hash, which must not block a connection thread.
     let compare = move || password::matches(&given, &kept);
     if node.pools().passwords.run(caller.client(), compare).await? {
         Ok(revision)

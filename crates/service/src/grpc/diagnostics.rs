@@ -22,9 +22,9 @@ use super::kv::EXPORT_KEYS;
 use crate::node::Node;
 
 const SAMPLE_MS: std::ops::RangeInclusive<u64> = 100..=60_000;
-/// A response of this size is a large read. So is one that visits more keys than Kubernetes' largest page.
+/// A response of this size counts as a large read, as does a read that visits more than [`EXPORT_KEYS`] keys.
 const LARGE_READ_BYTES: u64 = 16 << 20;
-/// A smaller response holds fewer keys than that, and a faster read has visited fewer.
+/// A read below both this size and this duration cannot be large, so its keys are not counted.
 const SMALL_READ: (u64, Duration) = (128 << 10, Duration::from_millis(5));
 
 pub async fn report(node: Arc<Node>) -> Result<Encoded, Status> {

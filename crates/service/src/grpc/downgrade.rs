@@ -1,6 +1,7 @@
-//! Downgrade: whether a cluster may go one version down, that it does, and that it does not after all.
+//! The Downgrade RPC: validates, enables or cancels a downgrade by one minor version.
 //!
-//! What follows (the cluster's version, the database's, the end) is the members' own business (`versions`).
+//! The members then lower the cluster and storage versions and end the downgrade automatically: see
+//! `background::versions`.
 
 use std::sync::Arc;
 
@@ -17,7 +18,6 @@ use telemetry::log::{self, error_field};
 use super::decode;
 use crate::node::Node;
 
-/// Answers a Downgrade.
 pub async fn downgrade(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::DowngradeRequest = decode(message)?;
     match DowngradeAction::try_from(request.action) {
@@ -26,7 +26,7 @@ pub async fn downgrade(node: Arc<Node>, message: Bytes) -> Result<Encoded, Statu
             let target = validate(&node, &request.version).await?;
             node.propose(Body::DowngradeInfoSet, &set_downgrade(Some(target))).await?;
         }
-        // As in etcd, nobody is told that there was nothing to cancel.
+        // As in etcd, a failure is only logged: the client gets a success even if there was nothing to cancel.
         Ok(DowngradeAction::Cancel) => {
             if let Err(status) = cancel(&node).await {
                 log::error("failed to cancel downgrade", &[error_field(&status.message)]);
@@ -41,7 +41,7 @@ pub async fn downgrade(node: Arc<Node>, message: Bytes) -> Result<Encoded, Statu
     }))
 }
 
-/// The version that is asked for, if the cluster may go there.
+/// Returns the target version, if it is one minor version below the cluster's and no downgrade is in progress.
 async fn validate(node: &Node, text: &str) -> Result<Version, Status> {
     let parsed = text.parse().or_else(|_| format!("{text}.0").parse::<Version>());
     let target = parsed.map_err(|_| Error::WrongDowngradeVersionFormat)?.whole_minor();

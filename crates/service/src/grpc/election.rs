@@ -1,5 +1,4 @@
-//! Election: campaigns, proclamations and observers of a leader by name, for clients that can't wait for keys by
-//! themselves.
+//! The Election service (`v3electionpb`): leader election for clients that lack clientv3's `concurrency` package.
 
 use api::pb::etcdserverpb as pb;
 use api::pb::mvccpb::{KeyValue, event::EventType};
@@ -23,7 +22,7 @@ fn refuse(text: &'static str) -> Status {
 const NO_LEADER: &str = "election: no leader";
 const NO_KEY: &str = "\"leader\" field must be provided";
 
-/// Answers a Campaign when the client leads.
+/// Handles Campaign. It responds once the client is the leader.
 pub async fn campaign(inner: Inner, message: Bytes) -> Result<Encoded, Status> {
     let request: CampaignRequest = decode(message)?;
     let session = Session::open(inner, request.lease).await?;
@@ -40,7 +39,7 @@ pub async fn campaign(inner: Inner, message: Bytes) -> Result<Encoded, Status> {
     }))
 }
 
-/// Answers a Proclaim: the leader has another value.
+/// Handles Proclaim: the leader updates its value without a new election.
 pub async fn proclaim(inner: Inner, message: Bytes) -> Result<Encoded, Status> {
     let request: ProclaimRequest = decode(message)?;
     let leader = request.leader.ok_or_else(|| refuse(NO_KEY))?;
@@ -49,7 +48,7 @@ pub async fn proclaim(inner: Inner, message: Bytes) -> Result<Encoded, Status> {
     Ok(Encoded::message(&ProclaimResponse { header }))
 }
 
-/// Answers a Resign. Whoever does not lead has nothing to give back.
+/// Handles Resign. It succeeds without effect if the key no longer exists.
 pub async fn resign(inner: Inner, message: Bytes) -> Result<Encoded, Status> {
     let request: ResignRequest = decode(message)?;
     let leader = request.leader.ok_or_else(|| refuse(NO_KEY))?;
@@ -58,7 +57,7 @@ pub async fn resign(inner: Inner, message: Bytes) -> Result<Encoded, Status> {
     Ok(Encoded::message(&ResignResponse { header: left.header }))
 }
 
-/// Answers a Leader.
+/// Handles Leader. The leader is the oldest key under the election's name.
 pub async fn leader(inner: Inner, message: Bytes) -> Result<Encoded, Status> {
     let request: LeaderRequest = decode(message)?;
     let found: pb::RangeResponse = inner.call(Method::Range, &oldest_below(&request.name)).await?;
@@ -69,7 +68,7 @@ pub async fn leader(inner: Inner, message: Bytes) -> Result<Encoded, Status> {
     }))
 }
 
-/// Runs an Observe: tells each leader and each of its proclamations until the client is gone.
+/// Handles Observe: streams each leader and each of its proclamations, until the client cancels.
 pub async fn observe(inner: Inner, mut requests: Requests, answers: Answers) -> Result<(), Status> {
     let request: LeaderRequest = decode(requests.only().await?)?;
     tokio::select! {
@@ -101,7 +100,8 @@ async fn tell(answers: &Answers, header: pb::ResponseHeader, leader: KeyValue) -
     answers.send(Encoded::message(&response)).await
 }
 
-/// The first key that comes below a name; `None` when the keys have to be looked at again.
+/// Waits for the first put under `name`, from `revision` on. `None` if that revision is compacted, so that the caller
+/// must read the keys again.
 async fn first_below(
     inner: &Inner,
     name: &[u8],
@@ -118,7 +118,7 @@ async fn first_below(
         let header = answer.header.unwrap_or_default();
         let mut puts = answer.events.into_iter().filter(|event| event.r#type == EventType::Put as i32);
         if let Some(kv) = puts.find_map(|event| event.kv) {
-            // More may have happened in one answer: what is told is true as of this revision.
+            // One watch response may span several revisions, so the header gets the revision of this event.
             let revision = kv.mod_revision;
             return Ok(Some((pb::ResponseHeader { revision, ..header }, kv)));
         }
@@ -126,7 +126,7 @@ async fn first_below(
     Ok(None)
 }
 
-/// Tells what a leader proclaims until its key is deleted.
+/// Streams a leader's proclamations until its key is deleted, or the watch hits a compaction.
 async fn follow(inner: &Inner, key: Bytes, revision: i64, answers: &Answers) -> Result<(), Status> {
     let mut watching = inner.watch(pb::WatchCreateRequest {
         key,

@@ -1,4 +1,4 @@
-//! The gateway's way in: the same handlers, reached by path.
+//! Routes the JSON gateway's calls, by gRPC path, to the handlers that also serve gRPC.
 
 use std::sync::Arc;
 

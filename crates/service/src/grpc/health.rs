@@ -11,7 +11,7 @@ use http2::Encoded;
 use super::decode;
 use super::streams::{Answers, Requests};
 
-/// The server as a whole is the only name that Go's server knows too.
+/// As in etcd, the only known service name is the empty one, which stands for the whole server.
 const SERVICES: [&str; 1] = [""];
 
 fn serving() -> HealthCheckResponse {
@@ -20,7 +20,6 @@ fn serving() -> HealthCheckResponse {
     }
 }
 
-/// Answers a Check.
 pub fn check(message: Bytes) -> Result<Encoded, Status> {
     let request: HealthCheckRequest = decode(message)?;
     if !SERVICES.contains(&request.service.as_str()) {
@@ -29,14 +28,13 @@ pub fn check(message: Bytes) -> Result<Encoded, Status> {
     Ok(Encoded::message(&serving()))
 }
 
-/// Answers a List.
 pub fn list() -> Result<Encoded, Status> {
     let statuses: HashMap<String, HealthCheckResponse> =
         SERVICES.iter().map(|name| ((*name).to_owned(), serving())).collect();
     Ok(Encoded::message(&HealthListResponse { statuses }))
 }
 
-/// Runs a Watch: the state once, and nothing more while it stays.
+/// Sends the status once and keeps the stream open. The status never changes.
 pub async fn watch(mut requests: Requests, answers: Answers) -> Result<(), Status> {
     let request: HealthCheckRequest = decode(requests.only().await?)?;
     let known = SERVICES.contains(&request.service.as_str());

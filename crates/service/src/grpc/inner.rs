@@ -1,5 +1,5 @@
-//! Calls that a handler makes for its client, through the handlers that the client would reach by itself: what those
-//! check is checked.
+//! An in-process client for the Lock and Election services. Its calls go through the ordinary handlers with the
+//! original caller's credentials, so they pass the same checks.
 
 use std::sync::Arc;
 
@@ -17,25 +17,25 @@ use super::{METHODS, Method, dispatch, watch};
 use crate::auth::Caller;
 use crate::node::Node;
 
-/// Answers of a watch that may wait. Whoever reads it may wait itself, for a client.
+/// The number of buffered watch responses. It is small, because their reader may be blocked on a slow client.
 const WATCH_ANSWERS: usize = 1;
 
-/// Whoever a handler calls for.
+/// Makes calls on behalf of `caller`.
 #[derive(Clone)]
 pub(super) struct Inner {
     pub node: Arc<Node>,
     pub caller: Caller,
 }
 
-/// What became of a watched range.
+/// The next result of an [`InternalWatch`].
 pub(super) enum Seen {
     Events(pb::WatchResponse),
-    /// The history that it would begin with is compacted: look at the keys again.
+    /// The watch's revision is compacted. The caller must read the keys again.
     Compacted,
 }
 
 impl Inner {
-    /// One unary call.
+    /// Makes a unary call.
     pub async fn call<A: Message + Default>(&self, method: Method, request: &impl Message) -> Result<A, Status> {
         let entry = METHODS
             .iter()
@@ -49,7 +49,7 @@ impl Inner {
         A::decode(answer).map_err(|error| Status::new(Code::Internal, error.to_string()))
     }
 
-    /// Watches until it is dropped.
+    /// Starts a watch, which runs until the result is dropped.
     pub fn watch(&self, create: pb::WatchCreateRequest) -> Watching {
         let (requests, incoming) = mpsc::channel(1);
         let (outgoing, answers) = mpsc::channel(WATCH_ANSWERS);
@@ -68,7 +68,8 @@ impl Inner {
     }
 }
 
-/// As etcd's own client passes errors on inside the server: the text stays, the code is lost.
+/// Keeps the message and drops the code, as etcd's in-process client does. Cancellations and prefix quota rejections
+/// keep their code.
 fn through(status: Status) -> Status {
     match status.code {
         Code::Canceled => status,
@@ -77,13 +78,13 @@ fn through(status: Status) -> Status {
     }
 }
 
-/// A watch under way.
+/// A running watch. Dropping it cancels the watch.
 pub(super) struct Watching {
     answers: mpsc::Receiver<Bytes>,
 }
 
 impl Watching {
-    /// The next events.
+    /// Waits for events or a compaction, and skips all other responses.
     pub async fn next(&mut self) -> Result<Seen, Status> {
         while let Some(answer) = self.answers.recv().await {
             let answer =

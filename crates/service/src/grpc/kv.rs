@@ -1,4 +1,7 @@
-//! KV: Range, RangeStream, Put, DeleteRange, Txn, Compact.
+//! The KV service: Range, RangeStream, Put, DeleteRange, Txn and Compact.
+//!
+//! Writes are validated here, and proposed through `node::propose`. Reads wait for a read index unless they are
+//! serializable, and then run against the local store: short ones in the connection's task, others on a thread pool.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -23,16 +26,16 @@ use crate::auth::Caller;
 use crate::node::{Node, store_error};
 use crate::queues::{Client, Pool};
 
-/// What is made of a long answer at first where many are not read: as much as a client's first window takes.
+/// The bytes of a chunked response that are encoded up front: about a client's initial flow control window.
 const BEGINNING_BYTES: usize = 64 << 10;
-/// A response up to this size is encoded at once, unless many are unread.
+/// A response up to this size is encoded in full, unless unread responses fill half of the response budget.
 const WHOLE_BYTES: usize = 8 << 20;
-/// Larger ones are encoded in chunks of this size, as the client reads.
+/// The rest of a chunked response is encoded in chunks of this size, as the client reads.
 const CHUNK_BYTES: usize = 1 << 20;
 /// A read that visits more keys runs on the export threads. Kubernetes' largest page has 10,000.
 pub(super) const EXPORT_KEYS: u64 = 10_001;
 
-/// Answers a Range.
+/// Handles Range. A short read that needs neither a read index nor a permission check completes without a future.
 pub fn range(node: &Arc<Node>, mut watched: Watched, caller: Caller, message: Bytes) -> Reply {
     let request = match checked_range(message) {
         Ok(request) => request,
@@ -47,7 +50,8 @@ pub fn range(node: &Arc<Node>, mut watched: Watched, caller: Caller, message: By
     later(watched, async move { range_later(node, &caller, request, now).await })
 }
 
-/// `long`: it is known not to be short.
+/// Waits for a read index if necessary, and reads under a permission check. `is_known_large` means that an inline read
+/// was already tried.
 async fn range_later(
     node: Arc<Node>,
     caller: &Caller,
@@ -62,8 +66,8 @@ async fn range_later(
     node.answer_to(caller, check, read).await
 }
 
-/// A short read is done in the connection's own task; any other by a thread that may take its time, so that it does not
-/// hold up the other calls of the connection, nor other connections.
+/// Reads the local store. A short read runs in the connection's task. Any other runs on a thread pool, so that it
+/// blocks neither this connection's other calls nor other connections.
 async fn range_from_here(
     node: Arc<Node>,
     client: Client,
@@ -105,7 +109,8 @@ fn to_retry(status: Status) -> http2::Status {
     to_transport(status.unprocessed())
 }
 
-/// Exports have threads of their own, so that pages never wait for them.
+/// Selects the pool by the estimated number of keys. Exports have their own threads, so that paged reads never queue
+/// after them.
 fn pool_for<'n, 'r>(
     node: &'n Node,
     ranges: impl IntoIterator<Item = &'r pb::RangeRequest>,
@@ -118,7 +123,7 @@ fn pool_for<'n, 'r>(
     })
 }
 
-/// Has a message made anew by a thread that may take its time.
+/// Lets the transport evict an unread message: `encode` rebuilds it on the read pool when the client reads again.
 fn again(
     node: Arc<Node>,
     client: Client,
@@ -141,7 +146,7 @@ fn checked_range(message: Bytes) -> Result<pb::RangeRequest, Status> {
     Ok(request)
 }
 
-/// Reads from what is here if that is over in no time.
+/// Reads in the calling task. `None` if the read is too large for that.
 fn range_at_once(node: &Node, request: &pb::RangeRequest, begun: Instant) -> Result<Option<Encoded>, Status> {
     let Some(found) = node.store().range_at_once(request).transpose() else {
         return Ok(None);
@@ -169,7 +174,7 @@ fn encode_range(
     result.map_err(store_error)
 }
 
-/// Answers a RangeStream: the same answer in pieces, all of one revision.
+/// Handles RangeStream: a Range response in several messages, all at one revision.
 pub async fn range_stream(
     node: Arc<Node>,
     caller: Caller,
@@ -193,15 +198,15 @@ pub async fn range_stream(
         node.read_index().await?;
     }
     let check = |auth: &Auth, asker: &Asker| auth.check_read(asker, &request.key, &request.range_end);
-    // All pieces are of the revision at which it begins.
+    // Opening the stream fixes the revision of all its chunks.
     let begin = || std::future::ready(Ok(node.store().range_stream(request.clone())));
     let begun = node.answer_to(&caller, check, begin).await;
     node.audit_stream(Method::RangeStream, &caller, &message, &begun);
     let mut chunks = begun?;
     let client = caller.client();
     loop {
-        // Each piece is read when the client has room for it: whoever does not read costs no thread, and no more than
-        // one piece.
+        // The next chunk is read only when the client can accept it, so a stalled client holds no thread and at most
+        // one chunk.
         answers.ready().await?;
         let here = node.clone();
         let next = move || {
@@ -219,7 +224,7 @@ pub async fn range_stream(
     }
 }
 
-/// One message of a range stream, which can be made again if it is long.
+/// Encodes one message of a RangeStream. A large one can be evicted while unread, and rebuilt from the store.
 fn stream_answer(node: &Arc<Node>, client: Client, chunk: mvcc::RangeChunk) -> Encoded {
     let mvcc::RangeChunk { kvs, request, end } = chunk;
     let header = node.header(end.as_ref().map_or(0, |end| end.revision));
@@ -235,7 +240,8 @@ fn stream_answer(node: &Arc<Node>, client: Client, chunk: mvcc::RangeChunk) -> E
     answer.renewable(len, again(node.clone(), client, read))
 }
 
-/// One `RangeStreamResponse` around the stored bytes of its keys. Only the last one says more than those.
+/// Frames the stored key-value bytes as a `RangeStreamResponse`. Only the last message, which has `end`, also carries
+/// the header and the other fields.
 fn encode_chunk(header: pb::ResponseHeader, kvs: Vec<Bytes>, end: Option<mvcc::RangeAnswer>) -> Encoded {
     const RANGE_RESPONSE: u32 = 1;
     let header = end.is_some().then_some(header);
@@ -251,7 +257,7 @@ fn encode_chunk(header: pb::ResponseHeader, kvs: Vec<Bytes>, end: Option<mvcc::R
     message.finish()
 }
 
-/// Answers a Put.
+/// Handles Put: validates it, checks the database quota, proposes it, and responds once this member has applied it.
 pub async fn put(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::PutRequest = decode(message.clone())?;
     mvcc::check::put(&request)?;
@@ -265,7 +271,7 @@ pub async fn put(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Enco
     }
 }
 
-/// Answers a DeleteRange.
+/// Handles DeleteRange. It skips the database quota, so that a full database still accepts deletes.
 pub async fn delete_range(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::DeleteRangeRequest = decode(message.clone())?;
     mvcc::check::delete(&request)?;
@@ -278,7 +284,7 @@ pub async fn delete_range(node: Arc<Node>, caller: Caller, message: Bytes) -> Re
     }
 }
 
-/// Answers a Txn: one that only reads is answered from here, like a Range.
+/// Handles Txn. A read-only transaction bypasses the Raft log, like a Range.
 pub fn txn(node: &Arc<Node>, mut watched: Watched, caller: Caller, message: Bytes) -> Reply {
     let request: pb::TxnRequest = match api::nested::check_depth(&message).and_then(|()| decode(message.clone())) {
         Ok(request) => request,
@@ -329,7 +335,7 @@ async fn txn_from_here(node: Arc<Node>, client: Client, request: pb::TxnRequest)
     pool.run(client, read).await?
 }
 
-/// What is compared counts as read.
+/// Updates the MVCC metrics. Each comparison counts as a range.
 fn count_reads(node: &Node, request: &pb::TxnRequest, answer: &pb::TxnResponse) {
     let ranges = request.compare.len() + answer.responses.len();
     node.metrics().mvcc_range_total.add(ranges as u64);
@@ -338,7 +344,8 @@ fn count_reads(node: &Node, request: &pb::TxnRequest, answer: &pb::TxnResponse) 
     }
 }
 
-/// Whether every read in it may be from the past. One that only compares has not asked for that.
+/// Whether every operation is a serializable range. A transaction with only comparisons has not asked for stale data,
+/// so it is linearizable.
 fn is_serializable(request: &pb::TxnRequest) -> bool {
     let mut ops = request.success.iter().chain(&request.failure).peekable();
     ops.peek().is_some()
@@ -350,10 +357,10 @@ fn finish_txn(node: &Node, mut answer: pb::TxnResponse) -> Encoded {
     Encoded::message(&answer)
 }
 
-/// Answers a Compact. A physical one is answered when the space is free: as in etcd, only the log's part of it has a
-/// time-out.
+/// Handles Compact. With `physical`, it responds once the compacted revisions are deleted from the database. As in
+/// etcd, only the proposal has a timeout.
 pub async fn compact(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
-    // The applier decides about the revision; here only what is no compaction request is refused.
+    // The applier validates the revision. Decoding here keeps malformed requests out of the Raft log.
     let request: pb::CompactionRequest = decode(message.clone())?;
     match node.propose(Body::Compaction, &message).await? {
         Response::Compaction(mut answer) => {

@@ -1,4 +1,4 @@
-//! Lease: grant, revoke, keep-alive, time-to-live, list.
+//! The Lease service: grant, revoke, keep-alive, time-to-live and list.
 
 use std::sync::Arc;
 
@@ -19,10 +19,10 @@ use super::{Method, decode};
 use crate::auth::Caller;
 use crate::node::{Node, encode};
 
-/// Renewals of one stream that are in flight together.
+/// The maximum number of renewals in flight on one stream.
 const MAX_RENEWALS: usize = 4096;
 
-/// Answers a LeaseGrant; id 0 leaves the choice to the server.
+/// Handles LeaseGrant. For ID 0, this member chooses the ID before it proposes, so that all members apply the same one.
 pub async fn grant(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let mut request: pb::LeaseGrantRequest = decode(message.clone())?;
     node.require_user(&caller).await?;
@@ -42,7 +42,7 @@ pub async fn grant(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<En
     }
 }
 
-/// Answers a LeaseRevoke.
+/// Handles LeaseRevoke. It deletes the lease's keys, so it takes the path of a write.
 pub async fn revoke(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request = decode(message.clone())?;
     node.require_user(&caller).await?;
@@ -55,8 +55,8 @@ pub async fn revoke(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<E
     }
 }
 
-/// Runs a LeaseKeepAlive stream: one answer a request, in order. A lease that is not there is answered with a time to
-/// live of 0. Renewals run concurrently, so that they share a leadership confirmation or a call to the leader.
+/// Handles a LeaseKeepAlive stream: one response per request, in order, with TTL 0 for an unknown lease. Renewals run
+/// concurrently, so that they share a leadership confirmation or a call to the leader.
 pub async fn keep_alive(
     node: Arc<Node>,
     caller: Caller,
@@ -80,7 +80,8 @@ pub async fn keep_alive(
                 }
             },
             Some(answer) = renewals.next() => {
-                // Renewals hold connection slots that other streams need, so they go on while this client is slow.
+                // Renewals hold connection slots that other streams need, so they are polled even while this client is
+                // slow.
                 let mut done = vec![answer];
                 while !answers.is_ready() && let Some(answer) = renewals.next().await {
                     done.push(answer);
@@ -105,13 +106,13 @@ async fn renew(node: &Node, caller: &Caller, message: Bytes) -> Result<Encoded, 
         node.audit_stream(Method::LeaseKeepAlive, caller, &message, &permitted);
     }
     permitted?;
-    // The header is as of before the renewal: what is told of the lease is true at that revision.
+    // The header is taken before the renewal, so that the response is true at the header's revision.
     let header = Some(node.header(0));
     let ttl = node.renew(LeaseId(id)).await?;
     Ok(Encoded::message(&pb::LeaseKeepAliveResponse { header, id, ttl }))
 }
 
-/// Answers a LeaseTimeToLive; a lease that is not there has a time to live of -1.
+/// Handles LeaseTimeToLive. An unknown lease has TTL -1.
 pub async fn time_to_live(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::LeaseTimeToLiveRequest = decode(message)?;
     let id = LeaseId(request.id);
@@ -130,14 +131,14 @@ pub async fn time_to_live(node: Arc<Node>, caller: Caller, message: Bytes) -> Re
     Ok(Encoded::message(&answer))
 }
 
-/// Answers a LeaseLeases.
+/// Handles LeaseLeases, as a linearizable read.
 pub async fn leases(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let _: pb::LeaseLeasesRequest = decode(message)?;
     node.read_index().await?;
     let asker = node.require_user(&caller).await?;
     let leases = node.lessor().leases();
     if node.auth().is_enabled() {
-        // Who may not read all that hangs on a lease is not told of any.
+        // The call fails unless the caller may read every key of every lease.
         let mut ids = leases.iter();
         ids.try_for_each(|id| node.auth().check_lease_read(&asker, node.lessor(), *id))?;
     }

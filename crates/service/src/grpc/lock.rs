@@ -1,4 +1,4 @@
-//! Lock: a mutex by name, for clients that can't wait for keys by themselves.
+//! The Lock service (`v3lockpb`): named mutexes for clients that lack clientv3's `concurrency` package.
 
 use api::pb::etcdserverpb as pb;
 use api::pb::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
@@ -10,14 +10,14 @@ use super::inner::Inner;
 use super::session::Session;
 use super::{Method, decode};
 
-/// Answers a Lock when the lock is the client's. It is until the key is deleted or the lease ends.
+/// Handles Lock. It responds once the client holds the lock, which lasts until the key is deleted or the lease expires.
 pub async fn lock(inner: Inner, message: Bytes) -> Result<Encoded, Status> {
     let request: LockRequest = decode(message)?;
     let session = Session::open(inner.clone(), request.lease).await?;
     let place = session.take_turn(request.name, Bytes::new()).await?;
     let mut header = place.header;
     if !place.first {
-        // The lease may have ended while others had the lock.
+        // The lease may have expired while the client waited.
         let own = pb::RangeRequest {
             key: place.key.clone(),
             ..Default::default()
@@ -31,7 +31,7 @@ pub async fn lock(inner: Inner, message: Bytes) -> Result<Encoded, Status> {
     Ok(Encoded::message(&LockResponse { header, key: place.key }))
 }
 
-/// Answers an Unlock.
+/// Handles Unlock by deleting the lock's key.
 pub async fn unlock(inner: Inner, message: Bytes) -> Result<Encoded, Status> {
     let request: UnlockRequest = decode(message)?;
     let delete = pb::DeleteRangeRequest {

@@ -1,4 +1,4 @@
-//! Maintenance: status, alarms, defragmentation, hashes, snapshots.
+//! The Maintenance service: status, alarms, leadership transfer, defragmentation, hashes and snapshots.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -26,7 +26,7 @@ fn internal(error: impl std::fmt::Display) -> Status {
     Status::new(Code::Unknown, error.to_string())
 }
 
-/// Answers a Status.
+/// Handles Status from local state, so it works without a quorum.
 pub async fn status(node: Arc<Node>) -> Result<Encoded, Status> {
     let progress = node.progress();
     let downgrade = node.cluster().downgrade();
@@ -59,7 +59,7 @@ pub async fn status(node: Arc<Node>) -> Result<Encoded, Status> {
     }))
 }
 
-/// Answers an Alarm: asking, raising and lowering all go through the log.
+/// Handles Alarm. Get, Activate and Deactivate all go through the Raft log.
 pub async fn alarm(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::AlarmRequest = decode(message.clone())?;
     match AlarmAction::try_from(request.action) {
@@ -82,15 +82,15 @@ pub async fn alarm(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<En
     }
 }
 
-/// Answers a MoveLeader once this member knows the new leader.
+/// Handles MoveLeader. It responds once this member knows the new leader.
 pub async fn move_leader(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::MoveLeaderRequest = decode(message)?;
     node.move_leader(MemberId(request.target_id)).await?;
-    // etcd says nothing more here, not even who answers.
+    // etcd sends no header here.
     Ok(Encoded::message(&pb::MoveLeaderResponse { header: None }))
 }
 
-/// Answers a Defragment when the free space of the file is given back. Nobody waits for it but the caller.
+/// Handles Defragment. It responds once the free space is reclaimed. Other requests are served meanwhile.
 pub async fn defragment(node: Arc<Node>) -> Result<Encoded, Status> {
     log::info("starting defragment", &[]);
     node.defragment().await?;
@@ -98,7 +98,7 @@ pub async fn defragment(node: Arc<Node>) -> Result<Encoded, Status> {
     Ok(Encoded::message(&pb::DefragmentResponse { header: None }))
 }
 
-/// Answers a Hash: of the whole database as it stands in the file after a commit.
+/// Handles Hash: commits, and then hashes the whole database.
 pub async fn hash(node: Arc<Node>, caller: Caller) -> Result<Encoded, Status> {
     node.commit().await?;
     let here = node.clone();
@@ -114,7 +114,7 @@ pub async fn hash(node: Arc<Node>, caller: Caller) -> Result<Encoded, Status> {
     node.pools().scans.run(caller.client(), scan).await?
 }
 
-/// Answers a HashKV: of the key-value pairs up to a revision.
+/// Handles HashKV: hashes the key-value history up to a revision.
 pub async fn hash_kv(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::HashKvRequest = decode(message)?;
     let here = node.clone();
@@ -132,11 +132,11 @@ pub async fn hash_kv(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<
     node.pools().scans.run(caller.client(), scan).await?
 }
 
-/// Messages of a snapshot that are made at a time: one would cost more to ask for than to read.
+/// Snapshot messages per task on the read pool. Scheduling a task costs more than reading one message.
 const PIECES: usize = 2;
 
-/// Streams the database file, then its SHA-256. Read as the client takes it: in between it costs neither a thread nor
-/// memory, but the pages of that moment stay in the file.
+/// Handles Snapshot: streams the database file, then its SHA-256. Chunks are read as the client accepts them, so a slow
+/// client holds no thread and no buffer. Its read view does keep pages from being reused.
 pub async fn snapshot(node: Arc<Node>, caller: Caller, mut requests: Requests, answers: Answers) -> Result<(), Status> {
     let _: pb::SnapshotRequest = decode(requests.only().await?)?;
     node.commit().await?;
@@ -169,7 +169,7 @@ pub async fn snapshot(node: Arc<Node>, caller: Caller, mut requests: Requests, a
     Ok(())
 }
 
-/// The database file of one moment on its way to a client.
+/// Reads one view of the database file as a sequence of `SnapshotResponse` messages.
 struct Image {
     view: ReadView,
     version: String,
@@ -189,7 +189,7 @@ impl Image {
         }
     }
 
-    /// The next message; the last one holds the hash of all before.
+    /// The next message. The last one holds the SHA-256 of all preceding data.
     fn next(&mut self) -> Result<Option<Encoded>, Status> {
         if self.is_done {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! Cluster: the list of members, and changes of it.
+//! The Cluster service: lists, adds, removes, updates and promotes members.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -14,10 +14,9 @@ use crate::auth::Caller;
 use crate::node::Node;
 use crate::node::to_pb;
 
-/// What is kept of a caller's time for the answer to reach it.
+/// The maximum part of a caller's timeout that is reserved for the response to reach it.
 const ANSWER_TIME: Duration = Duration::from_millis(500);
 
-/// Answers a MemberList.
 pub async fn list(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::MemberListRequest = decode(message)?;
     if request.linearizable {
@@ -29,7 +28,7 @@ pub async fn list(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     }))
 }
 
-/// Peer URLs as the membership has them; their texts make the new member's id.
+/// Parses and sorts peer URLs into the form that the membership stores. A new member's ID is derived from that text.
 fn checked(urls: &[String]) -> Result<Vec<String>, Status> {
     if urls.is_empty() {
         return Err(Error::MemberBadURLs.into());
@@ -44,7 +43,6 @@ fn checked(urls: &[String]) -> Result<Vec<String>, Status> {
     Ok(urls)
 }
 
-/// Answers a MemberAdd.
 pub async fn add(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::MemberAddRequest = decode(message)?;
     let peer_urls = checked(&request.peer_ur_ls)?;
@@ -63,7 +61,6 @@ pub async fn add(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     }))
 }
 
-/// Answers a MemberRemove.
 pub async fn remove(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::MemberRemoveRequest = decode(message)?;
     let members = node.remove_member(MemberId(request.id)).await?;
@@ -73,10 +70,9 @@ pub async fn remove(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> 
     }))
 }
 
-/// Answers a MemberUpdate.
 pub async fn update(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::MemberUpdateRequest = decode(message)?;
-    // Of a member that is not there, that is what is said first, whatever the URLs are.
+    // "Member not found" takes precedence over invalid URLs.
     let peer_urls = match node.cluster().member(MemberId(request.id)) {
         Some(_) => checked(&request.peer_ur_ls)?,
         None => request.peer_ur_ls,
@@ -93,13 +89,13 @@ pub async fn update(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> 
     }))
 }
 
-/// Answers a MemberPromote.
+/// Handles MemberPromote. It waits for a lagging learner until shortly before the caller's deadline.
 pub async fn promote(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::MemberPromoteRequest = decode(message)?;
     node.catch_up_for_jwt(&caller).await?;
     node.require_root(&caller).await?;
     let now = Instant::now();
-    // The answer has to be there before the caller gives up.
+    // The caller should get the reason for a failure, not its own timeout.
     let left = caller.deadline().map(|deadline| deadline.saturating_duration_since(now));
     let patience = left.map_or(node.limits().request_timeout, |left| left - (left / 10).min(ANSWER_TIME));
     let members = node.promote_member(MemberId(request.id), &caller, now + patience).await?;

@@ -1,6 +1,6 @@
-//! The gRPC services: which method leads to which handler, for the gRPC transport and the JSON gateway alike.
+//! The gRPC services: routes each method to its handler, for both the gRPC transport and the JSON gateway.
 //!
-//! Handlers take bytes and give bytes; they know no transport.
+//! Handlers take and return encoded messages, and are independent of the transport.
 
 mod auth;
 mod backup;
@@ -51,7 +51,7 @@ impl Services {
         Arc::new(Services { node })
     }
 
-    /// Answers a unary call, at once where that needs no waiting.
+    /// Handles a unary call. The reply is ready immediately if the handler does not have to wait.
     fn answer(&self, number: usize, caller: Caller, message: Bytes) -> Reply {
         let entry = &METHODS[number];
         if let Err(status) = self.admit(entry, &caller, Some(&message)) {
@@ -61,7 +61,7 @@ impl Services {
         dispatch(&self.node, entry, caller, message)
     }
 
-    /// Runs a streaming call.
+    /// Runs a streaming call until it ends, the leader that it requires is lost, or this member begins to stop.
     fn run(
         &self,
         number: usize,
@@ -72,7 +72,7 @@ impl Services {
         let entry = &METHODS[number];
         let (node, method, admitted) = (self.node.clone(), entry.method, self.admit(entry, &caller, None));
         let needs_leader = caller.needs_leader();
-        // Its client could not go on elsewhere where it was.
+        // A client cannot resume a RangeStream on another member, so it continues during the drain.
         let ends_soon = entry.method == Method::RangeStream;
         Box::pin(async move {
             admitted.map_err(to_transport)?;
@@ -81,7 +81,7 @@ impl Services {
             let result = tokio::select! {
                 result = running => result,
                 () = node.leadership().lost(), if needs_leader => Err(Error::NoLeader.into()),
-                // The client goes on elsewhere, and knows what it has missed.
+                // The client reconnects to another member, and resumes from what it has received.
                 () = node.leaves(), if !ends_soon => Err(Status::from(Error::Stopped).unprocessed()),
             };
             traced.end(result.as_ref().err());
@@ -89,6 +89,8 @@ impl Services {
         })
     }
 
+    /// The checks that precede every handler, as in etcd's interceptors: the client API version, the learner's
+    /// restrictions, and the leader requirement.
     fn admit(&self, entry: &Entry, caller: &Caller, message: Option<&Bytes>) -> Result<(), Status> {
         let version = match caller.client_version().map(std::str::from_utf8) {
             None => None,
@@ -135,7 +137,8 @@ impl http2::Service for Services {
     }
 }
 
-/// Has the handler of a unary method answer. Who may have what is said here, but for what hangs on keys.
+/// Calls the handler of a unary method. The wrappers here require a user or root. Permissions on keys are checked by
+/// the handlers or at apply.
 fn dispatch(node: &Arc<Node>, entry: &'static Entry, caller: Caller, message: Bytes) -> Reply {
     let watched = Watched::new(node.clone(), entry, message.clone(), &caller);
     let own = || node.clone();
@@ -198,6 +201,7 @@ fn dispatch(node: &Arc<Node>, entry: &'static Entry, caller: Caller, message: By
     }
 }
 
+/// Runs `handler` if the caller has the root role, or if authentication is disabled.
 async fn for_root(
     node: Arc<Node>,
     caller: Caller,
@@ -207,7 +211,7 @@ async fn for_root(
     answer.await
 }
 
-/// As [`for_root`], for a call that needs a quorum anyway.
+/// As [`as_root`], for a call that needs a quorum anyway: a JWT is checked after a read index.
 async fn change_as_root(
     node: Arc<Node>,
     caller: Caller,
@@ -217,7 +221,7 @@ async fn change_as_root(
     for_root(node, caller, answer).await
 }
 
-/// As [`for_root`], for costly work that needs no quorum.
+/// As [`as_root`], for costly work that must also run without a quorum: the read index is best effort.
 async fn maintain_as_root(
     node: Arc<Node>,
     caller: Caller,
@@ -227,6 +231,7 @@ async fn maintain_as_root(
     for_root(node, caller, answer).await
 }
 
+/// Runs `handler` for any authenticated user, or if authentication is disabled.
 async fn for_users(
     node: Arc<Node>,
     caller: Caller,
@@ -263,13 +268,13 @@ async fn serve_stream(
     }
 }
 
-/// What a learner answers: it may be far behind, so nothing that has to be of now.
+/// A learner may lag far behind, so it serves only methods that do not need current data.
 fn serves_as_learner(method: Method, message: Option<&Bytes>) -> bool {
     match method {
         Method::Status | Method::Snapshot | Method::BackupStatus | Method::BackupSnapshot => true,
         Method::Report | Method::Traffic | Method::Space | Method::Quotas => true,
         Method::HealthCheck | Method::HealthList | Method::HealthWatch => true,
-        // What can't be read is refused by its handler.
+        // A malformed request passes, so that the handler reports the decoding error.
         Method::Range => {
             let request = message.and_then(|message| api::pb::etcdserverpb::RangeRequest::decode(message.clone()).ok());
             request.is_none_or(|request| request.serializable)
@@ -287,7 +292,8 @@ fn later(mut watched: Watched, future: impl Future<Output = Result<Encoded, Stat
     Reply::later(AuditedCall::scope(watched.audited.take(), async move {
         let result = future.await;
         if result.as_ref().is_err_and(|status| status.unprocessed) {
-            // Else the client would come back at once, by another connection.
+            // Waits for the drain to begin. Otherwise the client would retry on this member immediately, over another
+            // connection.
             watched.node().leaves().await;
         }
         watched.done(&result);
@@ -295,7 +301,7 @@ fn later(mut watched: Watched, future: impl Future<Output = Result<Encoded, Stat
     }))
 }
 
-/// Decodes a request, or says what grpc-go says.
+/// Decodes a request. The error has grpc-go's code and text.
 fn decode<M: Message + Name + Default>(message: Bytes) -> Result<M, Status> {
     api::wire::decode(message)
         .map_err(|error| Status::new(Code::Internal, format!("grpc: error unmarshalling request: {error}")))

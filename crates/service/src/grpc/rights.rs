@@ -1,8 +1,8 @@
-//! Who watches, and whether they still may: rights can go while a watch runs.
+//! Checks a watch's permission when it is created, and again whenever users or roles change.
 //!
-//! etcd asks once, when a watch begins. Here it ends with its right: when a role, a permission or the user goes, when
-//! the password changes, and when authentication goes on over the head of somebody who has no name. A token that has
-//! had its time ends nothing, as in etcd.
+//! etcd checks only at creation. Here a watch is cancelled when it loses its permission: a role or permission is
+//! revoked, the user is deleted, the password changes, or authentication is enabled while the caller is anonymous. As
+//! in etcd, an expired token cancels nothing.
 
 use std::collections::HashMap;
 
@@ -15,21 +15,21 @@ use mvcc::watch::{WatchAnswer, WatchStream};
 use crate::auth::Caller;
 use crate::node::Node;
 
-/// Whose stream it is, as found out when the last watch began.
+/// The stream's user, as authenticated when its latest watch was created.
 struct Watcher {
     name: String,
-    /// What was kept of the password by which they came; none for those whom a certificate names.
+    /// The user's password hash at that time; `None` if a certificate authenticated the user.
     password: Option<Bytes>,
 }
 
-/// The rights behind the watches of one stream.
+/// The authorization state of one watch stream.
 pub(super) struct Rights<'c> {
     caller: &'c Caller,
-    /// None while authentication was off.
+    /// `None` until a watch is created with authentication enabled.
     watcher: Option<Watcher>,
-    /// The changes of users up to which all watches were looked at.
+    /// The auth change counter at the last check of all watches.
     seen: u64,
-    /// Watches that were ended here, and whose end is still in the queue: how many of each id.
+    /// Per watch ID, the number of cancellations from here that are still in the stream's queue.
     ended: HashMap<i64, usize>,
 }
 
@@ -43,12 +43,12 @@ impl<'c> Rights<'c> {
         }
     }
 
-    /// Whether the caller may see what it asks to watch.
+    /// Checks that the caller may read the range of a create request. Other requests always pass.
     pub async fn check(&mut self, node: &Node, request: &WatchRequest) -> Result<(), Status> {
         let Some(RequestUnion::CreateRequest(create)) = &request.request_union else {
             return Ok(());
         };
-        // What is wrong with the revision is told first, to whoever asks.
+        // An invalid start revision takes precedence over a permission error.
         if create.start_revision < 0 || !node.auth().is_enabled() {
             return Ok(());
         }
@@ -62,15 +62,15 @@ impl<'c> Rights<'c> {
                 password: by_password.then(|| password(node, &asker.username)),
                 name: asker.username,
             });
-            // Else that might be the password behind a change, and the token from before it.
+            // After a concurrent change, the token may be for the old password and the saved hash for the new one.
             if node.auth().changes() == before {
                 return Ok(());
             }
         }
     }
 
-    /// Ends the watches that have lost their right, and takes out of the answers what they saw. One load while no
-    /// rights change.
+    /// Cancels the watches that have lost their permission, and removes their events from `ready`. It costs one atomic
+    /// load if the auth state is unchanged.
     pub async fn review(&mut self, node: &Node, stream: &WatchStream, ready: &mut Vec<WatchAnswer>) {
         let changes = node.auth().changes();
         if changes != self.seen {
@@ -89,7 +89,7 @@ impl<'c> Rights<'c> {
         }
     }
 
-    /// The user's name, if what proved it still does.
+    /// The user's name, unless the password that authenticated the user has changed.
     async fn name(&self, node: &Node) -> Result<String, Status> {
         match &self.watcher {
             None => Ok(node.identify(self.caller).await?.username),
@@ -102,7 +102,7 @@ impl<'c> Rights<'c> {
         }
     }
 
-    /// Nothing but its end passes of a watch that has ended. Its id may be the next one's after that.
+    /// Drops the events of a revoked watch until its cancellation has passed. After that, a new watch may reuse the ID.
     fn passes(&mut self, answer: &WatchAnswer) -> bool {
         let Some(left) = self.ended.get_mut(&answer.watch_id) else {
             return true;
@@ -117,7 +117,7 @@ impl<'c> Rights<'c> {
     }
 }
 
-/// What is kept of a user's password; nothing of one who has none, or is gone.
+/// Empty for a user that has no password or does not exist.
 fn password(node: &Node, name: &str) -> Bytes {
     node.auth()
         .password_of(name)

@@ -1,6 +1,7 @@
-//! Queues of keys below a name, as etcd's client library builds them: each session puts one key there, and whose key is
-//! the oldest has its turn. Locks and elections are such queues, and who queues up here meets those who do it with a
-//! client library.
+//! The queue behind locks and elections, in the key layout of clientv3's `concurrency` package.
+//!
+//! Each session puts one key under `NAME/`, and the key with the lowest create revision is the holder. Clients of these
+//! services and of that package therefore wait in the same queue.
 
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -15,11 +16,11 @@ use tokio::sync::oneshot;
 use super::Method;
 use super::inner::{Inner, Seen};
 
-/// Seconds that the lease of a client lives that brought none. Nobody renews it: the client does not ask for it by
-/// name.
+/// The TTL in seconds of the lease for a request that has none. Nothing renews that lease, because the client did not
+/// choose it.
 const TTL: i64 = 60;
 
-/// A lease, and who uses it.
+/// A lease, and the client that uses it.
 #[derive(Clone)]
 pub(super) struct Session {
     pub inner: Inner,
@@ -30,23 +31,23 @@ pub(super) struct Session {
 #[derive(Clone, Debug)]
 pub(super) struct Place {
     pub key: Bytes,
-    /// The revision that made it: its place in the queue.
+    /// Determines the key's position in the queue.
     pub created: i64,
-    /// As of when it was looked for.
+    /// The header of the transaction that created or found the key.
     pub header: Option<pb::ResponseHeader>,
-    /// Nobody older was there then.
+    /// No older key existed in that transaction.
     pub first: bool,
-    /// What stood there already.
+    /// The key as it was, if the session was already queued.
     before: Option<KeyValue>,
 }
 
-/// The keys below a name: `NAME/` and everything that begins with it.
+/// The range of all keys with the prefix `NAME/`.
 pub(super) fn below(name: &[u8]) -> (Bytes, Bytes) {
-    // The byte behind the slash ends the range.
+    // `0` is the byte after `/`.
     ([name, b"/"].concat().into(), [name, b"0"].concat().into())
 }
 
-/// Asks for the oldest key below a name.
+/// A request for the key under `name` with the lowest create revision.
 pub(super) fn oldest_below(name: &[u8]) -> pb::RangeRequest {
     let (key, range_end) = below(name);
     pb::RangeRequest {
@@ -63,7 +64,7 @@ fn op(request: Op) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-/// A transaction for a key that was made by this revision; 0 for one that is not there.
+/// A transaction that compares the key's create revision with `revision`. 0 matches a key that does not exist.
 fn if_created(key: &Bytes, revision: i64, success: Vec<Op>, failure: Vec<Op>) -> pb::TxnRequest {
     let compare = pb::Compare {
         result: CompareResult::Equal as i32,
@@ -87,7 +88,7 @@ fn ranged(answer: &pb::TxnResponse, number: usize) -> Option<&KeyValue> {
 }
 
 impl Session {
-    /// A session on this lease, or on a new one for 0.
+    /// Opens a session on `lease`, or on a new lease if that is 0.
     pub async fn open(mut inner: Inner, lease: i64) -> Result<Session, Status> {
         // A session removes its key after the call's deadline, when admission would drop the write.
         if let crate::auth::Caller::Grpc(context) = &mut inner.caller {
@@ -101,7 +102,7 @@ impl Session {
         Ok(Session { inner, lease: granted.id })
     }
 
-    /// Writes to a key that was made by this revision.
+    /// Updates the key's value, if the key still has this create revision.
     pub async fn proclaim(
         &self,
         key: &Bytes,
@@ -117,7 +118,7 @@ impl Session {
         }
     }
 
-    /// Takes a key out of its queue, if it is still the one that was made by this revision.
+    /// Deletes the key, if it still has this create revision.
     pub async fn leave(&self, key: &Bytes, created: i64) -> Result<pb::TxnResponse, Status> {
         let delete = pb::DeleteRangeRequest {
             key: key.clone(),
@@ -136,7 +137,7 @@ impl Session {
         })
     }
 
-    /// Puts the session's key below a name; one that is there gets this value.
+    /// Creates the session's key under `name`. An existing key keeps its position, and gets the new value.
     async fn queue_up(&self, name: &[u8], value: Bytes) -> Result<Place, Status> {
         let key: Bytes = [name, format!("/{:x}", self.lease).as_bytes()].concat().into();
         let get = pb::RangeRequest {
@@ -166,8 +167,10 @@ impl Session {
         })
     }
 
-    /// Queues up below a name and waits until nobody older is there. The key does not stay when the client goes before
-    /// it has its turn, or has it and never hears of it: it would stand in everybody's way until its lease ends.
+    /// Joins the queue and waits until no older key remains.
+    ///
+    /// A separate task deletes the key if the client cancels while waiting, or before it gets the result. Otherwise the
+    /// key would block the queue until its lease expires.
     pub async fn take_turn(self, name: Bytes, value: Bytes) -> Result<Place, Status> {
         let (mut client, answer) = oneshot::channel();
         tokio::spawn(async move {
@@ -175,7 +178,7 @@ impl Session {
                 Ok(place) => place,
                 Err(status) => return drop(client.send(Err(status))),
             };
-            // Whoever had the turn already keeps it, whatever becomes of this call.
+            // A session that was already the holder stays so, even if this result is not delivered.
             let had_it = place.first && place.before.is_some();
             let (key, created) = (place.key.clone(), place.created);
             let waited = tokio::select! {
@@ -206,7 +209,7 @@ impl Session {
             ..oldest_below(name)
         };
         loop {
-            // The next older one only: if all watched the same key, all would wake for each turn.
+            // Watches only the predecessor. If all waiters watched the holder, each release would wake them all.
             let found: pb::RangeResponse = self.inner.call(Method::Range, &older).await?;
             let Some(next) = found.kvs.first() else {
                 return Ok(());
@@ -218,7 +221,7 @@ impl Session {
 }
 
 impl Inner {
-    /// Waits until a key is deleted, at this revision or later; or until that can't be told any more.
+    /// Waits until the key is deleted at `revision` or later. It also returns if that revision is compacted.
     async fn until_deleted(&self, key: &Bytes, revision: i64) -> Result<(), Status> {
         let mut watching = self.watch(pb::WatchCreateRequest {
             key: key.clone(),

@@ -1,6 +1,8 @@
-//! What is told of a unary request when it has ended, be it answered or given up by its client: its trace; `request
-//! stats`, the line about one that took long (`--warning-unary-request-duration`), or about every one at level `debug`;
-//! and, of reads, what etcd tells of requests that are applied. Looks into messages only when it writes.
+//! Reports each unary request when it completes or is cancelled.
+//!
+//! That covers its trace, its audit record, the recorder, and two of etcd's log lines: `request stats` (beyond
+//! `--warning-unary-request-duration`, or always at level `debug`) and, for reads, `apply request took too long`.
+//! Messages are formatted only for a line that is written.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,22 +26,22 @@ use crate::node::{AuditedCall, Node};
 use crate::report::applied::{self, TooLong};
 use crate::tracing::Traced;
 
-/// A unary request under way.
+/// A unary request in flight. Dropping it before [`RequestTracker::finish`] reports a cancellation.
 pub(super) struct Watched {
     node: Arc<Node>,
     entry: &'static Entry,
     begun: Instant,
-    /// When its client gives up.
+    /// Distinguishes a timeout from a cancellation.
     deadline: Option<Instant>,
     message: Bytes,
     remote: Option<SocketAddr>,
     address: Option<SocketAddr>,
     client: Client,
     traced: Option<Traced>,
-    /// Of a read that is answered from here: etcd counts it as applied.
+    /// Set for a read of the local store, which etcd's metrics and log treat as an applied request.
     read: Option<RequestType>,
     ended: bool,
-    /// Until the handler's task takes it.
+    /// `None` without an audit log, or once it has moved into the handler's future.
     pub audited: Option<AuditedCall>,
 }
 
@@ -69,7 +71,7 @@ impl Watched {
         }
     }
 
-    /// It is a read, to be answered from here. Since when it is under way.
+    /// Marks the request as a read of the local store, and returns its start time.
     pub(super) fn reads(&mut self, kind: RequestType) -> Instant {
         self.read = Some(kind);
         self.begun
@@ -79,7 +81,7 @@ impl Watched {
         &self.node
     }
 
-    /// The request is answered.
+    /// Reports the request's result.
     pub(super) fn done(mut self, answer: &Result<Encoded, Status>) {
         self.ended = true;
         let is_read_txn = self.entry.method == Method::Txn && self.read.is_some();
@@ -106,7 +108,7 @@ impl Watched {
             }
         }
         self.record(took, answer.as_ref().ok());
-        // A traffic sample takes as long as its caller wishes.
+        // The caller chooses the duration of a traffic sample, so it is never slow.
         let slow = took > self.node.limits().warning_unary && self.entry.method != Method::Traffic;
         let debug = log::is_on(Level::Debug);
         if slow || debug {
@@ -179,12 +181,12 @@ impl Watched {
     }
 }
 
-/// The trace of a streaming call, which ends with it, be it by its client's word.
+/// The trace of a streaming call. Dropping it ends the trace as cancelled.
 pub(super) struct TracedStream {
     node: Arc<Node>,
     entry: &'static Entry,
     deadline: Option<Instant>,
-    /// Until it has ended.
+    /// `None` if the call is not sampled, or has ended.
     traced: Option<Traced>,
 }
 
@@ -213,7 +215,8 @@ impl Drop for TracedStream {
     }
 }
 
-/// -1 where etcd does not look.
+/// The fields of a `request stats` line. As in etcd, they are -1 for methods other than Range, Put, DeleteRange and
+/// Txn.
 #[derive(Debug, PartialEq)]
 struct Stats {
     request_count: i64,
@@ -223,15 +226,15 @@ struct Stats {
     content: String,
 }
 
-/// Numbers of the fields that are looked at, in the answers to a Range, a DeleteRange and a Txn.
+/// Protobuf field numbers in the responses to Range, DeleteRange and Txn.
 const HEADER: u32 = 1;
 const KVS: u32 = 2;
 const RANGE_COUNT: u32 = 4;
 const DELETED: u32 = 2;
 const SUCCEEDED: u32 = 2;
 
-/// The next field of an answer: its number, and its value if that is one, else its length. What is long is passed over,
-/// not read.
+/// Reads the next field's number, its wire type, and its varint value or length. The caller must skip the payload of a
+/// length-delimited field.
 fn next_field(answer: &mut Encoded) -> Option<(u32, WireType, u64)> {
     let (tag, kind) = answer.has_remaining().then(|| decode_key(answer).ok())??;
     let value = decode_varint(answer).ok()?;
@@ -239,7 +242,7 @@ fn next_field(answer: &mut Encoded) -> Option<(u32, WireType, u64)> {
     known.then_some((tag, kind, value))
 }
 
-/// A number in an answer.
+/// The value of a varint field; 0 if it is absent.
 fn number(mut answer: Encoded, field: u32) -> i64 {
     while let Some((tag, kind, value)) = next_field(&mut answer) {
         match kind {
@@ -251,7 +254,7 @@ fn number(mut answer: Encoded, field: u32) -> i64 {
     0
 }
 
-/// How often a message stands in an answer.
+/// The number of elements of a repeated field.
 fn count(mut answer: Encoded, field: u32) -> usize {
     let mut count = 0;
     while let Some((tag, kind, value)) = next_field(&mut answer) {
@@ -263,7 +266,7 @@ fn count(mut answer: Encoded, field: u32) -> usize {
     count
 }
 
-/// How large an answer was when it was found: whose it is was not in its header yet.
+/// The size of a response with only the revision in its header, as it is before the header is filled in.
 fn size(answer: &Encoded) -> usize {
     let mut rest = answer.clone();
     let Some((HEADER, WireType::LengthDelimited, len)) = next_field(&mut rest) else {
@@ -277,7 +280,7 @@ fn size(answer: &Encoded) -> usize {
     answer.len() + found.encoded_len() - header.encoded_len()
 }
 
-/// What each range of a transaction has found.
+/// Formats the number of keys that each range of a transaction returned.
 fn ranges(answer: &Encoded) -> String {
     let answer = pb::TxnResponse::decode(answer.clone().into_bytes()).unwrap_or_default();
     let found = answer.responses.iter().filter_map(|op| match &op.response {
@@ -292,7 +295,7 @@ fn text<M: Message + Default>(message: &Bytes, text: impl FnOnce(&M) -> String) 
 }
 
 fn stats(method: Method, message: &Bytes, answer: Option<&Encoded>) -> Stats {
-    // The end of an answer that is still to be made can't be looked into.
+    // A chunked response is not fully encoded yet, so its fields are reported as -1.
     let answered = |field| answer.map_or(0, |answer| if answer.is_made() { number(answer.clone(), field) } else { -1 });
     let mut stats = Stats {
         request_count: 0,
@@ -316,7 +319,7 @@ fn stats(method: Method, message: &Bytes, answer: Option<&Encoded>) -> Stats {
         }
         Method::Txn => {
             let txn = pb::TxnRequest::decode(message.clone()).unwrap_or_default();
-            // What was really executed counts.
+            // Only the branch that was executed counts.
             let ops = match answer {
                 Some(_) if answered(SUCCEEDED) == 1 => &txn.success[..],
                 Some(_) => &txn.failure,

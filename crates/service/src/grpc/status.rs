@@ -1,4 +1,4 @@
-//! A call's outcome on both sides of the seam: `api::Status` of the handlers, `http2::Status` of the transport.
+//! Converts between the handlers' `api::Status` and the transport's `http2::Status`.
 
 use api::{Code, Status};
 
@@ -9,7 +9,7 @@ pub(super) fn to_transport(status: Status) -> http2::Status {
     }
 }
 
-/// Whether the request was processed is lost: a call may be a part of another one here.
+/// Drops the `unprocessed` flag: the call may be one step of a larger call that has already had effects.
 pub(super) fn from_transport(status: http2::Status) -> Status {
     Status::new(Code::from_number(u32::from(status.code.0)), status.message)
 }

@@ -1,4 +1,4 @@
-//! The two ends of a streaming call, whichever door it came through.
+//! The two directions of a streaming call, over either gRPC or the JSON gateway.
 
 use std::sync::Arc;
 
@@ -13,19 +13,19 @@ use super::tally::Tally;
 /// Messages from the client.
 pub enum Requests {
     Http2(MessageReceiver),
-    /// Or from within, which nobody counts.
+    /// Also used by the internal client, whose calls have no metrics.
     Gateway(mpsc::Receiver<Bytes>, Option<Arc<Tally>>),
 }
 
-/// Messages to the client; sending waits while the client is slow. What is large is made only once there is room for
-/// it.
+/// Messages to the client. Sending waits while the client is slow, so handlers await [`Responses::ready`] before they
+/// build a large message.
 pub enum Answers {
     Http2(MessageSender),
     Gateway(mpsc::Sender<Bytes>, Option<Arc<Tally>>),
 }
 
 impl Requests {
-    /// The next message; `None` when the client has sent its last.
+    /// The next message; `None` once the client has closed its side.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         match self {
             Requests::Http2(receiver) => receiver.message().await.map_err(from_transport),
@@ -39,7 +39,7 @@ impl Requests {
         }
     }
 
-    /// The one message of a call that takes one.
+    /// The request of a server-streaming call.
     pub async fn only(&mut self) -> Result<Bytes, Status> {
         self.next()
             .await?
@@ -61,7 +61,7 @@ impl Answers {
         }
     }
 
-    /// Whether the client takes another message now.
+    /// Whether a message can be sent without waiting.
     pub fn is_ready(&self) -> bool {
         match self {
             Answers::Http2(sender) => sender.is_ready(),
@@ -69,7 +69,7 @@ impl Answers {
         }
     }
 
-    /// Ends when the client takes another message.
+    /// Waits until a message can be sent.
     pub async fn ready(&self) -> Result<(), Status> {
         match self {
             Answers::Http2(sender) => sender.ready().await.map_err(|_| gone()),
@@ -77,7 +77,7 @@ impl Answers {
         }
     }
 
-    /// Ends when the client is gone.
+    /// Completes when the client has cancelled or disconnected.
     pub async fn closed(&self) {
         match self {
             Answers::Http2(sender) => sender.closed().await,

@@ -1,4 +1,4 @@
-//! What metrics say of one call that came through the gateway. The HTTP/2 transport tells of its own calls by itself.
+//! Counts calls through the JSON gateway in the gRPC metrics. The HTTP/2 transport reports its own calls.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
@@ -9,7 +9,7 @@ use gateway::grpc::count;
 use http2::CallEvent;
 use telemetry::metrics::Metrics;
 
-/// A call under way; it has ended when this is dropped.
+/// A call in flight. Dropping it counts the call as handled.
 pub struct Tally {
     metrics: Arc<Metrics>,
     number: usize,
@@ -24,7 +24,7 @@ impl Tally {
             metrics: metrics.clone(),
             number,
             begun: Instant::now(),
-            // Until it is answered: who goes before that has canceled it.
+            // A call that is dropped without a result was cancelled.
             code: AtomicU8::new(Code::Canceled as u8),
         }
     }

@@ -1,4 +1,7 @@
-//! Watch: a client's stream on one side, the hub's stream on the other.
+//! The Watch service: connects a client's stream to a stream of the watch hub.
+//!
+//! One task passes requests to the hub, and takes responses from it only as flow control allows. A slow client
+//! therefore leaves its events in the hub's bounded queue.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -21,13 +24,13 @@ use super::{Method, decode};
 use crate::auth::Caller;
 use crate::node::Node;
 
-/// While so many answers wait, no further request of the stream is read.
+/// The stream reads no further request while this many responses are queued.
 const MOST_WAITING: usize = 1024;
 
-/// Events of this average size go to the socket without another copy.
+/// Events of at least this average size are sent from their shared buffers, without a copy.
 const SHARED_EVENT_BYTES: usize = 4096;
 
-/// Runs a watch stream until the client is gone.
+/// Serves a watch stream until the client cancels it or an error occurs.
 pub async fn serve(node: Arc<Node>, caller: Caller, mut requests: Requests, answers: Answers) -> Result<(), Status> {
     let wake = Arc::new(Notify::new());
     let waker = wake.clone();
@@ -38,7 +41,8 @@ pub async fn serve(node: Arc<Node>, caller: Caller, mut requests: Requests, answ
     let mut outlet = Outlet::new(&node, &caller, &stream, &answers);
     let (mut half_closed, mut asked, mut lagging) = (false, false, None);
     loop {
-        // Who asks for the past may have more to ask for: it is read once for all.
+        // After a request for old revisions, read the requests that follow it first, so that one scan of the history
+        // serves them all.
         if !(std::mem::take(&mut asked) && stream.is_behind()) {
             outlet.send().await?;
         }
@@ -62,7 +66,7 @@ pub async fn serve(node: Arc<Node>, caller: Caller, mut requests: Requests, answ
                     }
                     (outlet.more, asked) = (true, true);
                 }
-                // The client has said all it wants to say and goes on listening.
+                // The client has closed its side of the stream, but still receives events.
                 Ok(None) => half_closed = true,
                 Err(status) if status.code == Code::Canceled => return Err(Error::WatchCanceled.into()),
                 Err(status) => {
@@ -82,7 +86,7 @@ pub async fn serve(node: Arc<Node>, caller: Caller, mut requests: Requests, answ
     }
 }
 
-/// The way of answers from the hub to the client: they are taken only when the client has room for them.
+/// Moves responses from the hub to the client, only while the client can accept them.
 struct Outlet<'s> {
     node: &'s Arc<Node>,
     caller: &'s Caller,
@@ -90,9 +94,9 @@ struct Outlet<'s> {
     answers: &'s Answers,
     rights: Rights<'s>,
     client: Client,
-    /// The hub may have some.
+    /// The hub may have more responses.
     more: bool,
-    /// Taken from it, the next one last, and the header for them.
+    /// Responses taken from the hub, in reverse order. `header` was read just before them.
     taken: Vec<WatchAnswer>,
     header: ResponseHeader,
 }
@@ -112,7 +116,8 @@ impl<'s> Outlet<'s> {
         }
     }
 
-    /// Sends what there is, as far as the client takes it; of the past one piece.
+    /// Sends until the hub is drained or the client blocks. A lagging stream returns after one batch of history, so
+    /// that the caller can read requests in between.
     async fn send(&mut self) -> Result<(), Status> {
         let mut polled = false;
         while (self.more || !self.taken.is_empty()) && self.answers.is_ready() {
@@ -155,14 +160,14 @@ impl<'s> Outlet<'s> {
         }
     }
 
-    /// Whether there is something to send.
+    /// Whether there may be a response to send.
     fn has_more(&self) -> bool {
         self.more || !self.taken.is_empty()
     }
 }
 
-/// Takes what is ready. What a stream that lags behind has missed is read on a thread that may take its time: the other
-/// calls of the connection, and the other connections of this thread, do not wait for it.
+/// Appends the hub's responses to `ready`. A lagging stream has to read history, which runs on the read pool so that it
+/// blocks neither this connection's other calls nor this thread's other connections.
 async fn poll(
     node: &Arc<Node>,
     caller: &Caller,
@@ -185,7 +190,7 @@ async fn poll(
     Ok(polled)
 }
 
-/// Counts an answer that was sent since `begun`.
+/// Records the time to send a response in etcd's send loop metrics.
 fn sent(metrics: &Metrics, answer: &WatchAnswer, begun: Instant) {
     let took = begun.elapsed();
     let events = answer.events.len();

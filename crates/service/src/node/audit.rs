@@ -1,7 +1,7 @@
 //! Connects calls to the audit log.
 //!
-//! A call that proposes an entry is recorded by the applier, and any other call when it ends. The call learns which
-//! applies through a task-local, because its entry is proposed several layers below its handler.
+//! The applier records a call that proposes an entry. Any other call is recorded when it ends. A task-local tells the
+//! call which case applies, because its entry is proposed several layers below its handler.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ tokio::task_local! {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Begun,
-    /// Its keys select it at this level.
+    /// The key filters select the call at this level.
     Selected(Level),
     /// Only a denial is recorded.
     Skipped,
@@ -60,7 +60,7 @@ impl AuditedCall {
         })
     }
 
-    /// Makes a call the current one of its handler.
+    /// Makes `call` the current call while `handler` runs.
     pub fn scope<F: Future>(call: Option<AuditedCall>, handler: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(call, handler)
     }

@@ -12,15 +12,15 @@ use telemetry::log;
 use super::{Node, encode};
 use crate::auth::{Caller, Tokens, fill, letters, unix_seconds};
 
-/// Between two looks at whether the entry that made a token is applied here, too.
+/// The interval at which a caller checks whether this member has applied the entry that issued its simple token.
 const LOOK_INTERVAL: Duration = Duration::from_millis(2);
 
-/// How often an answer is prepared while users or permissions change beside it.
+/// The maximum number of attempts of a read while users or permissions change concurrently.
 const ANSWER_TRIES: usize = 3;
 
 impl Node {
-    /// Whose call it is, by its token, else by its certificate, as of now. Nobody's while authentication is off: then
-    /// this is one relaxed load.
+    /// Authenticates the caller by its token, or else by its client certificate. Returns the default, anonymous
+    /// identity if the caller has neither, or if authentication is disabled, which costs one atomic load.
     ///
     /// # Errors
     /// `InvalidAuthToken`; `AuthOldRevision` for a JWT from before its user's password change or deletion.
@@ -38,7 +38,7 @@ impl Node {
             _ => None,
         };
         let Some(asker) = asker else {
-            // Not the token itself: the log is read by more people than it was given to.
+            // The token is a credential, so it is not logged.
             log::warn("invalid auth token", &[]);
             return Err(Error::InvalidAuthToken.into());
         };
@@ -93,7 +93,8 @@ impl Node {
         }
     }
 
-    /// A token names the entry behind which it is known. This member may not have come to it yet.
+    /// A simple token is `PREFIX.INDEX`, and is issued by the entry after that Raft index. This member may lag, so it
+    /// waits up to the request timeout for that entry.
     async fn simple_token(&self, token: &str) -> Option<Asker> {
         let (letters, index) = token.split_once('.')?;
         let index: u64 = index.parse().ok().filter(|_| !letters.is_empty())?;
@@ -107,7 +108,7 @@ impl Node {
         self.auth().user_of_token(token, self.now()).map(|user| self.auth().asker(user))
     }
 
-    /// Only for those whose call names somebody, whoever it is.
+    /// Requires any authenticated user, if authentication is enabled.
     ///
     /// # Errors
     /// `UserEmpty`, `InvalidAuthToken`.
@@ -119,7 +120,7 @@ impl Node {
         Ok(asker)
     }
 
-    /// Only for root.
+    /// Requires a user with the root role, if authentication is enabled.
     ///
     /// # Errors
     /// As `require_user`, `PermissionDenied`, `UserNotFound`.
@@ -128,9 +129,11 @@ impl Node {
         Ok(self.auth().check_root(&asker)?)
     }
 
-    /// What proves to another member that this one asks for root: the token of a caller who was found to be root. A
-    /// certificate can't be passed on; then it is a token for the user root, unless that has no password: nobody gets
-    /// one for such a user.
+    /// A token with which to forward a request to another member. The caller must already have passed
+    /// [`Node::require_root`].
+    ///
+    /// It is the caller's own token if it has one. A certificate cannot be forwarded, so this member then issues a
+    /// token for the user `root`. That yields `None` if `root` has no password.
     pub async fn token_to_pass_on(&self, caller: &Caller) -> Option<Vec<u8>> {
         if let Some(token) = caller.token() {
             return Some(token.to_vec());
@@ -149,12 +152,12 @@ impl Node {
         }
     }
 
-    /// Gives an answer from what is here to those who may have it: `check` before, `answer` behind, both under the same
-    /// users and permissions. Else a key written after its reader lost the right to it would get out.
+    /// Runs `check` and then `read`, and retries both if the auth revision changed meanwhile. Otherwise a caller could
+    /// see a value that was written after its permission was revoked.
     ///
     /// # Errors
-    /// Those of the check, of the answer, and `AuthOldRevision` for a token from the future of this member, or while
-    /// users change again and again.
+    /// Those of `check` and `read`. `AuthOldRevision` if the token has an auth revision that this member has not
+    /// applied yet, or if the revision changed during every attempt.
     pub async fn answer_to<A, F: Future<Output = Result<A, Status>>>(
         &self,
         caller: &Caller,
@@ -162,7 +165,8 @@ impl Node {
         answer: impl Fn() -> F,
     ) -> Result<A, Status> {
         for _ in 0..ANSWER_TRIES {
-            // Not the token's own revision: an old token stays old, however often it is looked at.
+            // Compares with the store's revision, not the token's: an older JWT would never match, however often it is
+            // retried.
             let before = self.auth().revision();
             let asker = self.identify(caller).await?;
             check(self.auth(), &asker)?;
@@ -174,10 +178,10 @@ impl Node {
         Err(Error::AuthOldRevision.into())
     }
 
-    /// A password as it is proposed and kept. Hashing takes long: not on a network thread.
+    /// Hashes a password with bcrypt on the password pool, and returns the hash in the encoding of a request.
     ///
     /// # Errors
-    /// For passwords that are too long.
+    /// The password is longer than bcrypt's 72 bytes, or the pool rejects the task.
     pub async fn hash_password(&self, caller: &Caller, given: String) -> Result<String, Status> {
         let cost = self.proofs.cost;
         let mut salt = [0; 16];
@@ -187,7 +191,7 @@ impl Node {
         Ok(password::to_request(&kept))
     }
 
-    /// Letters for the token of an `Authenticate`; none where tokens are of another kind.
+    /// The random prefix for an `Authenticate` entry; empty unless simple tokens are in use.
     pub fn token_letters(&self) -> String {
         match &*self.proofs.tokens {
             Tokens::Simple => letters(),
@@ -195,10 +199,10 @@ impl Node {
         }
     }
 
-    /// The token for one who is authenticated.
+    /// The token to return to a user whose `Authenticate` entry was applied.
     ///
     /// # Errors
-    /// When this member gives none out.
+    /// Tokens are disabled, or this member cannot sign a JWT.
     pub fn token_for(&self, asker: &Asker, simple_token: String) -> Result<String, Status> {
         match &*self.proofs.tokens {
             Tokens::Simple => Ok(simple_token),

@@ -1,4 +1,5 @@
-//! What clients may ask of the database file: that all is in it, and that its free space is given back.
+//! Requests to the commit thread (commit, defragment), waiting for compactions, and stall detection for the database
+//! disk.
 
 use std::time::{Duration, Instant};
 
@@ -10,19 +11,19 @@ use tokio::sync::{Semaphore, oneshot};
 use super::Node;
 use crate::queues::CommitCommand;
 
-/// Requests that may wait for the committer at a time. What the member itself asks of it is never held up.
+/// The maximum number of requests in the commit thread's queue. [`Committer::send`] bypasses this limit.
 pub const MOST_ASKING: usize = 64;
 
-/// Bytes of applied values that may wait for the database file.
+/// The maximum of applied bytes that may be uncommitted before the applier waits.
 const MAX_PENDING_BYTES: u64 = 64 << 20;
 /// A write to the database file counts as stalled after this long, plus the time for its bytes on a slow disk.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 const SLOW_DISK_BYTES_PER_SECOND: f64 = 8e6;
 
-/// The way to the thread that commits.
+/// The handle of the commit thread.
 pub(crate) struct Committer {
     sender: Sender<CommitCommand>,
-    /// For those who may ask it something: [`MOST_ASKING`] of them, the others wait.
+    /// Limits queued requests to [`MAX_WAITING_REQUESTS`]. Further callers wait here.
     places: Semaphore,
     /// The start of the write in progress, and the time that it may take.
     writing: Mutex<Option<(Instant, Duration)>>,
@@ -52,7 +53,7 @@ impl Committer {
         Some(started.elapsed()).filter(|age| *age > timeout)
     }
 
-    /// Tells it something in the member's own name.
+    /// Queues one of the member's own commands, without waiting.
     ///
     /// # Errors
     /// `etcdserver: server stopped`
@@ -79,23 +80,23 @@ impl Node {
         *self.compactions.borrow() > 0
     }
 
-    /// Waits until everything handed over so far is in the database file.
+    /// Waits until everything that was applied so far is committed to the database file.
     pub async fn commit(&self) -> Result<(), Status> {
         self.ask_committer(CommitCommand::Commit).await
     }
 
-    /// Waits until what a compaction to this revision deletes is gone from the database file, however long that takes.
+    /// Waits, without a timeout, until the compaction to `revision` has finished and its deletes are committed.
     pub async fn compacted(&self, revision: i64) -> Result<(), Status> {
         let is_done = |_: &usize| self.store().finished_compaction() >= Some(revision);
-        // The sender lives in this very structure.
+        // Cannot fail: `self` owns the sender.
         let _ = self.compactions.subscribe().wait_for(is_done).await;
         self.commit().await
     }
 
-    /// Gives free space of the database file back, in small steps beside everything else. Space that is about to become
-    /// free counts: operators compact and defragment in one breath.
+    /// Reclaims the free space of the database file, online and in small steps. It first waits for running compactions,
+    /// because operators usually defragment right after they compact.
     pub async fn defragment(&self) -> Result<(), Status> {
-        // The sender lives in this very structure.
+        // Cannot fail: `self` owns the sender.
         let _ = self.compactions.subscribe().wait_for(|unfinished| *unfinished == 0).await;
         self.ask_committer(CommitCommand::Defragment).await
     }

@@ -1,4 +1,4 @@
-//! What the member knows about itself beyond the recorder: its settings, certificates and lagging watch streams.
+//! The parts of a diagnostics report that are not in the recorder: settings, certificates and lagging watch streams.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use recorder::{Client, Counts, Gauges, Stage, key_name};
 use super::Node;
 use crate::auth::Caller;
 
-/// The streams that have lagged longest are examined, since each takes the lock of the watch hub.
+/// Only this many streams are examined, those that have lagged longest, because each takes the watch hub's lock.
 const MAX_LAGGING_STREAMS: usize = 64;
 
 #[derive(Clone)]
@@ -28,7 +28,7 @@ pub(crate) struct Diagnostics {
     flags: Vec<Flag>,
     throttled_at_start: Duration,
     pub certificates: Mutex<Vec<Certificate>>,
-    /// By the address of the stream.
+    /// Keyed by the stream's address in memory.
     lagging: Mutex<HashMap<usize, LaggingStream>>,
 }
 
@@ -107,7 +107,7 @@ impl Node {
         }
     }
 
-    /// The caller as traffic samples name it.
+    /// The caller's user and address, for traffic samples.
     pub(crate) fn traffic_client(&self, caller: &Caller) -> Client {
         Client {
             user: self.recorder().traffic.needs_user().then(|| self.user_name(caller)),

@@ -1,7 +1,6 @@
-//! Whether there is a leader, since when, what its loss means to those who want to be served by a member that has one,
-//! and how leadership is handed over.
+//! Notifies handlers of leader changes and of a lasting loss of the leader, and transfers leadership.
 //!
-//! Told by the thread of the replicator; asked by handlers. Never decides who leads.
+//! The replicator reports the changes. Only Raft decides which member leads.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,15 +15,15 @@ use tokio::sync::{Notify, watch};
 use super::Node;
 use crate::queues::RaftCommand;
 
-/// Streams are cut only when there has been no leader for so many elections: to open them again costs more than to
-/// refuse a request.
+/// Streams that require a leader are cancelled only after this many election timeouts without one, because reopening a
+/// stream costs more than retrying a request.
 const PATIENCE_ELECTIONS: u32 = 3;
 
-/// What this member knows of its leader, beyond who it is.
+/// Notifications about leadership. The leader's ID is in `Progress`.
 pub struct Leadership {
-    /// Leads somebody, or has nobody for a long time?
+    /// True after [`MAX_NO_LEADER_CHECKS`] consecutive checks without a leader.
     lost: watch::Sender<bool>,
-    /// This member has begun to lead.
+    /// This member has become the leader.
     begun: Notify,
     changed: Notify,
 }
@@ -40,30 +39,31 @@ impl Default for Leadership {
 }
 
 impl Leadership {
-    /// Another leader is known, or none.
+    /// Reports that the leader has changed or was lost.
     pub fn changed(&self) {
         self.changed.notify_waiters();
     }
 
-    /// This member leads, and knows what is committed.
+    /// Reports that this member is the leader, and knows the commit index.
     pub fn begun(&self) {
         self.begun.notify_one();
     }
 
-    /// Ends when this member has begun to lead, once for each time.
+    /// Completes when this member has become the leader. Each notification wakes one waiter, and is kept if there is
+    /// none.
     pub async fn wait_begun(&self) {
         self.begun.notified().await;
     }
 
-    /// Ends when there has been no leader for a long time.
+    /// Completes when there has been no leader for several election timeouts.
     pub async fn lost(&self) {
         let mut lost = self.lost.subscribe();
-        // The sender lives in this very structure.
+        // Cannot fail: `self` owns the sender.
         let _ = lost.wait_for(|lost| *lost).await;
     }
 }
 
-/// Looks once an election whether there is a leader.
+/// Checks for a leader once per election timeout, on behalf of [`Leadership::wait_lost`].
 pub async fn watch_for_loss(node: Arc<Node>, election: Duration) {
     let mut without = 0;
     let mut looks = tokio::time::interval(election);
@@ -76,10 +76,10 @@ pub async fn watch_for_loss(node: Arc<Node>, election: Duration) {
 }
 
 impl Node {
-    /// Hands leadership over, and waits until this member knows the new leader.
+    /// Transfers leadership to `target`, and waits until this member sees it as the leader.
     ///
     /// # Errors
-    /// When the target can't lead, or does not do so in time.
+    /// This member is not the leader, `target` is not a voter, or the transfer times out.
     pub async fn move_leader(&self, target: MemberId) -> Result<(), Status> {
         if self.progress().leader() != self.member_id().0 {
             return Err(Error::NotLeader.into());
@@ -96,7 +96,7 @@ impl Node {
         ))
     }
 
-    /// Asks consensus to make this member the leader; whether it is in time.
+    /// Asks Raft to make `target` the leader. Returns whether that happened within `timeout`.
     async fn transfer(&self, target: MemberId, limit: Duration) -> bool {
         let (begun, old) = (Instant::now(), MemberId(self.progress().leader()));
         let fields = [
@@ -124,19 +124,19 @@ impl Node {
         true
     }
 
-    /// Before a member is removed: another one leads. Else all that its leader has not finished by then is lost, and
-    /// nothing is written until the others have elected a new one.
+    /// Moves leadership away from a member that is about to be removed. Otherwise its uncommitted proposals would be
+    /// lost, and writes would stop until the next election.
     pub async fn take_leadership_from(&self, leaving: MemberId) {
         if leaving == self.member_id() {
             self.hand_leadership_over().await;
         } else if self.progress().leader() == leaving.0 {
-            // It asks as any other member may. If that is too late, the election comes.
+            // Any member may request a transfer. If it times out, an election follows the removal.
             self.transfer(self.member_id(), self.limits.election).await;
         }
     }
 
-    /// Before this member stops: another one leads, if this one does and there is one in touch. Whoever has been so for
-    /// longest.
+    /// If this member is the leader, transfers leadership to the voter that has been connected longest, if there is
+    /// one. It precedes a shutdown or this member's removal.
     pub async fn hand_leadership_over(&self) {
         if self.progress().leader() != self.member_id().0 {
             return;
@@ -171,10 +171,10 @@ impl Node {
         }
     }
 
-    /// The leader, as soon as there is one that the membership knows.
+    /// Waits for a leader whose peer URLs are in the membership.
     ///
     /// # Errors
-    /// `etcdserver: no leader` when there is none until then.
+    /// `etcdserver: no leader` if there is none by `deadline`.
     pub async fn wait_leader(&self, deadline: Instant) -> Result<Member, Status> {
         loop {
             let leader = MemberId(self.progress().leader());
@@ -189,7 +189,7 @@ impl Node {
     }
 }
 
-/// The time until then; `None` when it is over.
+/// The time until `deadline`; `None` once it has passed.
 pub fn time_left(deadline: Instant) -> Option<Duration> {
     deadline.checked_duration_since(Instant::now()).filter(|left| !left.is_zero())
 }

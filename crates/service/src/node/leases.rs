@@ -30,7 +30,7 @@ impl Node {
         matches!(tokio::time::timeout(timeout, self.confirm_leases(leases)).await, Ok(Ok(())))
     }
 
-    /// Renews a lease for another member, once this one's leadership is confirmed.
+    /// Serves a renewal that another member has forwarded. The caller must have confirmed this member's leadership.
     ///
     /// # Errors
     /// `NotFound` or `NotPrimary`.
@@ -45,7 +45,8 @@ impl Node {
         }
     }
 
-    /// Renews a lease of a forwarded batch. Returns its TTL, 0 if it does not exist, and `None` if that takes waiting.
+    /// Renews a lease of a forwarded batch. Returns its TTL, 0 if it does not exist, and `None` if the renewal would
+    /// have to wait.
     pub fn renew_at_once(&self, id: LeaseId) -> Option<i64> {
         let outcome = call::renew_in_batch(&self.state, id, self.now())?;
         self.count_renewal(&outcome);
@@ -61,7 +62,8 @@ impl Node {
         Ok(renewed_ttl(&self.drive(call).await?))
     }
 
-    /// Looks a lease up for another member, once this one's leadership is confirmed.
+    /// Serves a time-to-live request that another member has forwarded. The caller must have confirmed this member's
+    /// leadership.
     ///
     /// # Errors
     /// `NotFound` or `NotPrimary`.
@@ -69,7 +71,7 @@ impl Node {
         call::time_to_live(&self.state, id, keys, self.now()).map(to_response)
     }
 
-    /// How long a lease has to live; `None` if it does not exist.
+    /// Gets a lease's remaining TTL from the leader; `None` if the lease does not exist.
     ///
     /// # Errors
     /// As [`Node::renew`].

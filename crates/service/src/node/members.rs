@@ -17,17 +17,17 @@ use crate::auth::Caller;
 use crate::peer_client::{Own, Promotion, Who};
 use crate::queues::RaftCommand;
 
-/// How long whoever is at the address of a new member may take to answer.
+/// The timeout of each request that probes a new peer URL.
 const ADDRESS_LIMIT: Duration = Duration::from_secs(1);
 
-/// Between two looks at a learner that is catching up.
+/// The time between attempts to promote a learner that is catching up.
 const PROMOTION_PAUSE: Duration = Duration::from_millis(200);
 
-/// How long a learner that is to be promoted may take to get in touch: it may just be starting.
+/// How long a promotion waits for a disconnected learner, which may be starting.
 const START_LIMIT: Duration = Duration::from_secs(2);
 
 impl Node {
-    /// Whether this member has been in touch since then at the latest. With oneself one always is.
+    /// Whether member `id` has been connected since before `since`. Always true for this member.
     pub fn is_connected_since(&self, id: MemberId, since: Instant) -> bool {
         id == self.member_id() || self.active_since(id).is_some_and(|active| active < since)
     }
@@ -64,7 +64,7 @@ impl Node {
     /// Adds a member, as voter or learner.
     ///
     /// # Errors
-    /// A guard's refusal, the membership's, or a time-out.
+    /// A peer URL is in use, a quorum guard or the learner limit rejects the change, it is invalid, or it times out.
     pub async fn add_member(&self, member: Member) -> Result<Vec<Member>, Status> {
         self.check_free(&member).await?;
         let checked = self.with_guards(|guards| guards.check_add(member.is_learner));
@@ -81,8 +81,8 @@ impl Node {
         }
     }
 
-    /// Refuses an address at which another member answers, of this cluster or another, under whatever name: whoever is
-    /// added there never comes, and counts.
+    /// Rejects a peer URL at which another member of any cluster, or a client port, already responds, even under
+    /// another host name. A member that is added there could never join, but would count toward the quorum.
     async fn check_free(&self, wanted: &Member) -> Result<(), Status> {
         let Some(transport) = self.transport() else {
             return Ok(());
@@ -93,13 +93,13 @@ impl Node {
             life: transport.life(),
         };
         let members = self.cluster().members();
-        // Those that members have under the same text are refused by the membership itself.
+        // The membership itself rejects a URL that a member has with the same text.
         let is_new = |url: &&String| members.iter().all(|member| !member.peer_urls.contains(url));
         for url in wanted.peer_urls.iter().filter(is_new) {
             let who = match self.peers.who(url, own, ADDRESS_LIMIT).await {
                 Ok(Who::Itself) => self.cluster().member(self.member_id()).map_or(Who::Itself, Who::Member),
                 Ok(who) => who,
-                // As a rule, who is added has not started yet.
+                // This is the usual case: the new member has not started yet.
                 Err(_) => continue,
             };
             let is_taken = match &who {
@@ -107,7 +107,7 @@ impl Node {
                     there.id() != wanted.id() && members.iter().any(|member| member.id() == there.id())
                 }
                 Who::Foreign(_) | Who::ClientPort => true,
-                // Members that were removed end soon, and others may take their places.
+                // A removed member exits soon, and a new one may reuse its address.
                 Who::Itself | Who::Twin | Who::Unlisted => false,
             };
             if is_taken {
@@ -123,8 +123,8 @@ impl Node {
         Ok(())
     }
 
-    /// A new voter counts at once, but votes only when it has started: says so where that leaves no quorum, or just
-    /// one.
+    /// A new voter counts toward the quorum immediately, but votes only once it has started. Warns if that leaves no
+    /// quorum, or no spare voter.
     fn warn_of_lost_quorum(&self, member: &Member) {
         let text = match self.with_guards(|guards| guards.spare_voters_after_add()) {
             Some(0) => "adding a voting member: until it has started, the loss of any other member stops all writes",
@@ -156,10 +156,10 @@ impl Node {
         self.change_members(MemberChange::Remove(id.0)).await
     }
 
-    /// Gives a member other peer URLs.
+    /// Changes a member's peer URLs.
     ///
     /// # Errors
-    /// The membership's refusal, or a time-out.
+    /// A peer URL is in use, the change is invalid, or it times out.
     pub async fn update_member(&self, mut member: Member) -> Result<Vec<Member>, Status> {
         self.check_free(&member).await?;
         // etcd before 3.5.37 and 3.6.18 takes this flag from the entry, and would count a learner as a voter.
@@ -181,8 +181,8 @@ impl Node {
         status
     }
 
-    /// Has the change put in order and applied; the members after it. Raft has taken note of it by then, so that the
-    /// next change may follow.
+    /// Proposes the change, and returns the members once it is applied. Raft has the new configuration by then, so the
+    /// next change may follow immediately.
     async fn change_members(&self, change: MemberChange) -> Result<Vec<Member>, Status> {
         self.propose_change(change, None).await
     }
@@ -209,8 +209,8 @@ impl Node {
         }
     }
 
-    /// Makes a voter of a learner, for a caller who may do so. One that is still catching up is waited for until then:
-    /// whoever wants a voter would only ask again.
+    /// Promotes a learner to a voter. The caller must already have passed [`Node::require_root`]. While the learner is
+    /// catching up, this retries until `deadline`, which saves the client its own retry loop.
     ///
     /// # Errors
     /// As for `add_member`, and when the learner is not ready in time.
@@ -237,7 +237,7 @@ impl Node {
         }
     }
 
-    /// Only the leader knows whether a learner is ready. It is asked with a token, since it lets nobody but root.
+    /// Only the leader knows whether a learner is ready. It requires root, so the request carries a token.
     async fn promote_at_leader(&self, id: MemberId, caller: &Caller) -> Result<Vec<Member>, Status> {
         let token = self.token_to_pass_on(caller).await;
         let deadline = Instant::now() + self.limits.request_timeout;
@@ -277,10 +277,10 @@ impl Node {
         }
     }
 
-    /// What consensus knows of all members at this moment.
+    /// Raft's current view of every member's progress.
     ///
     /// # Errors
-    /// When the member stops.
+    /// The member has stopped.
     pub async fn replication_status(&self) -> Result<ReplicationStatus, Status> {
         let (sender, receiver) = oneshot::channel();
         self.raft.execute(RaftCommand::Status(sender));
@@ -288,14 +288,14 @@ impl Node {
     }
 }
 
-/// The leader saw no proof that a client is root, and never will.
+/// The error when the leader rejects a promotion that had no token. A retry through this member cannot succeed.
 fn unproven(leader: &Member) -> Status {
     let urls = leader.client_urls.join(",");
     let text = format!("etcdserver: a client certificate cannot be forwarded; send the request to the leader ({urls})");
     Status::new(Code::PermissionDenied, text)
 }
 
-/// What clients are told of a member.
+/// Converts members for a response to a client.
 pub fn to_pb(members: Vec<Member>) -> Vec<api::pb::etcdserverpb::Member> {
     members.iter().map(Member::to_pb).collect()
 }

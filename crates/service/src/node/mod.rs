@@ -54,7 +54,7 @@ use propose::Proposals;
 pub(crate) use quotas::excess_action;
 use read::Reads;
 
-/// What the flags say about requests.
+/// Request limits and timeouts, from the flags.
 #[derive(Clone, Debug)]
 pub struct Limits {
     /// Largest proposal after encoding, in bytes.
@@ -63,15 +63,15 @@ pub struct Limits {
     /// How long a proposal or a read index may take.
     pub request_timeout: Duration,
     pub watch_progress_interval: Duration,
-    /// Without a leader for so long, a member stands for election.
+    /// `--election-timeout`.
     pub election: Duration,
     /// `--strict-reconfig-check`.
     pub strict_reconfig: bool,
-    /// The gate `PriorityRequest`: an overloaded member still takes the end of leases.
+    /// The `PriorityRequest` feature gate: an overloaded member still accepts lease revocations.
     pub lease_revokes_first: bool,
-    /// From when on a unary request is slow.
+    /// `--warning-unary-request-duration`.
     pub warning_unary: Duration,
-    /// From when on the application of a request is slow; reads that are answered from here count as applied.
+    /// `--warning-apply-duration`. It also covers reads of the local store.
     pub warning_apply: Duration,
 }
 
@@ -101,7 +101,7 @@ impl Limits {
     }
 }
 
-/// What the handlers ask of the continuous backup.
+/// The handlers' interface to the continuous backup.
 pub(crate) trait BackupControl: Send + Sync {
     fn report(&self) -> BackupStatusResponse;
 
@@ -271,7 +271,7 @@ impl Node {
         self.removed.notified().await;
     }
 
-    /// Sends clients to other members from now on.
+    /// Begins the drain, which sends clients to other members.
     pub(crate) fn begin_leaving(&self) {
         self.leaving.send_replace(true);
     }
@@ -281,7 +281,7 @@ impl Node {
         self.leaving.subscribe()
     }
 
-    /// The header of an answer. Revision 0 stands for the store's current one.
+    /// A response header. Revision 0 stands for the store's current revision.
     pub fn header(&self, revision: i64) -> ResponseHeader {
         let revision = if revision == 0 { self.store().revision() } else { revision };
         ResponseHeader {
@@ -290,7 +290,7 @@ impl Node {
         }
     }
 
-    /// The header of answers that tell no revision (membership).
+    /// A response header with revision 0, as in the Cluster service's responses.
     pub fn header_without_revision(&self) -> ResponseHeader {
         ResponseHeader {
             cluster_id: self.cluster_id().0,
@@ -300,15 +300,15 @@ impl Node {
         }
     }
 
-    /// Completes the header that the applier made.
+    /// Adds the cluster ID, member ID and term to a header from the applier, which sets only the revision.
     pub fn complete(&self, header: &mut Option<ResponseHeader>) {
         let revision = header.as_ref().map_or(0, |header| header.revision);
         *header = Some(self.header(revision));
     }
 
-    /// Ends when this member leaves.
+    /// Completes when this member begins to drain its clients, for a shutdown or after its removal.
     pub async fn leaves(&self) {
-        // The sender lives in this very structure.
+        // Cannot fail: `self` owns the sender.
         let _ = self.leaving.subscribe().wait_for(|leaving| *leaving).await;
     }
 
@@ -316,12 +316,12 @@ impl Node {
         self.clock.now()
     }
 
-    /// Whether this member leads, as far as it knows.
+    /// Whether this member believes that it is the leader. A deposed leader may not know yet.
     pub fn leads(&self) -> bool {
         self.state.leads()
     }
 
-    /// Since when that member is in touch; `None` when it is not.
+    /// The time since which member `id` has been connected; `None` if it is not.
     pub fn active_since(&self, id: MemberId) -> Option<Instant> {
         self.transport()?.active_since(id)
     }
@@ -332,12 +332,11 @@ impl Node {
     }
 }
 
-/// Takes a waiter out of the table when its request is given up, be it that its time is over or that its client has
-/// gone.
+/// Unregisters a waiter whose request times out or is cancelled.
 struct Registered<'a, W> {
     waiters: &'a Waiters<W>,
     id: u64,
-    /// Count those.
+    /// Incremented if the waiter was still registered.
     given_up: &'a [&'a Counter],
 }
 
@@ -349,7 +348,7 @@ impl<W> Drop for Registered<'_, W> {
     }
 }
 
-/// What a store cannot answer is the client's fault, or the end of the database.
+/// Maps an MVCC error to its etcd client error. A storage failure has none, and becomes `Unknown`.
 pub fn store_error(error: mvcc::MvccError) -> Status {
     match error.api() {
         Some(error) => error.into(),
@@ -357,7 +356,7 @@ pub fn store_error(error: mvcc::MvccError) -> Status {
     }
 }
 
-/// Encodes a message for the transport.
+/// Encodes a protobuf message, usually for a proposal.
 pub fn encode(message: &impl Message) -> Bytes {
     Bytes::from(message.encode_to_vec())
 }

@@ -1,5 +1,7 @@
-//! A request on its way through the log, seen by whoever waits for its answer: it is wrapped, proposed, and answered
-//! once it is applied.
+//! The proposer's side of a write: authenticates the caller, submits the request to the replicator, and waits until
+//! this member has applied it.
+//!
+//! The request ID in the entry's header connects the applier's result to the waiting caller.
 
 use std::time::Instant;
 
@@ -18,13 +20,13 @@ use super::{AuditedCall, Node, Registered};
 use crate::auth::Caller;
 use crate::queues::{RaftCommand, Waiter};
 
-/// The proposals that wait for their answers.
+/// The callers that wait for their proposals to be applied, by request ID.
 #[derive(Default)]
 pub(crate) struct Proposals {
     waiters: Waiters<Waiter<Result<Response, Status>>>,
 }
 
-/// Notes how long a request took, also one that was given up.
+/// Records a request's latency when dropped, so that cancelled requests are counted too.
 struct Timed<'a> {
     metrics: &'a Metrics,
     body: Body,
@@ -38,7 +40,7 @@ impl Drop for Timed<'_> {
     }
 }
 
-/// Takes a write out of the admission queue when its caller gives up.
+/// Takes a write out of the admission queue when its caller cancels or times out. An admitted write may still commit.
 struct Pending<'a> {
     node: &'a Node,
     id: u64,
@@ -54,12 +56,13 @@ impl Drop for Pending<'_> {
 }
 
 impl Node {
-    /// Has a request of this member itself put in order and applied on every member.
+    /// Proposes a request on this member's own behalf, and waits until this member has applied it.
     pub async fn propose(&self, body: Body, raw: &[u8]) -> Result<Response, Status> {
         self.propose_for(&Caller::Itself, body, raw).await
     }
 
-    /// Has a client's request put in order and applied on every member. `raw` is the request as the client encoded it.
+    /// Proposes a client's request with the caller's identity, and waits until this member has applied it. `raw` is the
+    /// encoded request. After a timeout, the request may still commit.
     pub async fn propose_for(&self, caller: &Caller, body: Body, raw: &[u8]) -> Result<Response, Status> {
         self.propose_shared(caller, body, Bytes::copy_from_slice(raw)).await
     }
@@ -112,6 +115,8 @@ impl Node {
         self.await_applied(id, RaftCommand::Propose(proposal)).await
     }
 
+    /// Registers a waiter before it submits `command`, so that the result cannot be missed. While it waits, it checks
+    /// periodically whether the write has timed out.
     async fn await_applied(&self, id: u64, command: RaftCommand) -> Result<Response, Status> {
         let mut now = self.now();
         let write = self.limits.write_gate().wait(now, &self.state);
@@ -138,7 +143,8 @@ impl Node {
         self.proposals.waiters.len()
     }
 
-    /// Refuses a request that does not fit the quota, once the alarm is raised: whoever is refused finds it.
+    /// Rejects a request that would exceed the database quota. It first waits for the NOSPACE alarm to be raised, so
+    /// that a rejected client finds the alarm set.
     ///
     /// # Errors
     /// `etcdserver: mvcc: database space exceeded`.
@@ -157,20 +163,20 @@ impl Node {
                 given_up: &[],
             };
             self.apply.send(ApplyCommand::Full(id));
-            // There is no space either way.
+            // The request is rejected even if raising the alarm fails or times out.
             let _ = tokio::time::timeout(self.limits.request_timeout, receiver).await;
         }
         Err(Error::NoSpace.into())
     }
 
-    /// Nothing more will be applied here: what became of all that still waits, nobody can tell.
+    /// Fails all waiting callers once this member applies no more entries. Their proposals may or may not commit.
     pub(crate) fn give_up_proposals(&self) {
         for (_, waiter) in self.proposals.waiters.take_all() {
             waiter.wake(Err(Error::Stopped.into()));
         }
     }
 
-    /// Refuses a request whose waiter still waits.
+    /// Fails a proposal, if its caller still waits.
     pub(crate) fn refuse(&self, id: u64, status: Status) {
         if let Some(waiter) = self.proposals.waiters.take(id) {
             waiter.wake(Err(status));

@@ -1,4 +1,4 @@
-//! Writes on keys: drives `member::prefix_quota` before they are proposed.
+//! Checks writes against the prefix quotas (`member::prefix_quota`), and then proposes them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,19 +21,20 @@ use crate::auth::Caller;
 
 /// A waiting write that is not woken checks again after this time.
 const RECHECK: Duration = Duration::from_millis(100);
-/// Between two log lines about one prefix.
+/// The minimum time between two warnings about one prefix.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// When each prefix was last warned about.
 #[derive(Default)]
 pub(super) struct Warnings(Mutex<HashMap<Vec<u8>, Duration>>);
 
-/// What happens to a write beyond a quota, in metrics and in the log.
+/// The `action` label and log field for a write that exceeds a quota.
 pub(crate) fn excess_action(only_warns: bool) -> &'static str {
     if only_warns { "accepted" } else { "rejected" }
 }
 
-/// Keeps a reservation beyond a call that ends without the write's result.
+/// Keeps a reservation for an election timeout if the call ends without a definite result, because the write may still
+/// commit.
 struct Held<'n> {
     node: &'n Node,
     reservation: Option<Reservation>,

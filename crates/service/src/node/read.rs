@@ -1,4 +1,5 @@
-//! When a read may be answered: once all that was acknowledged before it is applied here.
+//! The wait before a linearizable read: until this member has applied every write that was acknowledged before the read
+//! began.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -19,24 +20,26 @@ pub(crate) struct Reads {
 }
 
 impl Node {
-    /// These reads may be answered.
+    /// Wakes reads whose read index has been applied.
     pub(crate) fn release_reads(&self, reads: Vec<ReadContext>, wakeups: &mut Wakeups) {
         let waiters = reads.into_iter().filter_map(|ReadContext(id)| self.reads.waiters.take(id));
         waiters.for_each(|waiter| wakeups.read(waiter));
         wakeups.flush();
     }
 
-    /// These reads fail as the member stops, and their clients retry on another one.
+    /// Fails reads as the member stops. Dropping a waiter marks its read as unprocessed, so the client retries on
+    /// another member.
     pub(crate) fn refuse_reads(&self, reads: Vec<ReadContext>) {
         reads.into_iter().for_each(|ReadContext(id)| drop(self.reads.waiters.take(id)));
     }
 
-    /// Whether a linearizable read may be answered at once from what is here.
+    /// Whether a linearizable read can skip the read index, because this member is the only one and its state is
+    /// current.
     pub fn reads_are_local(&self) -> bool {
         self.progress().reads_are_local()
     }
 
-    /// Waits until everything that was acknowledged anywhere before this call is applied here.
+    /// Waits until this member has applied every write that any member acknowledged before this call.
     pub async fn read_index(&self) -> Result<(), Status> {
         self.await_read(RaftCommand::Read).await
     }
@@ -72,7 +75,7 @@ impl Node {
         answer
     }
 
-    /// Waits for a word from one of the threads, as long as a request may take.
+    /// Waits up to the request timeout. A dropped sender means that the member is stopping.
     async fn in_time(&self, word: oneshot::Receiver<()>) -> Result<(), Status> {
         match tokio::time::timeout(self.limits.request_timeout, word).await {
             Ok(Ok(())) => Ok(()),
@@ -81,8 +84,8 @@ impl Node {
         }
     }
 
-    /// Waits until the log's thread is through with what it has in hand. Reads need no log; a member whose disk hangs
-    /// is unfit nevertheless.
+    /// Waits until the WAL thread reaches a marker in its queue. Health checks use it, because reads still succeed
+    /// while the WAL's disk hangs.
     ///
     /// # Errors
     /// `etcdserver: request timed out`

@@ -1,4 +1,4 @@
-//! What members ask each other outside of consensus, one function each (`docs/peer-protocol.md#other-endpoints`).
+//! Requests to other members outside Raft, one function per endpoint (`docs/peer-protocol.md#other-endpoints`).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,21 +22,21 @@ use super::renewals::Renewals;
 
 pub(super) const PROTOBUF: &str = "application/protobuf";
 
-/// The membership as a running member tells it.
+/// The response of `/members`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RemoteCluster {
     pub id: ClusterId,
-    /// By id.
+    /// Sorted by ID.
     pub members: Vec<Member>,
 }
 
-/// The versions that a member tells.
+/// The response of `/version`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct RemoteVersions {
-    /// What its binary is.
+    /// The version of the member's binary.
     #[serde(rename = "etcdserver", default)]
     pub server: String,
-    /// `not_decided` while the cluster has none.
+    /// The cluster version; `not_decided` while there is none.
     #[serde(rename = "etcdcluster", default)]
     pub cluster: String,
 }
@@ -51,7 +51,7 @@ impl RemoteVersions {
     }
 }
 
-/// The hash of another member's data.
+/// The response of `/members/hashkv`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoteHash {
     #[serde(default)]
@@ -64,7 +64,7 @@ pub struct RemoteHash {
     pub hash_revision: i64,
 }
 
-/// Its header.
+/// The header of a [`RemoteHash`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoteHeader {
     /// The member's current revision.
@@ -76,29 +76,29 @@ fn is_zero<N: Default + PartialEq>(number: &N) -> bool {
     *number == N::default()
 }
 
-/// What came of a request that the leader had to answer.
+/// The result of a lease request that was forwarded to the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Forwarded<T> {
     Done(T),
-    /// The final answer: there is no such lease or member.
+    /// The lease does not exist. A retry would not help.
     NotFound,
-    /// This member could not answer; another or a later one may.
+    /// The request failed. It may succeed later, or on another leader.
     Failed(String),
 }
 
-/// What came of a promotion.
+/// The result of a learner promotion on the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Promotion {
     Done(Vec<Member>),
     NotFound,
     NotReady,
     NotLearner,
-    /// Took too long over there.
+    /// The leader reported a timeout.
     TimedOut,
     Failed(String),
 }
 
-/// Other members, as far as plain requests go.
+/// The HTTP client for other members' peer endpoints.
 #[derive(Clone)]
 pub struct Peers {
     client: Arc<Client>,
@@ -138,10 +138,10 @@ impl Peers {
         self.client.head(&url, call, limit).await
     }
 
-    /// The members, from one of them.
+    /// Fetches the cluster ID and the membership from one member.
     ///
     /// # Errors
-    /// `CallError`, also for answers that are no list of members.
+    /// The request fails, or its response is not a member list.
     pub async fn members(&self, url: &str, limit: Duration) -> Result<RemoteCluster, CallError> {
         let answer = self.ask(url, &Call::get("/members"), limit).await?;
         expect_ok(url, &answer)?;
@@ -157,13 +157,13 @@ impl Peers {
         })
     }
 
-    /// The versions of a member.
+    /// Fetches a member's server and cluster versions.
     ///
     /// # Errors
-    /// As those of `members`.
+    /// The request fails, or its response is invalid.
     pub async fn version(&self, url: &str, limit: Duration) -> Result<RemoteVersions, CallError> {
         let answer = self.ask(url, &Call::get("/version"), limit).await?;
-        // Members older than 2.1 have no such page.
+        // etcd before 2.1 lacks this endpoint.
         if answer.status == StatusCode::NOT_FOUND {
             return Ok(RemoteVersions {
                 server: "2.0.0".to_owned(),
@@ -174,10 +174,11 @@ impl Peers {
         serde_json::from_slice(&answer.body).map_err(|error| CallError::Answer(format!("{url}: {error}")))
     }
 
-    /// Whether a downgrade is going on. Members older than 3.5 know of none.
+    /// Whether a downgrade is in progress. The member responds only after a linearizable read. etcd before 3.5 lacks
+    /// the endpoint, which counts as false.
     ///
     /// # Errors
-    /// As those of `members`.
+    /// The request fails, or its response is invalid.
     pub async fn downgrade_enabled(&self, url: &str, limit: Duration) -> Result<bool, CallError> {
         let answer = self.ask(url, &Call::get("/downgrade/enabled"), limit).await?;
         if answer.status == StatusCode::NOT_FOUND {
@@ -197,7 +198,7 @@ impl Peers {
         answer.text().parse().ok().filter(|_| answer.status == StatusCode::OK)
     }
 
-    /// Has the leader renew a lease; its time to live in seconds.
+    /// Forwards a renewal to the leader, in a batch if possible. Returns the TTL in seconds.
     pub async fn renew(&self, url: &str, id: LeaseId, limit: Duration) -> Forwarded<i64> {
         let begun = Instant::now();
         if let Some(result) = self.renew_together(url, id, limit).await {
@@ -214,7 +215,7 @@ impl Peers {
         }
     }
 
-    /// Asks the leader how long a lease has to live.
+    /// Forwards a time-to-live request to the leader.
     pub async fn time_to_live(
         &self,
         url: &str,
@@ -257,7 +258,7 @@ impl Peers {
         }
     }
 
-    /// Has the leader make a voter of a learner.
+    /// Forwards a learner's promotion to the leader.
     pub async fn promote(&self, url: &str, id: MemberId, token: Option<&[u8]>, limit: Duration) -> Promotion {
         let mut call = Call::get(format!("/members/promote/{}", id.0));
         call.method = Method::POST;
@@ -284,10 +285,11 @@ impl Peers {
         }
     }
 
-    /// The hash of a member's data up to a revision; 0 for its current one.
+    /// Fetches a member's KV hash up to `revision`, or up to its current revision for 0.
     ///
     /// # Errors
-    /// As those of `members`; texts of revisions that it does not have any more, or not yet, are in there.
+    /// The request fails, or its response is invalid. For a compacted or future revision, the error contains the
+    /// member's message.
     pub async fn hash_kv(
         &self,
         url: &str,
@@ -311,7 +313,7 @@ impl Peers {
     }
 }
 
-/// The header that says which cluster is meant.
+/// Headers that name the cluster for which a request is intended.
 pub(super) fn cluster_header(cluster: ClusterId) -> HeaderMap {
     let mut headers = HeaderMap::new();
     if let Ok(id) = HeaderValue::from_str(&cluster.to_string()) {

@@ -7,5 +7,5 @@ pub(crate) mod who;
 pub use calls::{Forwarded, Peers, Promotion, RemoteCluster, RemoteHash, RemoteHeader, RemoteVersions};
 pub use who::{Own, Who};
 
-/// The header that names the cluster.
+/// The header that carries the cluster ID, in hexadecimal.
 pub const CLUSTER_ID: http::HeaderName = http::HeaderName::from_static("x-etcd-cluster-id");

@@ -1,6 +1,8 @@
-//! Keep-alives on their way to the leader. One call is under way at a time, and who comes meanwhile shares the next.
+//! Batches the lease renewals that a follower forwards to the leader. One call is in flight at a time, and renewals
+//! that arrive meanwhile share the next.
 //!
-//! The page for that is ours alone (`docs/peer-protocol.md#other-endpoints`). Whom it does not serve asks alone, as in etcd.
+//! The batch endpoint is a Quorate extension (`docs/peer-protocol.md#other-endpoints`). A renewal that it does not
+//! serve is sent singly, as in etcd.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -16,12 +18,12 @@ use super::{Forwarded, Peers};
 
 pub(crate) const PATH: &str = "/leases/batch";
 pub(crate) const CONTENT_TYPE: &str = "application/octet-stream";
-/// In the place of a time to live: the answer is none, or would keep the others waiting.
+/// Returned in place of a TTL for a renewal that the leader cannot complete without delaying the batch.
 pub(crate) const ASK_ALONE: i64 = -1;
 
-/// Keep-alives in one call.
+/// The maximum number of renewals in one call.
 const MOST_RENEWALS: usize = 4096;
-/// All renewals wait for a call that hangs, so it times out after one part in so many of a request's time.
+/// A call that hangs blocks all renewals, so it times out after a quarter of the request's timeout.
 const CALL_SHARE: u32 = 4;
 /// The first caller may have little time left, and the others must not inherit that.
 const MIN_CALL_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -31,17 +33,17 @@ const ALONE_FOR: Duration = Duration::from_secs(10);
 type Renewal = (LeaseId, oneshot::Sender<Forwarded<i64>>);
 
 enum Line {
-    /// A call is under way, and these wait for the next.
+    /// A call is in flight, and these renewals wait for the next.
     Busy(Vec<Renewal>),
     Unsupported(Instant),
 }
 
-/// By the leader's URL.
+/// The batching state, by the leader's peer URL.
 #[derive(Default)]
 pub(super) struct Renewals(Mutex<HashMap<String, Line>>);
 
 impl Renewals {
-    /// Those of the next call. If there are none, the line is free.
+    /// Takes the next batch. If there is none, it removes the URL's state, so that the next renewal starts a new task.
     fn next(&self, url: &str) -> Option<Vec<Renewal>> {
         let mut lines = self.0.lock();
         match lines.get_mut(url) {
@@ -57,7 +59,7 @@ impl Renewals {
 }
 
 impl Peers {
-    /// Has the leader renew a lease along with others; its time to live, or `None` if it has to be asked alone.
+    /// Renews a lease as part of a batch, and returns its TTL. `None` means that the caller must send it singly.
     pub(super) async fn renew_together(&self, url: &str, id: LeaseId, limit: Duration) -> Option<Forwarded<i64>> {
         let (sender, ttl) = oneshot::channel();
         {
@@ -67,7 +69,7 @@ impl Peers {
                 Some(Line::Unsupported(at)) if at.elapsed() < ALONE_FOR => return None,
                 _ => {
                     lines.insert(url.to_owned(), Line::Busy(vec![(id, sender)]));
-                    // A task of its own: the client of the first may go while the others wait.
+                    // A separate task, because the first caller may be cancelled while others wait.
                     tokio::spawn(
                         self.clone()
                             .carry_renewals(url.to_owned(), MIN_CALL_TIMEOUT.max(limit / CALL_SHARE)),
@@ -93,7 +95,7 @@ impl Peers {
                 },
             };
             for ((_, sender), result) in renewals.into_iter().zip(results) {
-                // Its client may have gone.
+                // The caller may have been cancelled.
                 let _ = sender.send(result);
             }
         }
@@ -111,7 +113,7 @@ impl Peers {
     }
 }
 
-/// Ids on the way there, times to live on the way back.
+/// Encodes the lease IDs of a request, or the TTLs of a response, as 8 big-endian bytes each.
 pub(crate) fn encode(numbers: impl Iterator<Item = i64>) -> Vec<u8> {
     numbers.flat_map(i64::to_be_bytes).collect()
 }

@@ -1,5 +1,7 @@
-//! Who answers at a peer URL. No page says it, Go's members neither; but each takes messages for itself alone, so it is
-//! sent one that means nothing, for one member after the other.
+//! Identifies the process that responds at a peer URL.
+//!
+//! No endpoint reports that, in etcd or here. But a member accepts only Raft messages that are addressed to it, so the
+//! probe posts a harmless message for each member ID in turn.
 
 use std::fmt;
 use std::time::Duration;
@@ -13,37 +15,37 @@ use prost::Message;
 
 use super::calls::{PROTOBUF, Peers, RemoteCluster, cluster_header};
 
-/// A page that is not there passes for that of an etcd of the second version.
+/// [`Peers::version`] reports a 404 as version 2.0.0, so only later versions prove that an etcd responds.
 const OLDEST: Version = Version::new(3, 0, 0);
 
-/// This process, as it has to be told from others that take themselves for the same member.
+/// Distinguishes this process from others that run as the same member.
 #[derive(Clone, Copy, Debug)]
 pub struct Own {
     pub cluster: ClusterId,
     pub id: MemberId,
-    /// As [`peer::Config::life`].
+    /// The process incarnation, as in [`peer::Config::life`].
     pub life: u64,
 }
 
-/// Who answers at an address.
+/// The process that responds at a peer URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Who {
-    /// This very process.
+    /// This process.
     Itself,
-    /// Another process that takes itself for this member.
+    /// Another process with this member's ID.
     Twin,
-    /// A member of the cluster, as it describes itself.
+    /// Another member of this cluster, as listed in its own membership.
     Member(Member),
-    /// Of this cluster, but none that it lists: a member that was removed.
+    /// A process of this cluster that is not in its own membership: a removed member.
     Unlisted,
-    /// Of another cluster.
+    /// A member of another cluster.
     Foreign(RemoteCluster),
-    /// An etcd that serves clients there: the port is the wrong one of the two.
+    /// The URL is an etcd's client port, not its peer port.
     ClientPort,
 }
 
 impl Who {
-    /// Whether this is a member that will tell its name in a moment, as all do when they have started.
+    /// Whether this is a member that has not published its name yet, which each does soon after it starts.
     pub fn is_nameless(&self) -> bool {
         matches!(self, Who::Member(member) if !member.is_started())
     }
@@ -68,10 +70,10 @@ impl fmt::Display for Who {
 }
 
 impl Peers {
-    /// Finds out who answers at a peer URL.
+    /// Identifies the process at a peer URL. Members that advertise this URL are tried first.
     ///
     /// # Errors
-    /// `CallError` when nobody does, or not as a member.
+    /// Nothing responds, or the response is not an etcd's.
     pub async fn who(&self, url: &str, own: Own, limit: Duration) -> Result<Who, CallError> {
         let there = match self.members(url, limit).await {
             Err(CallError::Answer(_)) if self.tells_version(url, limit).await => return Ok(Who::ClientPort),
@@ -103,16 +105,17 @@ impl Peers {
         Ok(Who::Unlisted)
     }
 
-    /// Whether an etcd answers there, on whichever port.
+    /// Whether an etcd responds at `url`. Both its client and its peer port serve `/version`.
     async fn tells_version(&self, url: &str, limit: Duration) -> bool {
         let versions = self.version(url, limit).await;
         versions.is_ok_and(|versions| versions.server().is_some_and(|server| server >= OLDEST))
     }
 
-    /// Whether this member answers there: its life, 0 for one of Go's; `None` when it is another one.
+    /// Checks whether member `id` responds at `url`. Returns its process incarnation, which is 0 for etcd, or `None` if
+    /// the message is rejected.
     ///
     /// # Errors
-    /// `CallError` when there is no answer in time.
+    /// The connection fails or times out.
     pub async fn life(
         &self,
         url: &str,
@@ -120,7 +123,7 @@ impl Peers {
         id: MemberId,
         limit: Duration,
     ) -> Result<Option<u64>, CallError> {
-        // What a member tells itself, every other member drops when it comes from outside.
+        // MsgHup is a local message, which Raft drops when it arrives from the network.
         let nothing = raftpb::Message {
             r#type: Some(MessageType::MsgHup as i32),
             to: Some(id.0),
@@ -135,7 +138,7 @@ impl Peers {
         for (name, version) in versions {
             call.headers.insert(name, HeaderValue::from_static(version));
         }
-        // Go does not end its answer to whoever it does not want to hear.
+        // Reads only the headers, because etcd does not finish the body of a rejection.
         let (status, headers) = self.ask_head(url, &call, limit).await?;
         let life = headers.get(peer::LIFE).and_then(|life| life.to_str().ok()?.parse().ok());
         Ok((status == StatusCode::NO_CONTENT).then_some(life.unwrap_or(0)))

@@ -1,5 +1,5 @@
-//! Before a member goes on with its data: whether somebody else does already, as after a copy of the data directory,
-//! and whether the members that `--force-new-cluster` gives up are really gone.
+//! Checks before a member resumes with its data: that no other process runs as this member, as after a copy of the data
+//! directory, and that the members that `--force-new-cluster` abandons have no leader.
 
 use std::time::Duration;
 
@@ -11,14 +11,14 @@ use tokio::task::JoinSet;
 use super::Peers;
 use crate::peer_client::Own;
 
-/// How long a process may take to say that it is this very member. As a rule it is this process, which does so at once.
+/// The timeout for probing this member's own peer URLs. Usually this process responds there, immediately.
 const TWIN_LIMIT: Duration = Duration::from_secs(1);
 
-/// Refuses to be a member twice: two processes with one vote would elect two leaders, and acknowledge what only one of
-/// them has.
+/// Fails if another process already runs as this member. Two processes with one vote could elect two leaders, and
+/// acknowledge writes that only one of them has.
 ///
 /// # Errors
-/// The text that says who is there.
+/// A message for the operator, with the other process's URL.
 pub async fn check_alone(peers: &Peers, cluster: &Cluster, life: u64) -> Result<(), String> {
     let own = Own {
         cluster: cluster.cluster_id(),
@@ -46,8 +46,8 @@ pub async fn check_alone(peers: &Peers, cluster: &Cluster, life: u64) -> Result<
     Ok(())
 }
 
-/// Says so when the data directory is that of a member with another name or address than the flags give: it may be
-/// another one's.
+/// Warns if the name or peer URLs in the data directory differ from the flags, because the directory may belong to
+/// another member.
 pub fn compare(own: &Member, name: &str, peer_urls: &[String]) {
     let moved = own.peer_urls.iter().all(|url| !peer_urls.contains(url));
     if own.is_started() && (own.name != name || moved) {
@@ -64,10 +64,11 @@ pub fn compare(own: &Member, name: &str, peer_urls: &[String]) {
     }
 }
 
-/// Refuses to give members up that have a leader. Those that answer and have none within `limit` are no reason.
+/// Fails if a member that `--force-new-cluster` would abandon still has a leader. Members that are reachable but find
+/// no leader within `timeout` do not prevent startup.
 ///
 /// # Errors
-/// The text that names one of them.
+/// A message for the operator, which names that member.
 pub async fn check_given_up(
     peers: &Peers,
     cluster: ClusterId,
@@ -82,7 +83,7 @@ pub async fn check_given_up(
         let (peers, member, url) = (peers.clone(), member.clone(), url.clone());
         asked.spawn(async move {
             let there = peers.members(&url, limit).await.ok()?;
-            // Answered only with a quorum.
+            // This endpoint does a linearizable read, so it succeeds only with a quorum.
             let leads_on = there.id == cluster && peers.downgrade_enabled(&url, limit).await.is_ok();
             leads_on.then_some((member, url, there))
         });

@@ -1,7 +1,7 @@
-//! What running members say before this one starts for the first time: whether it is one of them already, and for one
-//! who joins, who they are and whether their version suits.
+//! Queries the running members before this member's first start. For a new cluster, the result shows whether this
+//! member was already bootstrapped. For a join, it provides the membership, and the versions are checked.
 //!
-//! Asks one member after the other, as etcd does, and takes the first answer. Never decides about ids: bootstrap does.
+//! As in etcd, the members are tried in turn and the first response is used. `member::bootstrap` assigns the IDs.
 
 use std::time::{Duration, Instant};
 
@@ -14,9 +14,9 @@ use telemetry::log::{self, error_field, field};
 
 use crate::peer_client::{Peers, RemoteCluster, RemoteVersions};
 
-/// How long a member may take to answer one who begins a cluster.
+/// The timeout per peer URL with `--initial-cluster-state=new`.
 const NEW_LIMIT: Duration = Duration::from_secs(1);
-/// The same for one who joins.
+/// The timeout per peer URL with `--initial-cluster-state=existing`.
 const JOIN_LIMIT: Duration = Duration::from_secs(10);
 
 /// The oldest cluster version that this server works with.
@@ -31,10 +31,11 @@ pub enum JoinError {
     Incompatible,
 }
 
-/// Asks the other members of `--initial-cluster`. `None` when a cluster begins and none of them runs yet.
+/// Fetches the membership from the other members of `--initial-cluster`. `None` for a new cluster in which none of them
+/// responds yet.
 ///
 /// # Errors
-/// `JoinError` for one who joins.
+/// Only when joining an existing cluster: no member responds, or the cluster version is incompatible.
 pub async fn ask(
     config: &Config,
     initial: &InitialCluster,
@@ -84,7 +85,8 @@ async fn fetch(peers: &Peers, urls: &[String], limit: Duration, tell: bool) -> R
     Err("could not retrieve cluster information from the given URLs")
 }
 
-/// Bootstrap compares URLs as texts: where names resolve to what the flag says, they are written as the flag has them.
+/// Replaces peer URLs with those of `--initial-cluster` that resolve to the same addresses, because bootstrap compares
+/// URLs as text.
 fn named_as_configured(cluster: RemoteCluster, initial: &InitialCluster) -> ExistingCluster {
     let deadline = Instant::now() + config::RESOLVE_DEADLINE;
     let mut members = cluster.members;
@@ -99,19 +101,19 @@ fn named_as_configured(cluster: RemoteCluster, initial: &InitialCluster) -> Exis
     }
 }
 
-/// How long members may take to say whether a downgrade goes on: they ask the quorum, and may have none.
+/// The timeout of the downgrade query. It is short, because the query needs a quorum that may not exist.
 const DOWNGRADE_LIMIT: Duration = Duration::from_secs(1);
 
-/// At least one member's cluster version has to be known, and all known ones to suit.
+/// At least one member must report a cluster version, and all reported versions must be compatible.
 async fn check_versions(peers: &Peers, others: &[&Member], limit: Duration) -> Result<(), JoinError> {
     let own = Version::server_minor();
     let mut allowed = OLDEST..=own;
-    // Where a majority needs the very member that joins, as when one becomes two, they can't say it.
+    // Skips the downgrade query if the quorum needs the joining member, as when a cluster grows from one to two.
     let started = others.iter().filter(|member| member.is_started()).count();
     let can_answer = started > others.len().div_ceil(2);
     let quick = limit.min(DOWNGRADE_LIMIT);
     for member in others.iter().filter(|_| can_answer) {
-        // While a downgrade goes on, only a member of the version to come may join.
+        // During a downgrade, only a member of the target version may join.
         if let Some(is_enabled) =
             first_answer(member, |url| async move { peers.downgrade_enabled(&url, quick).await }).await
         {
@@ -159,7 +161,7 @@ fn id_field(id: MemberId) -> log::Field<'static> {
     field("remote-member-id", id.to_string())
 }
 
-/// The first answer that one of the member's URLs gives.
+/// Tries the member's peer URLs in turn, and returns the first successful response.
 async fn first_answer<T, F>(member: &Member, ask: impl Fn(String) -> F) -> Option<T>
 where
     F: Future<Output = Result<T, CallError>>,

@@ -1,4 +1,4 @@
-//! The running member behind the peer port's pages.
+//! Implements the peer endpoints' view of the member on a running [`Node`].
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -54,7 +54,7 @@ impl PeerMember for NodeMember {
         }
         let caller = Caller::Gateway(metadata);
         Box::pin(async move {
-            // The member that sends this has asked the same; but anybody may have sent it.
+            // The forwarding member has checked this too, but any client of the peer port can send this request.
             let promoted = match node.require_root(&caller).await {
                 Ok(()) => node.promote_member(id, &caller, Instant::now()).await,
                 Err(refused) => Err(refused),

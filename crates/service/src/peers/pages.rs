@@ -1,7 +1,7 @@
-//! The peer port's pages beside `/raft`: membership, versions, leases, promotions, hashes.
+//! The peer port's HTTP endpoints other than `/raft`: membership, versions, leases, promotions and hashes.
 //!
-//! Statuses, texts and headers are those of `docs/peer-protocol.md#other-endpoints`. Never decides anything: the member behind
-//! [`PeerMember`] does.
+//! `docs/peer-protocol.md#other-endpoints` specifies their statuses, texts and headers. This module only translates
+//! HTTP to calls of [`PeerMember`].
 
 use std::sync::Arc;
 
@@ -21,25 +21,25 @@ use serde::Deserialize;
 use crate::peer_client::{CLUSTER_ID, renewals};
 use crate::peer_client::{Promotion, RemoteHash};
 
-/// The longest request to `/leases`.
+/// The maximum body of a lease request.
 const MAX_LEASE_BYTES: usize = 64 << 10;
-/// The longest request to `/members/hashkv`: one number.
+/// The maximum body of a request to `/members/hashkv`, which holds one number.
 const MAX_HASH_BYTES: usize = 64 << 10;
 
-/// What the pages ask of the member.
+/// The operations that the peer endpoints need from the member.
 pub trait PeerMember: Send + Sync {
     fn cluster_id(&self) -> ClusterId;
-    /// By id.
+    /// Sorted by ID.
     fn members(&self) -> Vec<Member>;
     fn versions(&self) -> Versions;
-    /// Asked of the leader, or to be asked by this member. `token` says for whom: while authentication is on, only for
-    /// root.
+    /// Promotes a learner, and forwards the request if this member is not the leader. If authentication is enabled,
+    /// `token` must be that of a user with the root role.
     fn promote(&self, id: MemberId, token: Option<Bytes>) -> BoxFuture<Promotion>;
-    /// Whether a downgrade is going on, as of now.
+    /// Whether a downgrade is in progress, after a linearizable read.
     fn downgrade_enabled(&self) -> BoxFuture<Result<bool, String>>;
-    /// Waits about a second for what is committed now to be applied; whether it is.
+    /// Waits about a second for all committed entries to be applied. Returns whether they were.
     fn catch_up(&self) -> BoxFuture<bool>;
-    /// The same for a request that depends only on these leases.
+    /// As [`PeerMember::catch_up`], for a request that depends only on these leases.
     fn catch_up_on(&self, _leases: Vec<LeaseId>) -> BoxFuture<bool> {
         self.catch_up()
     }
@@ -48,14 +48,14 @@ pub trait PeerMember: Send + Sync {
         member::limits::MAX_LEARNERS
     }
     fn renew(&self, id: LeaseId) -> BoxFuture<Result<i64, LeaseError>>;
-    /// Renews a lease if that takes no waiting.
+    /// Renews a lease without waiting, and returns its TTL. `None` makes the sender retry it outside the batch.
     fn renew_at_once(&self, id: LeaseId) -> Option<i64>;
     fn time_to_live(&self, id: LeaseId, keys: bool) -> Result<pb::LeaseTimeToLiveResponse, LeaseError>;
-    /// The hash up to a revision, 0 for the current one; the text of why not.
+    /// The KV hash up to `revision`, or up to the current revision for 0. The error is the body of the response.
     fn hash_kv(&self, revision: i64) -> BoxFuture<Result<RemoteHash, String>>;
 }
 
-/// The pages of one member.
+/// The HTTP handler of a member's peer endpoints.
 pub struct PeerPages {
     member: Arc<dyn PeerMember>,
 }
@@ -65,7 +65,7 @@ impl PeerPages {
         PeerPages { member }
     }
 
-    /// Answers one request.
+    /// Routes a request by its path.
     pub async fn handle(&self, request: Request<Body>) -> Response<Body> {
         let (path, method) = (request.uri().path().to_owned(), request.method().clone());
         match path.as_str() {
@@ -219,7 +219,7 @@ impl PeerPages {
             Ok(wanted) => wanted,
             Err(refused) => return refused,
         };
-        // Go's handler dies of a request without content, and its caller of the cut connection.
+        // etcd's handler panics on an empty request, and its caller sees a closed connection.
         let Some(wanted) = wanted.lease_time_to_live_request else {
             return answer::error(StatusCode::BAD_REQUEST, "error unmarshalling request");
         };
@@ -255,7 +255,7 @@ impl PeerPages {
     }
 }
 
-/// The members as `/members` tells them.
+/// Encodes the body of `/members`.
 fn members_json(members: &[Member]) -> Bytes {
     let mut json = BytesMut::from(&b"["[..]);
     for (place, member) in members.iter().enumerate() {
@@ -281,7 +281,7 @@ fn only(method: &Method, wanted: Method, name: &'static str) -> Result<(), Box<R
     Err(Box::new(response))
 }
 
-/// The whole body, which must not be longer than `limit`.
+/// Collects a body of at most `limit` bytes.
 async fn read(mut body: Body, limit: usize) -> Result<Bytes, Response<Body>> {
     let mut all = BytesMut::new();
     while let Some(chunk) = body.chunk().await {

@@ -1,4 +1,5 @@
-//! Drives `member::removal`: probes the addresses at which this member is rejected, and logs what answers there.
+//! Drives `member::removal`: probes the addresses at which this member is rejected, and logs which process responds
+//! there.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +18,11 @@ use crate::peer_client::{Own, Who};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How this member was received at an address.
+/// Whether a peer accepted or rejected this member's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Noted {
     pub reception: peer::Reception,
-    /// It had had a leader by then.
+    /// This member had seen a leader before that connection.
     pub led: bool,
 }
 
@@ -36,7 +37,7 @@ pub struct RemovalMonitor {
 pub type Lookout = RemovalMonitor;
 
 impl RemovalMonitor {
-    /// Records how this member was received.
+    /// Records a peer's response to this member's connection, and wakes [`watch`] if that changes anything.
     pub fn note(&self, peer: MemberId, at: &PeerUrl, noted: Noted) {
         let reception = match noted.reception {
             peer::Reception::Welcome => Reception::Accepted,
@@ -105,7 +106,7 @@ async fn run_probe(node: &Arc<Node>, own: Own, probe: &Probe) -> Option<ProbeRes
     Some(if holds { ProbeResult::Yes } else { ProbeResult::No })
 }
 
-/// Logs what answers at an address, unless that is as expected.
+/// Logs which process responds at an address, unless it is the expected member and claims no removal.
 fn report(members: &[Member], (id, url): &Address, reception: Reception, who: &Who) {
     let name = members.iter().find(|member| member.id() == *id).map_or("", |member| &member.name);
     let fields = [
@@ -132,13 +133,14 @@ fn report(members: &[Member], (id, url): &Address, reception: Reception, who: &W
     log::warn(text, &[&fields[..], &[field("advice", advice)]].concat());
 }
 
-/// Whether the member there has the same data, up to this member's newest revision; `None` when it can't be asked now.
+/// Whether the member at `url` has the same KV hash up to this member's current revision; `None` if that cannot be
+/// determined now.
 async fn has_all(node: &Arc<Node>, url: &str) -> Option<bool> {
     let hashing = node.clone();
     let own = tokio::task::spawn_blocking(move || hashing.store().hash_kv(0)).await.ok()?.ok()?;
     match node.peers().hash_kv(url, node.cluster_id(), own.revision, PROBE_TIMEOUT).await {
         Ok(theirs) => Some((theirs.hash, theirs.compact_revision) == (own.hash, own.compact_revision)),
-        // It does not know this revision yet, or no more.
+        // For that member, the revision is in the future or compacted.
         Err(CallError::Answer(_)) => Some(false),
         Err(_) => None,
     }

@@ -1,4 +1,4 @@
-//! Both sides of the members' requests against each other, over real sockets.
+//! Tests the peer client against the peer endpoints, over real sockets.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -23,12 +23,12 @@ use crate::peer_client::renewals;
 
 const LIMIT: Duration = Duration::from_secs(100);
 
-/// A member that answers what it was told to.
+/// A member with canned responses.
 #[derive(Default)]
 struct Fake {
     behind: bool,
     leases: BTreeMap<i64, i64>,
-    /// Has etcd's pages and no others.
+    /// Lacks the batch renewal endpoint, like etcd.
     is_etcd: bool,
     calls: Arc<AtomicUsize>,
 }
@@ -114,7 +114,7 @@ impl PeerMember for Fake {
     }
 }
 
-/// Serves the pages on a free port; how many connections there were.
+/// Serves the endpoints on a free port. Returns the URL and a counter of accepted connections.
 async fn serve(member: Fake) -> (String, Arc<AtomicUsize>) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -263,7 +263,7 @@ async fn pages_answer_as_recorded() {
     );
 }
 
-/// Renews the leases 0 to `last` at once, twice; the first is not there. How many calls that took.
+/// Renews leases 0 to `last` concurrently, in two rounds, and returns the number of HTTP calls. Lease 0 does not exist.
 async fn calls_for_renewals(last: i64, is_etcd: bool) -> usize {
     let fake = Fake {
         leases: (1..=last).map(|id| (id, id + 10)).collect(),
@@ -296,7 +296,7 @@ async fn a_leader_of_etcd_is_asked_for_each_lease() {
     assert_eq!(calls_for_renewals(20, true).await, 1 + 2 * 21, "and for all together only once");
 }
 
-/// Each keep-alive for a leader of etcd's is a call, and a new connection costs more than ten of those.
+/// Each renewal to an etcd leader is one call, and a new connection costs more than ten calls.
 #[tokio::test]
 async fn calls_at_once_keep_their_connections() {
     let (url, connections) = serve(Fake::default()).await;
@@ -313,7 +313,7 @@ async fn nobody_there() {
     let free = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     let refused = peers().version(&format!("http://{free}"), LIMIT).await.unwrap_err();
     assert!(refused.to_string().ends_with("connection refused"), "{refused}");
-    // Somebody who takes the connection and says nothing.
+    // A peer that accepts the connection but never responds.
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", silent.local_addr().unwrap());
     let late = peers().members(&url, Duration::from_millis(50)).await;

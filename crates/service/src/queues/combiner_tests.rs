@@ -9,9 +9,9 @@ use std::time::Duration;
 use super::combiner::*;
 
 const GUESTS: usize = 4;
-/// Many ends: only the last command of all can be left lying, any other is found with the next one.
+/// Only the last command of a round can be stranded, since a later one would flush it. So there are many short rounds.
 const ROUNDS: u64 = 300;
-/// Commands of a guest in a round.
+/// Commands per caller and round.
 const PER_ROUND: u64 = 50;
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -20,7 +20,7 @@ enum Note {
     Tick,
 }
 
-/// Notes what it is given, and tells when it has been given all of a round.
+/// Checks the order of each caller's commands, and signals the end of each round.
 struct Model {
     driven: Arc<AtomicBool>,
     next: [u64; GUESTS],
@@ -64,14 +64,14 @@ fn model() -> (Model, mpsc::Receiver<u64>) {
     (model, all)
 }
 
-/// How a guest gives its command.
+/// How a caller submits its command.
 #[derive(Clone, Copy)]
 enum Way {
     Leave,
     Bring,
-    /// Laid down, and attended to after some more.
+    /// Enqueued, and flushed every third command and at the end of a round.
     LayDown,
-    /// Left while the guest holds the combiner, and driven by it every second time, but not the last.
+    /// Sent while the caller holds a claim. The caller drives every second command, but never the last of a round.
     Claim,
 }
 
@@ -96,7 +96,7 @@ fn give(combiner: &Combiner<Note>, guest: usize, number: u64, way: Way) {
     }
 }
 
-/// Runs the guests against a machine whose own thread is there; how often it ticked.
+/// Runs the callers against a state machine with its own thread. Returns the number of ticks.
 fn stress(tick: Option<Tick<Note>>, way: fn(usize, u64) -> Way) -> u64 {
     let combiner = Arc::new(Combiner::new());
     let (model, all) = model();
@@ -113,7 +113,7 @@ fn stress(tick: Option<Tick<Note>>, way: fn(usize, u64) -> Way) -> u64 {
         });
     }
     begin.wait();
-    // Its own thread comes last: what was left before has to wait for it.
+    // The state machine's thread starts last, so that earlier commands have to wait for it.
     let own = combiner.clone();
     std::thread::spawn(move || own.run(model, tick));
     let mut ticks = 0;
@@ -148,7 +148,7 @@ async fn what_the_tasks_of_a_thread_bring_is_one_batch() {
         }
     }
     let (sender, mut batches) = tokio::sync::mpsc::unbounded_channel();
-    // Without a thread of its own, which would find what is left lying.
+    // No thread runs the state machine, because it would pick up stranded commands.
     let combiner = Arc::new(Combiner::new());
     combiner.install(Batches(sender));
     for count in [20, 1] {
@@ -169,8 +169,7 @@ fn ticks_come_whatever_guests_do() {
     assert!(stress(Some(tick), |guest, _| WAYS[guest % WAYS.len()]) > 0);
 }
 
-/// A guest in the middle of a step does not hold up who comes: its command is left, and taken by the one who
-/// drives.
+/// While the driver is in a step, other callers only queue their commands, and the driver takes them afterwards.
 #[test]
 fn who_finds_it_driven_may_go() {
     struct Slow {
@@ -193,7 +192,7 @@ fn who_finds_it_driven_may_go() {
     std::thread::spawn(move || own.run(Slow { begun, go_on: gate }, None));
     combiner.send(1);
     assert_eq!(steps.recv_timeout(LIMIT), Ok(1));
-    // Would wait for the gate for ever if it drove in place or waited for the driver.
+    // These would block forever if they drove in place or waited for the driver.
     combiner.execute(2);
     combiner.send(3);
     for next in [2, 3] {

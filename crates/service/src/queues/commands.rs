@@ -1,4 +1,4 @@
-//! What the member's threads are asked to do.
+//! The commands of the replicator, the WAL thread and the commit thread.
 
 use api::pb::raftpb::Message;
 use api::pb::walpb;
@@ -8,34 +8,34 @@ use member::replicate::{Input, LogBatch, Proposal, ReadContext, ReplicationStatu
 use member::snapshot::DiskSnapshot;
 use tokio::sync::oneshot;
 
-/// To the thread that owns the replicator.
+/// A command for the replicator.
 pub enum RaftCommand {
     Propose(Proposal),
     Submit(Submission),
     Read(ReadContext),
     Input(Input),
-    /// Says what consensus knows of all members.
+    /// Requests Raft's view of every member's progress.
     Status(oneshot::Sender<ReplicationStatus>),
 }
 
-/// To the thread that owns the log.
+/// A command for the WAL thread.
 pub(crate) enum LogCommand {
     Append(LogBatch),
     RecordSnapshot(walpb::Snapshot),
     Prepared(Result<wal::Prepared, wal::WalError>),
-    /// To be told when its turn comes.
+    /// Signalled when the thread reaches it, which shows that the previous batch's sync has returned.
     Pass(oneshot::Sender<()>),
     Close(Sender<()>),
 }
 
-/// To the thread that owns the database file.
+/// A command for the commit thread, which owns the database file.
 pub enum CommitCommand {
-    /// A batch is full: do not wait for the interval.
+    /// Enough is pending to commit before the interval ends.
     Full,
     Commit(oneshot::Sender<()>),
     Defragment(oneshot::Sender<()>),
     Snapshot(DiskSnapshot),
-    /// A member is too far behind for the log: send it the database.
+    /// Sends the database to a member that needs entries that the Raft log no longer has.
     SendSnapshot(Box<Message>),
     Close(Sender<()>),
 }

@@ -1,4 +1,4 @@
-//! The queues between the handlers and the member's threads. They know neither.
+//! The queues between the handlers and the member's threads. This module depends on neither.
 
 mod combiner;
 #[cfg(test)]
@@ -22,7 +22,7 @@ pub use pool::{Client, Pool, Pools};
 pub use wakeups::deliver_wakeups;
 pub(crate) use wakeups::{Waiter, Wakeups};
 
-/// One queue for each of the member's threads. They exist before the threads, whose handles the node holds.
+/// One queue for each of the member's threads. They are created first, because both the node and the threads need them.
 pub struct Queues {
     pub(crate) raft: Arc<Combiner<RaftCommand>>,
     pub(crate) log: Arc<Combiner<LogCommand>>,

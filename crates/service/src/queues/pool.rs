@@ -1,8 +1,7 @@
-//! Threads for work that takes its time, so that no thread that serves connections does it: a fixed number, and a turn
-//! for every client.
+//! Fixed-size thread pools for slow work, which must not run on a connection thread.
 //!
-//! Whoever asks for much waits for itself: clients with work here take turns, however much each has brought. Work whose
-//! client has gone is not begun.
+//! Clients are served round-robin, so a client with many tasks delays mostly itself. A task whose caller was cancelled
+//! is skipped.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -14,25 +13,27 @@ use tokio::sync::oneshot;
 
 use super::spawn;
 
-/// Pieces of work that one client may have waiting in a pool; more are refused.
+/// The maximum number of tasks that one client may have queued in a pool. Further ones are rejected.
 pub const MOST_WAITING: usize = 4096;
 
-/// How nice (0 to 19) these threads are to those that serve connections and write: a burst of long reads must not be
-/// felt in every put. Not more: on a busy machine those who wait for them would wait for everybody.
+/// The nice value (0 to 19) of low-priority pools, so that a burst of large reads does not delay puts. A higher value
+/// would starve those reads on a busy host.
 const GIVES_WAY: i32 = 5;
 
-/// Who takes turns with whom.
+/// The unit of fair scheduling in a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Client {
-    /// An HTTP/2 connection, by its place in memory.
+    /// An HTTP/2 connection, identified by its address in memory.
     Connection(usize),
-    /// A connection of the gateway, by its other end; `None` where that has no address.
+    /// A JSON gateway connection, identified by its remote address if it has one.
     Gateway(Option<SocketAddr>),
+    /// This member's own work, including requests from its peers.
     Itself,
 }
 
 impl Client {
-    /// Whether answers go out as their client takes them, and not in another form made of the whole.
+    /// Whether a response can be encoded in chunks as the client reads. The JSON gateway needs the complete response to
+    /// convert it.
     pub fn reads_frames(self) -> bool {
         matches!(self, Client::Connection(_))
     }
@@ -43,15 +44,15 @@ type Work = Box<dyn FnOnce() + Send>;
 #[derive(Default)]
 struct Queue {
     waiting: HashMap<Client, VecDeque<Work>>,
-    /// Each client of `waiting` once; the first is next.
+    /// Each client of `waiting` appears once. The front one is served next.
     turns: VecDeque<Client>,
-    /// The second halves of work whose first is done: what lies between them should not pile up.
+    /// Tasks from [`Pool::finish`]. They run first, so that intermediate results do not accumulate.
     halves: VecDeque<Work>,
     closed: bool,
 }
 
 impl Queue {
-    /// Whether there was room.
+    /// Returns false if the client's queue is full.
     fn push(&mut self, client: Client, work: Work) -> bool {
         let own = self.waiting.entry(client).or_default();
         if own.len() >= MOST_WAITING {
@@ -103,15 +104,15 @@ impl Drop for CloseOnDrop {
 }
 
 impl Pool {
-    /// Starts `threads` threads, called `name-N`. If they give way, then to all that a busy machine runs: not where
-    /// somebody waits for a moment's work.
+    /// Starts `threads` threads, named `name-N`. Low-priority threads yield to every other process on a busy host, so
+    /// they do not suit short tasks that a caller waits for.
     pub fn start(name: &str, threads: usize, gives_way: bool) -> Pool {
         let shared = Arc::new(Shared::default());
         for number in 0..threads {
             let shared = shared.clone();
             spawn(&format!("{name}-{number}"), move || {
                 if gives_way {
-                    // Refused by no system that we know of; and if it is, the work is done all the same.
+                    // Best effort: the pool also works at normal priority.
                     let _ = rustix::process::setpriority_process(None, GIVES_WAY);
                 }
                 loop {
@@ -132,7 +133,7 @@ impl Pool {
         Pool { shared, _open }
     }
 
-    /// Does the rest of something that [`Pool::run`] has begun, as soon as a thread is free.
+    /// Runs the second stage of work that [`Pool::run`] began, ahead of all clients' queues.
     pub async fn finish(&self, work: impl FnOnce() + Send + 'static) -> Result<(), Status> {
         let (sender, done) = oneshot::channel();
         let work = move || {
@@ -144,10 +145,10 @@ impl Pool {
         done.await.map_err(|_| Error::Stopped.into())
     }
 
-    /// Has the work done when the client's turn comes.
+    /// Runs `work` in the client's turn. Dropping the future before then skips it.
     ///
     /// # Errors
-    /// `etcdserver: too many requests` when too much of this client's waits already.
+    /// `etcdserver: too many requests` if the client's queue is full.
     pub async fn run<T: Send + 'static>(
         &self,
         client: Client,
@@ -167,16 +168,16 @@ impl Pool {
     }
 }
 
-/// Threads for what the handlers must not do themselves: the connections of a network thread would wait for it.
+/// The pools for work that would block all connections of a connection thread.
 #[derive(Clone)]
 pub struct Pools {
-    /// Reads that visit or bring much, piece by piece.
+    /// Reads that visit many keys or return many bytes, one chunk per task.
     pub reads: Pool,
-    /// Reads that visit more keys than a page has.
+    /// Reads that visit more keys than Kubernetes' largest page.
     pub exports: Pool,
-    /// What goes through all data at once.
+    /// Scans of all data, such as hashes.
     pub scans: Pool,
-    /// Passwords, which take long to hash on purpose.
+    /// bcrypt, which is slow by design.
     pub passwords: Pool,
 }
 
@@ -187,7 +188,7 @@ impl Pools {
             reads: Pool::start("read", cores.max(2), true),
             exports: Pool::start("export", cores.div_ceil(2).max(2), true),
             scans: Pool::start("scan", 1, true),
-            // Half of the cores at most is all the care that others need.
+            // Normal priority: using at most half of the cores protects other work enough.
             passwords: Pool::start("password", cores.div_ceil(2), false),
         }
     }
@@ -206,7 +207,7 @@ mod tests {
         future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
     }
 
-    /// One client brings much, another a little later: they take turns. What nobody waits for any more is left out.
+    /// A client with few tasks alternates with one that queued many before it. A cancelled task is skipped.
     #[test]
     fn clients_take_turns() {
         let pool = Pool::start("test", 1, false);

@@ -34,7 +34,7 @@ pub(crate) struct Waiter<T> {
 }
 
 impl<T> Waiter<T> {
-    /// For a task of this thread.
+    /// Creates a waiter for a task of the calling thread.
     pub(crate) fn new() -> (Waiter<T>, oneshot::Receiver<T>) {
         let (sender, receiver) = oneshot::channel();
         let mailbox = MAILBOX.with(|mailbox| mailbox.get().cloned());
@@ -47,14 +47,14 @@ impl<T> Waiter<T> {
     }
 }
 
-/// Runs on each thread with many waiting tasks.
+/// Delivers the results in this thread's mailbox. Each connection thread runs it as a task.
 pub async fn deliver_wakeups() {
     let mailbox = MAILBOX.with(|mailbox| mailbox.get_or_init(Arc::default).clone());
     loop {
         mailbox.filled.notified().await;
         let results = std::mem::take(&mut *mailbox.results.lock());
         for result in results {
-            // The caller may have gone.
+            // The caller may have been cancelled.
             match result {
                 Wakeup::Answer(waiter, answer) => drop(waiter.send(answer)),
                 Wakeup::Read(waiter) => drop(waiter.send(())),
@@ -93,7 +93,7 @@ impl Wakeups {
         self.unnotified.extend(is_first.then_some(mailbox));
     }
 
-    /// Ends the batch.
+    /// Ends the batch, and wakes each receiving thread once.
     pub(crate) fn flush(&mut self) {
         self.unnotified.drain(..).for_each(|mailbox| mailbox.filled.notify_one());
     }

@@ -1,4 +1,4 @@
-//! What is told of requests as they are applied: counts, times, and lines about those that took too long or failed.
+//! Metrics of applied requests, and log lines for those that are slow or fail.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,12 +15,12 @@ use telemetry::metrics::{Histogram, Kept, Metrics};
 use crate::node::Node;
 use crate::report::facts;
 
-/// Watches the applier.
+/// Reports each applied request to the metrics, the log and the audit log.
 pub struct Told {
     metrics: Arc<Metrics>,
-    /// From when on a request is slow.
+    /// `--warning-apply-duration`.
     warning: Duration,
-    /// When the last request was done.
+    /// When the previous request finished, or the batch began.
     last: Instant,
     took: [[Kept<Histogram>; 2]; Body::ALL.len() + 1],
     audit: Option<Arc<Audit>>,
@@ -56,11 +56,11 @@ impl Observer for Told {
         let now = Instant::now();
         let took = now - std::mem::replace(&mut self.last, now);
         let family = &self.metrics.server_apply_duration_seconds;
-        // Entries without a request come last.
+        // The last slot is for entries without a request.
         let (place, name) = request
             .body
             .map_or((Body::ALL.len(), "unknown"), |body| (body.place(), body.metric()));
-        // To compact what is compacted changes nothing, and counts as done.
+        // Compacting an already compacted revision changes nothing, and counts as a success.
         let failure = request.result.as_ref().err().filter(|status| !status.is(Error::Compacted));
         let success = if failure.is_none() { "true" } else { "false" };
         self.took[place][usize::from(failure.is_none())]
@@ -92,18 +92,18 @@ impl Observer for Told {
     }
 }
 
-/// A request that took longer than it should.
+/// The fields of an `apply request took too long` line.
 pub struct TooLong<'a> {
     pub took: Duration,
     pub expected: Duration,
-    /// What kind of read it is; nothing for what came out of the log.
+    /// The kind of read; empty for a request from the Raft log.
     pub prefix: &'a str,
     pub request: String,
     pub response: String,
     pub error: Option<&'a Status>,
 }
 
-/// Counts it and tells of it: people are woken by both.
+/// Counts and logs a slow request. Operators alert on both the metric and the line.
 #[cold]
 pub fn took_too_long(metrics: &Metrics, slow: &TooLong<'_>) {
     metrics.server_slow_apply_total.inc();
@@ -118,7 +118,7 @@ pub fn took_too_long(metrics: &Metrics, slow: &TooLong<'_>) {
     log::warn("apply request took too long", &fields);
 }
 
-/// As etcd's members say it among themselves: clients get other words for some.
+/// The error text that etcd logs. For some errors it differs from the text that clients get.
 fn reason(status: &Status) -> &str {
     let inner = [
         (Error::LeaseNotFound, "lease not found"),
@@ -146,7 +146,7 @@ fn size(result: &Result<Response, Status>) -> String {
     format!("size:{size}")
 }
 
-/// Counts what a request did to the store, and tells of changed rights.
+/// Counts a request's operations on the store and on leases, and logs auth changes.
 fn count(metrics: &Metrics, request: &Applied<'_>) {
     let work = request.work;
     let counters = [

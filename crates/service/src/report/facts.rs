@@ -1,4 +1,4 @@
-//! Lines that stand in the log of every member: who belongs to the cluster, its version, its alarms, who may do what.
+//! The lines that every member logs when the membership, the cluster version, alarms or permissions change.
 
 use api::MemberId;
 use api::pb::etcdserverpb::{AlarmMember, AlarmType, InternalRaftRequest};
@@ -10,7 +10,7 @@ use telemetry::log::{self, Field, error_field, field};
 
 use crate::node::Node;
 
-/// Writes the line of something that was applied.
+/// Logs a change that the applier reports.
 pub fn tell(node: &Node, fact: &Fact) {
     match fact {
         Fact::Added(member) => about(
@@ -66,7 +66,7 @@ pub fn tell(node: &Node, fact: &Fact) {
     }
 }
 
-/// Who may do what has changed: the line of such an entry.
+/// Logs an applied Auth entry, if it changes users, roles or the auth switch.
 pub fn tell_rights(entry: &[u8]) {
     let Ok(request) = InternalRaftRequest::decode(entry) else { return };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -111,7 +111,7 @@ pub fn tell_rights(entry: &[u8]) {
         } => {
             let granted = it.perm.unwrap_or_default();
             let fields = [
-                // So etcd calls it, though it is the role's.
+                // etcd uses this field name, although the value is a role's name.
                 field("user-name", it.name),
                 field("permission-name", granted.perm_type().as_str_name()),
                 field("key", text(&granted.key)),
@@ -130,12 +130,12 @@ pub fn tell_rights(entry: &[u8]) {
             ];
             log::info("revoked a permission on range", &fields);
         }
-        // Read, not changed.
+        // The other Auth requests change no user or role.
         _ => {}
     }
 }
 
-/// Members that this one knows without having seen them join: from its database, or a leader's snapshot.
+/// Logs the members that were loaded from the database or from a leader's snapshot.
 pub fn tell_known(node: &Node, members: &[Member]) {
     for member in members {
         about(
@@ -150,7 +150,7 @@ pub fn tell_known(node: &Node, members: &[Member]) {
     }
 }
 
-/// This member's name and addresses are known to the cluster: it begins to serve.
+/// Logs that this member's name and client URLs are applied, after which it serves clients.
 pub fn tell_published(node: &Node) {
     let own = node.cluster().member(node.member_id()).unwrap_or_default();
     let attributes = format!("{{Name:{} ClientURLs:[{}]}}", own.name, own.client_urls.join(" "));
@@ -174,7 +174,7 @@ fn about(node: &Node, message: &str, fields: Vec<Field<'_>>) {
     log::info(message, &all);
 }
 
-/// As the cluster's version is told.
+/// Formats a cluster version as etcd logs it.
 pub fn minor(version: Version) -> String {
     format!("{}.{}", version.major, version.minor)
 }

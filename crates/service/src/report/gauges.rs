@@ -1,4 +1,4 @@
-//! Metrics that are looked up when somebody asks for them.
+//! Metrics that are read from the member's state at each scrape.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use telemetry::metrics::{Metrics, RUNTIME_VERSION};
 
 use crate::node::Node;
 
-/// Has the gauges of a node set whenever the metrics are shown.
+/// Sets the constant metrics, and registers a hook that refreshes the others before each scrape.
 pub fn register(metrics: &Metrics, node: &Arc<Node>, gates: &FeatureGates) {
     for gate in GATES {
         let enabled = match gate.name {
@@ -31,7 +31,7 @@ pub fn register(metrics: &Metrics, node: &Arc<Node>, gates: &FeatureGates) {
     metrics.server_version.with(&[api::SERVER_VERSION]).set(1);
     metrics.server_go_version.with(&[RUNTIME_VERSION]).set(1);
     metrics.server_quota_backend_bytes.set(node.quota().bytes() as i64);
-    // The node owns the metrics.
+    // The node owns the metrics, so a strong reference would form a cycle.
     let node = Arc::downgrade(node);
     metrics.before_scrape(move |metrics| node.upgrade().iter().for_each(|node| refresh(metrics, node)));
 }
@@ -83,12 +83,12 @@ fn refresh(metrics: &Metrics, node: &Node) {
     }
 }
 
-/// Brings a counter up to a count that is kept elsewhere.
+/// Advances a counter to a total that is kept elsewhere.
 fn raise(counter: &telemetry::metrics::Counter, count: u64) {
     counter.add(count.saturating_sub(counter.get()));
 }
 
-/// 1 for alarms that are raised, 0 for those that were.
+/// Sets 1 for active alarms, and 0 for disarmed ones.
 fn show_alarms(metrics: &Metrics, node: &Node) {
     let alarms = &metrics.debugging_server_alarms;
     alarms.each(|_, alarm| alarm.set(0));

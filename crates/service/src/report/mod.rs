@@ -1,4 +1,4 @@
-//! What a member tells of itself: lines in the log, gauges, and what its pages show.
+//! A member's reporting: log lines, metrics, and the data of the health and debug endpoints.
 
 pub mod applied;
 pub mod facts;

@@ -1,4 +1,4 @@
-//! What the health and debug pages are told about the member.
+//! Provides the member's state to the health, version and debug endpoints.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use gateway::{Alarm, BoxFuture, Pages, Versions};
 use crate::node::Node;
 use crate::node::storage_version;
 
-/// The pages' view of a node.
+/// Implements the gateway's `Pages` on a running [`Node`].
 pub struct MemberPages {
     node: Arc<Node>,
 }

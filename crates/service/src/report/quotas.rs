@@ -58,7 +58,7 @@ pub(super) fn refresh(metrics: &Metrics, table: &Table) {
     retain(exceeded, &series);
 }
 
-/// Removes the series with other labels than these.
+/// Removes the series whose labels are not in `kept`.
 fn retain<T>(family: &Family<T>, kept: &HashSet<Vec<&str>>) {
     let mut stale = Vec::new();
     family.each(|labels, _| {

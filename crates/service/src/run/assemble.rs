@@ -1,4 +1,4 @@
-//! The second chapter: the member's parts are put together. Nothing moves yet.
+//! Startup, step 2: builds the node, the state machines and the peer transport. No state machine runs yet.
 
 use std::sync::Arc;
 
@@ -25,21 +25,21 @@ use crate::peers::transport::{MemberHost, PeerTransport};
 use crate::report::{self, facts};
 use crate::threads::{Machines, Queues, Settings};
 
-/// A member that is ready to work.
+/// A member whose threads are ready to start.
 pub struct Assembled {
     pub prepared: Prepared,
     pub node: Arc<Node>,
     pub transport: PeerTransport,
     pub removal: Arc<RemovalMonitor>,
-    /// Tells this process from others that have the same data.
+    /// Distinguishes this process from others that run on a copy of its data.
     pub life: u64,
     pub machines: Machines,
     pub queues: Queues,
     pub settings: Settings,
 }
 
-/// Makes the node and all that its threads need. The transport talks with all members that are known before the log is
-/// gone through.
+/// Builds the node and everything that its threads need. The transport connects to the members that are known before
+/// the Raft log is replayed.
 pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
     let Opened {
         prepared,
@@ -83,7 +83,7 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
     })
 }
 
-/// What was opened, as the node that all share and the machines that have a thread each.
+/// Splits the result of bootstrap into the shared node and the state machines that the threads will own.
 fn take_apart(
     opened: bootstrap::Opened,
     config: &Config,
@@ -148,7 +148,7 @@ fn tell_start(id: MemberId, cluster: &Cluster) {
     );
 }
 
-/// What was found in the data directory, and done about it.
+/// Logs what bootstrap found in the data directory, and what it did about it.
 fn tell(notes: &[Note]) {
     for note in notes {
         match note {

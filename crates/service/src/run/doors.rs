@@ -1,4 +1,4 @@
-//! What clients come in by, and those who look after the member.
+//! The client and metrics listeners.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,12 +17,12 @@ use crate::grpc::Services;
 use crate::report::MemberPages;
 use gateway::workers::{Door, Workers};
 
-/// The doors, and the threads behind them.
+/// The connection threads, and the settings of the listeners that feed them.
 pub struct Doors {
     workers: Workers<Services>,
     places: Places,
     tls: Option<Arc<ServerTls>>,
-    /// As for clients with gRPC.
+    /// The settings of a gRPC client listener without TLS, from which the others are derived.
     usual: Door<Services>,
     without_grpc: Arc<http2::Config>,
     client_urls: Vec<Url>,
@@ -64,7 +64,7 @@ impl Doors {
         })
     }
 
-    /// Metrics and health, and nothing else.
+    /// Starts the `--listen-metrics-urls` listeners, which serve only metrics and health.
     pub fn serve_metrics(&self, listeners: Listeners) {
         let places = Places::evicting(host::FILES_FOR_METRICS);
         for (url, listener) in listeners {
@@ -80,7 +80,7 @@ impl Doors {
         }
     }
 
-    /// `http`: listeners without gRPC.
+    /// Starts the client listeners. Those in `http` (`--listen-client-http-urls`) do not serve gRPC.
     pub fn serve_clients(&self, grpc: Listeners, http: Listeners) {
         for (url, listener) in grpc {
             let (line, traffic) = if url.is_secure() {
@@ -102,7 +102,7 @@ impl Doors {
         }
     }
 
-    /// The door of an address: with TLS, without, or open to both where URLs of both kinds name it.
+    /// The settings for one address. It accepts both TLS and plaintext if `urls` lists it with both schemes.
     fn spoken(&self, urls: &[Url], at: &Url) -> Door<Services> {
         let same = || urls.iter().filter(|url| url.address() == at.address());
         Door {
@@ -114,7 +114,7 @@ impl Doors {
         }
     }
 
-    /// Waits until all who came in have gone, or the time is up.
+    /// Waits until all connections have closed, for at most `timeout`.
     pub async fn drained(&self, limit: Duration) {
         self.workers.drained(limit).await;
     }

@@ -1,5 +1,5 @@
-//! A member from start to stop, told by [`live`]: its data directory is opened, its parts are put together, the others
-//! hear of it, it serves once it knows all that is committed, and it leaves in order.
+//! A member's lifecycle, in [`run_member`]: bind the sockets, open the data directory, assemble the node, start the
+//! threads and the peer listeners, serve clients once caught up, and shut down gracefully.
 
 mod assemble;
 mod doors;
@@ -38,7 +38,7 @@ pub enum RunError {
     Join(#[from] join::JoinError),
     #[error("{0}")]
     Peers(String),
-    /// This member's data is not that of the others.
+    /// The initial corruption check found that this member's data differs from a peer's.
     #[error("{0}")]
     Corrupt(String),
     #[error("--memory-mlock: cannot lock memory: {0}; raise the limit (ulimit -l) or grant CAP_IPC_LOCK")]
@@ -51,14 +51,14 @@ pub enum RunError {
     System(#[from] io::Error),
 }
 
-/// How far a member has come.
+/// The stages of a member's lifecycle, as reported by [`run_until`].
 #[derive(Debug)]
 pub enum Stage {
     /// All its addresses are bound.
     Listening,
     /// It serves clients.
     Ready,
-    /// It has failed to start, was told to stop, or was removed from the cluster. Its data is on disk.
+    /// It has failed to start, was stopped, or was removed from the cluster. Its data is on disk.
     Stopped(Result<(), RunError>),
 }
 
@@ -81,7 +81,7 @@ async fn live(
     report: &mut impl FnMut(Stage),
 ) -> Result<(), RunError> {
     let mut stop = pin!(stop);
-    // Sockets first: a second member on the same addresses must not touch a data directory.
+    // Binds first, so that a second process with the same addresses fails before it touches a data directory.
     let sockets = Sockets::open(&prepared.config)?;
     report(Stage::Listening);
     if prepared.config.memory_mlock {
@@ -90,14 +90,14 @@ async fn live(
     log::info("starting an etcd server", &config::describe(prepared));
     let opened = tokio::select! {
         opened = open::open(prepared) => opened?,
-        // The other members may never come, and another process may hold the database for ever.
+        // Opening can wait indefinitely, for discovery or for another process's lock on the database.
         () = &mut stop => return Ok(()),
     };
     let places = open::places_for_connections()?;
     let assembled = assemble::assemble(opened)?;
     let member = Working::begin(assembled, sockets.peers, &places).await?;
     let doors = Doors::new(&member, places)?;
-    // Monitoring has to see a member that waits for a quorum, too.
+    // Metrics and health must be available while the member waits for a quorum.
     doors.serve_metrics(sockets.metrics);
     tokio::select! {
         () = member.is_ready() => {}
@@ -109,7 +109,7 @@ async fn live(
     doors.serve_clients(sockets.clients, sockets.http_clients);
     report(Stage::Ready);
     tokio::select! {
-        // Clients are still served meanwhile, so they hardly notice.
+        // Clients are still served during the transfer.
         () = stop => member.node.hand_leadership_over().await,
         () = member.removed() => member.drain_after_removal().await,
     }

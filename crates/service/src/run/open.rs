@@ -1,4 +1,4 @@
-//! The first chapter of a member's life: its sockets, the others, its data directory.
+//! Startup, step 1: binds the sockets, finds the other members, and opens the data directory.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -17,14 +17,14 @@ use super::RunError;
 use crate::peers::{Dialler, Peers, beside, join};
 use crate::upkeep::corruption;
 
-/// Listeners, each with the URL that it is for.
+/// Bound listeners, each with its URL.
 pub type Listeners = Vec<(Url, Listener)>;
 
-/// All that a member listens on. Who connects waits until somebody accepts.
+/// All sockets of a member. Connections wait in the listen backlog until the member begins to accept them.
 pub struct Sockets {
     pub peers: Listeners,
     pub clients: Listeners,
-    /// Clients that speak no gRPC.
+    /// `--listen-client-http-urls`, which do not serve gRPC.
     pub http_clients: Listeners,
     pub metrics: Listeners,
 }
@@ -40,7 +40,7 @@ impl Sockets {
     }
 }
 
-/// One for each address, however many URLs name it.
+/// Binds each distinct address once, even if several URLs name it.
 fn listeners(urls: &[Url], config: &Config) -> Result<Listeners, RunError> {
     let all = || {
         let clients = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
@@ -57,7 +57,7 @@ fn listeners(urls: &[Url], config: &Config) -> Result<Listeners, RunError> {
         .collect()
 }
 
-/// How many connections there may be.
+/// Logs the sizing for this host, and derives the connection limit from the file descriptor limit.
 pub fn places_for_connections() -> Result<Places, RunError> {
     log::info(
         "sized for this host",
@@ -71,9 +71,9 @@ pub fn places_for_connections() -> Result<Places, RunError> {
     host::connection_limit().map(Places::new).map_err(RunError::FileLimit)
 }
 
-/// What a member knows once its data directory is open.
+/// A member whose data directory is open.
 pub struct Opened {
-    /// With the cluster that was discovered, if it was to be.
+    /// Includes the initial cluster from discovery, if that is configured.
     pub prepared: Prepared,
     pub disk: DynDisk,
     pub clock: OsClock,
@@ -81,7 +81,8 @@ pub struct Opened {
     pub member: bootstrap::Opened,
 }
 
-/// Finds the others, if they are to be found, and opens the data directory.
+/// Runs discovery and queries the peers if this is the first start, opens the data directory, and runs the initial
+/// corruption check if it is enabled.
 pub async fn open(prepared: &Prepared) -> Result<Opened, RunError> {
     let prepared = discovery::join(prepared).await?.unwrap_or_else(|| prepared.clone());
     let config = &prepared.config;
@@ -121,7 +122,7 @@ async fn open_directory(
     peers: &Peers,
 ) -> Result<bootstrap::Opened, RunError> {
     const POLL: Duration = Duration::from_millis(50);
-    /// A member that is started again may have to wait for itself to end.
+    /// A restarted member may briefly wait for its previous process to exit, which needs no warning.
     const NOTICE: Duration = Duration::from_secs(1);
     let unix_ms = SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -142,7 +143,7 @@ async fn open_directory(
                 tokio::time::sleep(POLL).await;
             }
             Err(OpenError::Others(cluster, others)) => {
-                // Long enough for those that have just lost this member to elect another leader.
+                // Long enough for the others to elect a new leader if they have just lost this member.
                 let limit = Duration::from_secs(1) + 3 * prepared.config.election();
                 let given_up = beside::check_given_up(peers, cluster, &others, limit).await;
                 given_up.map_err(RunError::Peers)?;

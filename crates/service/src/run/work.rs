@@ -1,4 +1,4 @@
-//! The chapters in the middle and the last one: the others hear of the member, its threads work, and it leaves in
+//! Startup, step 3, and shutdown: starts the peer listeners, the threads and the background tasks, and stops them in
 //! order.
 
 use std::sync::Arc;
@@ -24,13 +24,13 @@ use crate::threads::{self, Settings, Threads};
 use crate::tracing::Tracer;
 use crate::upkeep;
 
-/// How long connections may take to end after SIGTERM.
+/// How long client connections may take to close at shutdown.
 const DRAIN_LIMIT: Duration = Duration::from_secs(5);
 
-/// How long the last traces may take to be sent.
+/// How long a shutdown waits for the last spans to be exported.
 const EXPORT_LIMIT: Duration = Duration::from_secs(1);
 
-/// How long a member goes on after its removal from the cluster.
+/// How long a member keeps running after its removal from the cluster.
 const REMOVED_GRACE: Duration = Duration::from_secs(1);
 
 /// A member whose threads run.
@@ -44,7 +44,7 @@ pub struct Working {
 }
 
 impl Working {
-    /// Lets the others in, and starts the threads.
+    /// Starts the peer listeners, checks for a duplicate of this member, and then starts the threads.
     pub async fn begin(assembled: Assembled, listeners: Listeners, places: &Places) -> Result<Working, RunError> {
         let Assembled {
             prepared,
@@ -72,7 +72,7 @@ impl Working {
             let listening = listen(door.clone(), url, listener, places, node.leaving(), traffic.clone());
             tokio::spawn(listening);
         }
-        // What comes from others meanwhile waits: a copy of a member must not vote in its name.
+        // Peer messages stay queued until this check passes: a copy of a member must not vote in its name.
         let alone = beside::check_alone(node.peers(), node.cluster(), life).await;
         alone.map_err(RunError::Peers)?;
         if let Some(own) = node.cluster().member(node.member_id()) {
@@ -94,18 +94,17 @@ impl Working {
         Ok(member)
     }
 
-    /// Ends when the member knows all that was committed, and the others its addresses.
+    /// Completes when the member has applied its published name and client URLs, and so all entries before them.
     pub async fn is_ready(&self) {
         self.threads.ready().await;
     }
 
-    /// Ends when this member is none of the cluster's any more.
+    /// Completes when this member was removed from the cluster.
     pub async fn removed(&self) {
         self.node.removed().await;
     }
 
-    /// Gives free space of the database back before anybody is served, if it is worth it
-    /// (`--bootstrap-defrag-threshold-megabytes`).
+    /// Defragments before clients are served, if the free space reaches `--bootstrap-defrag-threshold-megabytes`.
     pub async fn defragment_first(&self) {
         let backend = self.node.backend();
         let free = backend.size().saturating_sub(backend.size_in_use());
@@ -121,12 +120,12 @@ impl Working {
             ];
             return log::info("Skipping defragmentation", &fields);
         }
-        // Only the end of the process keeps it from being done.
+        // This fails only if the member is stopping.
         let _ = self.node.defragment().await;
     }
 
-    /// Clients go to the others at once. These may still want to hear that this member has applied its own removal, and
-    /// it what became of its clients' last writes.
+    /// Sends clients to other members immediately, but keeps running for [`REMOVED_GRACE`]. Peers may still need its
+    /// last messages, and it may still learn the results of its in-flight proposals.
     pub async fn drain_after_removal(&self) {
         log::warn(
             "this member was removed from the cluster: stopping. To rejoin, add it again (etcdctl member add) and \
@@ -139,7 +138,7 @@ impl Working {
         self.node.give_up_proposals();
     }
 
-    /// Sends clients away, and stops.
+    /// Drains the client connections, flushes the traces, and stops the threads.
     pub async fn leave(mut self, doors: Doors) {
         self.node.begin_leaving();
         doors.drained(DRAIN_LIMIT).await;
@@ -152,7 +151,7 @@ impl Working {
     }
 }
 
-/// Stops at once. All acknowledged writes are on disk.
+/// Stops without draining clients. All acknowledged writes are on disk.
 impl Drop for Working {
     fn drop(&mut self) {
         if let Some(backup) = self.backup.take() {
@@ -162,7 +161,7 @@ impl Drop for Working {
     }
 }
 
-/// Starts the continuous backup, if there is to be one.
+/// Starts the continuous backup, if `--backup-to` is set.
 fn back_up(node: &Arc<Node>, config: &Config, settings: Settings) -> Result<Option<Backup>, RunError> {
     let Some(hold) = settings.backup else { return Ok(None) };
     let wanted = backup::Settings {

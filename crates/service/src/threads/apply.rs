@@ -1,4 +1,4 @@
-//! The apply thread: runs `member::driver::ApplyStage`, and carries out its effects.
+//! The apply thread: runs `member::driver::ApplyStage` and its effects, which respond to callers and notify watchers.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -21,10 +21,10 @@ use crate::node::Node;
 use crate::queues::{CommitCommand, Machine, RaftCommand, Wakeups};
 use crate::report::{facts, quotas};
 
-/// Entries that are applied in place; more of them are a load, and loads have a thread of their own.
+/// The maximum number of entries that another thread applies inline. Larger batches go to the apply thread.
 const SHORT_ENTRIES: usize = 16;
 
-/// Whether these commands are over in no time.
+/// Whether the commands are cheap enough to run inline.
 fn all_short(commands: &[ApplyCommand]) -> bool {
     let mut count = 0;
     commands.iter().all(|command| match command {
@@ -37,10 +37,10 @@ fn all_short(commands: &[ApplyCommand]) -> bool {
     })
 }
 
-/// Takes a `step` of the replicator, and applies what it has committed right here if that is short: this thread is awake,
-/// and to wake another would cost more.
+/// Runs a `step` of the replicator, and applies the entries that it commits on this thread if they are short and the
+/// applier is idle. That is cheaper than waking the apply thread.
 pub(crate) fn apply_at_once(node: &Node, step: impl FnOnce()) {
-    // The applier may have to wait for the committer then: not here.
+    // While the database lags, the applier blocks on the commit thread, which must not happen on this one.
     let applier = if node.is_database_behind() { None } else { node.apply().claim() };
     step();
     if let Some(applier) = applier {
@@ -48,7 +48,7 @@ pub(crate) fn apply_at_once(node: &Node, step: impl FnOnce()) {
     }
 }
 
-/// A member itself revokes only leases that have expired.
+/// Whether one of the member's own proposals is a lease expiry. The member revokes leases for no other reason.
 fn is_expiry(own: &Proposal) -> bool {
     request::decode(own.data.clone()).is_ok_and(|entry| matches!(entry.request, Request::LeaseRevoke(_)))
 }
@@ -62,7 +62,7 @@ pub(super) struct ApplyMachine {
     pub outputs: Outputs,
 }
 
-/// Where the effects go.
+/// The destinations of the applier's effects.
 pub(super) struct Outputs {
     pub node: Arc<Node>,
     pub commit: Sender<CommitCommand>,
@@ -71,7 +71,7 @@ pub(super) struct Outputs {
     pub watch: Sender<()>,
     pub ready: watch::Sender<bool>,
     pub wakeups: Wakeups,
-    /// A caller of the current batch was answered. The first one is timed.
+    /// A caller of the current batch has its response. Only the first one's wakeup is timed.
     pub has_answered: bool,
     /// Disconnects when the applier has stopped.
     pub _running: Sender<()>,
@@ -107,7 +107,7 @@ impl ApplyMachine {
             outcome: &mut self.outcome,
         };
         stage.run(command, &|| node.now(), &mut |effect| self.outputs.carry_out(effect))?;
-        // Any command that waits there commits, too.
+        // Any command that is already queued there also commits.
         if node.backend().should_commit() && self.outputs.commit.is_empty() {
             let _ = self.outputs.commit.send(CommitCommand::Full);
         }
@@ -134,8 +134,8 @@ impl ApplyMachine {
 }
 
 impl Outputs {
-    /// Waits while more is on its way to the file than memory should hold. Committed entries then queue up before the
-    /// applier, and writes are shed.
+    /// Blocks while too much applied data is uncommitted. Committed Raft entries then queue up for the applier, and new
+    /// writes are shed.
     fn wait_for_committer(&self) {
         while self.node.is_database_behind() {
             let (done, committed) = oneshot::channel();
@@ -207,7 +207,7 @@ impl Outputs {
         facts::tell_known(&self.node, &members);
     }
 
-    /// Connects to a member from now on, at its new URLs, or no longer.
+    /// Adds, updates or removes a peer in the transport, to match the membership.
     fn update_peer(&self, id: MemberId) {
         let Some(transport) = self.node.transport().filter(|_| id != self.node.member_id()) else {
             return;
@@ -222,7 +222,7 @@ impl Outputs {
             }
         };
         if let Err(error) = followed {
-            // As every member has it: whoever proposed it must have checked it.
+            // Not fatal: every member has applied the same URLs, and validating them was the proposer's job.
             log::error(
                 "a member has invalid peer URLs",
                 &[field("member-id", id.to_string()), field("error", error.to_string())],

@@ -1,6 +1,6 @@
-//! The thread for what may take its time: the log's next segment, deleting old files.
+//! The thread for slow file operations: preallocates the next WAL segment, and purges old segments and snapshots.
 //!
-//! Never touches the log that is written: what it prepares is handed to the log thread.
+//! It never touches the active segment. It passes each prepared segment to the WAL thread.
 
 use crossbeam_channel::Receiver;
 use telemetry::log::{self, field};
@@ -13,7 +13,7 @@ pub(super) enum Chore {
     Purge,
 }
 
-/// What may take its time, away from everybody else.
+/// Runs chores until all senders are dropped.
 pub(super) fn chores(chores: &Receiver<Chore>, log: &Combiner<LogCommand>, settings: &Settings) {
     while let Ok(chore) = chores.recv() {
         match chore {

@@ -1,6 +1,7 @@
-//! The thread that owns the database file: commits batches behind the apply, gives space back, saves disk snapshots.
+//! The commit thread, which owns the database file: it commits applied batches in the background, defragments, and
+//! saves and sends snapshots.
 //!
-//! A failed write or sync ends the process: nothing is retried.
+//! A failed write or sync exits the process, and is never retried.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ pub(super) struct CommitThread {
     pub(super) node: Arc<Node>,
     pub(super) committer: backend::Committer,
     pub(super) settings: Settings,
-    /// Where the database is.
+    /// The path of the database file, for log lines.
     pub(super) database: PathBuf,
     /// `None` with `--auto-defrag=false`.
     pub(super) auto_defrag: Option<AutoDefrag>,
@@ -34,16 +35,16 @@ pub(super) struct CommitThread {
     pub(super) pacer: Option<CommitPacer>,
 }
 
-/// Pages that one step of giving space back moves: some milliseconds of work between two commits.
+/// The pages that one defragmentation step moves: a few milliseconds of work between two commits.
 const RECLAIM_PAGES: usize = 512;
 
-/// How long giving space back waits for readers that hold on to pages.
+/// A defragmentation waits for read views that pin pages only until this long after its start.
 const READERS_PATIENCE: Duration = Duration::from_millis(500);
 
-/// Pieces in which an image is handed to the transport, which holds a few of them.
+/// The size of the chunks in which a snapshot is passed to the transport, which buffers a few of them.
 const IMAGE_CHUNK: usize = 128 << 10;
 
-/// How large the database file is, and how much of it is in use.
+/// Log fields for the size of the database file, and the part of it that is in use.
 pub(super) fn db_sizes(node: &Node) -> [Field<'static>; 4] {
     let (size, used) = (node.backend().size(), node.backend().size_in_use());
     [
@@ -69,7 +70,7 @@ impl CommitThread {
                     let _ = done.send(());
                 }
                 Ok(CommitCommand::Full) => {
-                    // Several such calls may have queued up for the same operations.
+                    // An earlier commit may already have written the operations that caused this command.
                     if self.node.backend().should_commit() {
                         self.commit();
                     }
@@ -94,7 +95,7 @@ impl CommitThread {
                         self.commit();
                     }
                 }
-                // Woken for what follows.
+                // Woken for the automatic defragmentation below.
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
@@ -105,7 +106,8 @@ impl CommitThread {
         }
     }
 
-    /// Takes the snapshot of a commit made for it, and has it sent; this thread goes on at once.
+    /// Commits, and streams that state to a lagging member. A separate thread does the streaming, so that commits
+    /// continue.
     fn send_snapshot(&mut self, mut message: Message) {
         self.commit();
         let to = MemberId(message.to.unwrap_or(0));
@@ -116,7 +118,8 @@ impl CommitThread {
         };
         let outgoing = match Outgoing::take(self.node.backend()) {
             Ok(outgoing) if outgoing.is_for(to) => outgoing,
-            // Raft drops a snapshot that does not know its receiver: it was removed, or is not added here yet.
+            // Raft drops a snapshot whose membership lacks the receiver. It was removed, or its addition is not applied
+            // here yet.
             Ok(_) => return failed(&"the receiver is not in the membership of the snapshot"),
             Err(error) => return failed(&error),
         };
@@ -131,7 +134,7 @@ impl CommitThread {
                 let mut chunks = bytes.chunks(IMAGE_CHUNK);
                 chunks.try_for_each(|chunk| writer.blocking_write(Bytes::copy_from_slice(chunk)))
             });
-            // Cut short, it is not taken for whole; the transport says so to raft.
+            // The transport detects the truncated stream, and reports the failure to Raft.
             if let Err(error) = written {
                 log::warn("sending a database snapshot was interrupted", &[field("error", error.to_string())]);
             }
@@ -162,12 +165,12 @@ impl CommitThread {
         );
         self.node.metrics().disk_defrag_inflight.set(1);
         world::fail::point("defragBeforeCopy");
-        // What was deleted a moment ago is free only in the file.
+        // Pages are free only once their deletion is committed.
         self.commit();
         let mut pause = Duration::from_millis(5);
         loop {
             match self.node.write_database(0, || self.committer.reclaim(RECLAIM_PAGES)) {
-                // Most readers are gone in a moment, and whoever defragments wants the space now.
+                // Most read views close quickly, so a short wait reclaims their pages in this run.
                 Ok(step) if step.held && begun.elapsed() < READERS_PATIENCE => {
                     std::thread::sleep(pause);
                     pause *= 2;
@@ -176,7 +179,7 @@ impl CommitThread {
                 Ok(_) => {}
                 Err(error) => fatal("failed to defragment the database", &error),
             }
-            // Writers go on meanwhile: what they hand over must not pile up.
+            // Writes continue during a defragmentation, and must not accumulate in memory.
             if self.node.backend().pending_ops() > 0 {
                 self.commit();
             }

@@ -1,6 +1,6 @@
-//! The thread that compacts: slice by slice, one compaction after another, in nobody's way.
+//! The compaction thread: runs one compaction at a time, in short slices that do not block requests.
 //!
-//! Never deletes by itself: each slice's deletes go into the batches that the commit thread writes.
+//! It never writes the file. Each slice's deletes join the batches of the commit thread.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -15,7 +15,7 @@ use super::fatal;
 use crate::node::Node;
 use crate::queues::CommitCommand;
 
-/// The compaction that is next. A newer one deletes what those before it would have, so only the newest waits.
+/// Holds the next compaction. Only the newest one waits, because it deletes everything that the earlier ones would.
 #[derive(Default)]
 pub(crate) struct Upcoming {
     next: Mutex<Option<Next>>,
@@ -25,12 +25,12 @@ pub(crate) struct Upcoming {
 
 struct Next {
     job: CompactJob,
-    /// Compactions that this one stands for.
+    /// The number of scheduled compactions that this one covers, including itself.
     count: usize,
 }
 
 impl Upcoming {
-    /// Compactions come in the order of the log: each is to a newer revision than the one before.
+    /// Replaces the waiting compaction. Jobs arrive in Raft log order, so each has a higher revision than the last.
     pub(super) fn add(&self, job: CompactJob) {
         let mut place = self.next.lock();
         let count = place.take().map_or(0, |before| before.count) + 1;
@@ -57,7 +57,7 @@ impl Upcoming {
     }
 }
 
-/// How much a member was asked to do so far, by clients and by its leader: while it grows, somebody waits.
+/// The bytes received from clients, and the commit index. If either changes, the member is serving requests.
 fn asked(node: &Node) -> (u64, u64) {
     (
         node.metrics().network_client_grpc_received_bytes_total.get(),
@@ -65,8 +65,8 @@ fn asked(node: &Node) -> (u64, u64) {
     )
 }
 
-/// Carries out compactions slice by slice, one after another: at rest without a stop, else with a pause behind each
-/// slice, for those who ask for something.
+/// Runs compactions until the queue is closed. It sleeps for `pause` between slices, but only while the member is
+/// serving requests.
 pub(super) fn compact(node: &Node, upcoming: &Upcoming, pause: Duration) {
     let mut asked_before = asked(node);
     while let Some(mut compaction) = upcoming.wait() {
@@ -112,13 +112,13 @@ pub(super) fn compact(node: &Node, upcoming: &Upcoming, pause: Duration) {
             field("hash", hash.hash),
         ];
         log::info("finished scheduled compaction", &[&done[..], &db_sizes(node)[..]].concat());
-        // Last: whoever waited for it finds all this.
+        // This comes last, so that a waiting caller finds the metrics and the log line.
         node.end_compactions(compaction.count);
     }
 }
 
-/// Waits for the file once a commit's worth of deletes is on its way there: more would make commits long that others
-/// wait for.
+/// Waits for a commit once a full batch of deletes is pending. A larger batch would lengthen commits that others wait
+/// for.
 fn keep_pace(node: &Node) {
     let (done, committed) = oneshot::channel();
     if node.backend().should_commit() && node.committer().send(CommitCommand::Commit(done)).is_ok() {

@@ -1,5 +1,4 @@
-//! Whether a leader's heartbeats leave on time. Late ones are the first sign of a machine that can't keep up: elections
-//! follow.
+//! Detects late heartbeats on the leader. They are the first sign of an overloaded host, and elections often follow.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -9,7 +8,7 @@ use api::pb::raftpb::{Message, MessageType};
 use telemetry::log::{self, field};
 use telemetry::metrics::Metrics;
 
-/// When each member was last sent one.
+/// The time of the last heartbeat to each member.
 pub(super) struct Heartbeats {
     interval: Duration,
     sent: HashMap<u64, Instant>,
@@ -23,12 +22,12 @@ impl Heartbeats {
         }
     }
 
-    /// Another leader: what was before does not count.
+    /// Forgets all times after a leader change, so that the gap between two terms does not count as lateness.
     pub(super) fn forget(&mut self) {
         self.sent.clear();
     }
 
-    /// Looks at messages that leave now.
+    /// Counts and logs the late heartbeats among outgoing messages.
     pub(super) fn look(&mut self, messages: &[Message], metrics: &Metrics) {
         let heartbeats = messages
             .iter()
@@ -53,7 +52,7 @@ impl Heartbeats {
         2 * self.interval
     }
 
-    /// By how much this one is late, if it is.
+    /// Records a heartbeat. Returns the time by which it exceeds the limit, if it does.
     fn sent(&mut self, to: u64, now: Instant) -> Option<Duration> {
         let before = self.sent.insert(to, now)?;
         (now - before).checked_sub(self.limit()).filter(|late| !late.is_zero())

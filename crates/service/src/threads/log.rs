@@ -1,7 +1,8 @@
-//! The thread that owns the write-ahead log: gathers all waiting appends, writes once, syncs once, reports.
+//! The WAL thread (`log`): merges all queued appends into one write and one sync (group commit), and reports the sync
+//! to the replicator.
 //!
-//! A Put alone is also applied and answered from here. A failed write or sync ends the process:
-//! nothing is retried.
+//! Without other load, it also applies a short write and wakes its caller. A failed write or sync exits the process,
+//! and is never retried.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,21 +24,22 @@ use super::times::{SnapshotTimes, look_at_sync};
 use crate::node::Node;
 use crate::queues::{LogCommand, Machine, RaftCommand};
 
-/// The log with whom it reports to.
+/// The WAL, as a state machine for a combiner.
 pub(crate) struct LogMachine {
     pub(super) node: Arc<Node>,
-    /// Gone when it was closed.
+    /// `None` after it is closed.
     pub(super) wal: Option<wal::Wal>,
     pub(super) chores: Sender<Chore>,
     pub(super) disk: DynDisk,
     pub(super) snap_dir: PathBuf,
-    /// What one write will hold.
+    /// The appends that the next write will contain.
     pub(super) gathered: Gathered,
-    /// How long writes took since the last sync: a disk that hangs may hold up either.
+    /// The time spent in writes since the last sync. It is added to the sync's time, because a slow disk can block
+    /// either.
     pub(super) writing: Duration,
 }
 
-/// Batches that follow each other, as one.
+/// Consecutive append batches, merged into one.
 #[derive(Default)]
 pub(super) struct Gathered {
     entries: Vec<Entry>,
@@ -46,7 +48,7 @@ pub(super) struct Gathered {
     ack: Option<LogAck>,
 }
 
-/// A write takes about this much at most: it is encoded in memory as a whole.
+/// Pending entries are written once they reach this size, because a write is encoded in memory in full.
 const WRITE_BYTES: usize = 4 << 20;
 
 impl Machine for LogMachine {
@@ -116,7 +118,7 @@ impl Gathered {
         } else {
             self.entries.append(&mut batch.entries);
         }
-        // Hard states only go forward, and stand behind the entries: the last one says it all.
+        // Hard states only advance, and are written after the entries, so the last one is sufficient.
         self.hard_state = batch.hard_state.or(self.hard_state);
         if batch.must_sync {
             self.ack = Some(batch.ack);
@@ -125,7 +127,7 @@ impl Gathered {
 }
 
 impl LogMachine {
-    /// Tells the replicator. Unless there is more to sync, what is committed by it is applied at once.
+    /// Reports a sync to the replicator. Entries that this commits are applied inline, unless more WAL commands wait.
     fn report(&self, ack: LogAck) {
         let step = || self.node.raft().execute(RaftCommand::Input(Input::LogSynced(ack)));
         if self.node.log().waiting() == 0 {
@@ -135,7 +137,8 @@ impl LogMachine {
         }
     }
 
-    /// A snapshot from the leader takes the place of the whole log, and the batch that came with it stands behind it.
+    /// Saves a leader's snapshot, which replaces the whole Raft log, followed by the batch that came with it. It leaves
+    /// the batch empty.
     fn save_received(&self, wal: &mut wal::Wal, incoming: Incoming, batch: &mut LogBatch) {
         let rest = wal::WalBatch {
             entries: &batch.entries,

@@ -54,7 +54,7 @@ pub async fn hand_out() {
     deliver_wakeups().await;
 }
 
-/// The machines, as bootstrap made them.
+/// The state machines from bootstrap. Each moves to its own thread.
 pub struct Machines {
     pub replicator: Replicator,
     pub applier: Applier,
@@ -64,7 +64,7 @@ pub struct Machines {
     pub unfinished_compaction: Option<mvcc::CompactJob>,
 }
 
-/// What the threads are told.
+/// The settings of the member's threads.
 #[derive(Clone)]
 pub struct Settings {
     pub disk: DynDisk,
@@ -72,14 +72,14 @@ pub struct Settings {
     pub snap_dir: std::path::PathBuf,
     pub max_wals: usize,
     pub max_snapshots: usize,
-    /// What a backup still needs of the log.
+    /// Keeps the WAL segments that the backup still needs. `None` without `--backup-to`.
     pub backup: Option<Arc<WalHold>>,
     pub tick: Duration,
     pub batch_interval: Duration,
     /// An interval with little to commit may be skipped.
     pub paces_commits: bool,
     pub compaction_pause: Duration,
-    /// Give free space of the database back without being asked.
+    /// `--auto-defrag`.
     pub auto_defrag: bool,
 }
 
@@ -93,7 +93,7 @@ pub struct Threads {
     _recording: Sender<()>,
 }
 
-/// Ends the process: what was to be made durable may not be.
+/// Exits the process, because the state on disk or in memory can no longer be trusted.
 fn fatal(message: &str, error: &dyn std::fmt::Display) -> ! {
     telemetry::log::fatal(message, &[field("error", error.to_string())]);
 }

@@ -1,7 +1,8 @@
-//! The replicator and who drives it: whoever brings an input while it rests, else the thread `raft`, which also ticks.
+//! Drives the replicator. A caller that finds it idle steps it in place. Otherwise the `raft` thread does, which also
+//! sends the ticks.
 //!
-//! A step is short and never waits: what must be written and applied is left to other threads,
-//! in order, before the next step.
+//! A step is short and never blocks. WAL writes and applies are queued for other threads, in order, before the next
+//! step.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use super::heartbeats::Heartbeats;
 use crate::node::Node;
 use crate::queues::{CommitCommand, LogCommand, Machine, RaftCommand, Wakeups};
 
-/// The replicator with what it needs to act.
+/// The replicator, with the destinations of its effects.
 pub(crate) struct RaftMachine {
     pub(super) node: Arc<Node>,
     pub(super) replicator: Replicator,
@@ -33,14 +34,14 @@ pub(crate) struct RaftMachine {
     pub(super) wakeups: Wakeups,
     pub(super) heartbeats: Heartbeats,
     pub(super) pipeline: Pipeline,
-    /// As its changes were told.
+    /// The leader as of the last logged change.
     pub(super) leader: MemberId,
 }
 
 impl Machine for RaftMachine {
     type Command = RaftCommand;
 
-    /// Proposals that follow each other become one batch.
+    /// Consecutive proposals are stepped as one batch, and so are consecutive writes.
     fn take(&mut self, commands: &mut Vec<RaftCommand>) {
         let now = self.node.now();
         self.replicator.set_time(now);
@@ -89,7 +90,7 @@ impl RaftMachine {
     fn carry_out(&mut self, now: Duration) {
         let leads = self.node.leads();
         if leads && !self.effects.is_empty() {
-            // Before the messages of this step leave, and before its entries are written beside them.
+            // Precedes both the sending of this step's messages and the parallel WAL write.
             world::fail::point("raftBeforeLeaderSend");
         }
         let mut effects = std::mem::replace(&mut self.effects, Effects::new());
@@ -133,7 +134,7 @@ impl RaftMachine {
                 self.node.refuse(id, refusal.into());
             }
             Effect::RefuseReads(reads) => self.node.refuse_reads(reads),
-            // While it hangs: afterwards the log tells how long it took, if there is an afterwards.
+            // Logged while the sync still hangs, because the "slow fdatasync" line appears only if it returns.
             Effect::LogStalled => log::warn(
                 "waiting for slow fdatasync; overloaded likely from slow disk",
                 &[field("took-so-far", self.node.limits().election), field("is-leader", leads)],
@@ -195,7 +196,7 @@ fn report_election(node: &Node, election: Election) {
     log::info("leader election finished", &fields);
 }
 
-/// In the words of Go's raft, whose lines people look for.
+/// Uses Go raft's wording, which operators search for.
 fn tell_leader(local: MemberId, before: MemberId, leader: MemberId, term: Term) {
     let line = match (before.0, leader.0) {
         (0, _) => format!("raft.node: {local} elected leader {leader} at term {}", term.0),

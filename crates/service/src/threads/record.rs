@@ -9,7 +9,7 @@ use recorder::{INTERVAL, Stage};
 use crate::node::Node;
 use crate::queues::spawn;
 
-/// No divisor of a cgroup's 100 ms period, so that the thread wakes in every phase of it.
+/// Not a divisor of a cgroup's 100 ms period, so that the thread wakes in every phase of that period.
 const SLEEP: Duration = Duration::from_millis(70);
 
 /// The thread exits when the sender is dropped.

@@ -1,5 +1,5 @@
-//! How long the parts of a commit, and of saving a snapshot, take. The crates that do the work have no clock: they say
-//! what they are at.
+//! Times the stages of a database commit and of saving a snapshot. The core crates read no clock, so they report their
+//! stages through callbacks.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -9,10 +9,10 @@ use member::snapshot::Saved;
 use telemetry::log::{self, field};
 use telemetry::metrics::Metrics;
 
-/// A disk that takes longer to make something durable is told of.
+/// A sync that takes longer is logged.
 const SLOW: Duration = Duration::from_secs(1);
 
-/// Tells of a disk that was slow. `path`: what was written, if it is not the write-ahead log.
+/// `path` is the file or directory that was written; `None` for the WAL.
 pub(super) fn look_at_sync(took: Duration, path: Option<&Path>) {
     if took <= SLOW {
         return;
@@ -45,7 +45,7 @@ impl CommitTimes {
         }
     }
 
-    /// From now on it is at this. Buckets follow each other, so the first two come several times.
+    /// Ends the current stage and begins `next`. Rebalance and spill recur for each bucket, so their times accumulate.
     pub(super) fn at(&mut self, next: Option<Stage>) {
         let now = Instant::now();
         let took = now - std::mem::replace(&mut self.since, now);
@@ -62,7 +62,7 @@ impl CommitTimes {
         let took = self.since - self.begun;
         metrics.disk_backend_commit_duration_seconds.observe_duration(took);
         look_at_sync(took, Some(path));
-        // Without a change there was no transaction.
+        // A commit without changes has no transaction, and so no stages.
         if !self.write.is_zero() {
             let parts = [
                 (&metrics.debugging_disk_backend_commit_rebalance_duration_seconds, self.rebalance),

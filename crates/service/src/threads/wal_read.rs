@@ -11,7 +11,7 @@ use super::Settings;
 use crate::node::Node;
 use crate::queues::{RaftCommand, spawn};
 
-/// The queue holds at most one request per follower. The thread exits with the sender.
+/// The queue holds at most one request per follower. The thread exits when the sender is dropped.
 pub(super) fn start(node: Arc<Node>, settings: &Settings) -> Sender<WalRead> {
     let (sender, requests) = unbounded::<WalRead>();
     let mut reader = WalReader::new(&settings.disk, &settings.wal_dir);

@@ -1,4 +1,4 @@
-//! Sends spans to the collector, many at a time.
+//! Exports spans to the OpenTelemetry collector in batches.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use tokio::time::{Instant, timeout_at};
 use super::otlp::{ExportTraceServiceRequest, KeyValue, Resource, ResourceSpans, Scope, ScopeSpans, Span};
 
 const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
-/// A batch is sent when it has so many spans, or is so old.
+/// A batch is sent when it reaches this size or [`MAX_BATCH_AGE`].
 const BATCH: usize = 512;
 const BATCH_AGE: Duration = Duration::from_secs(5);
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Where spans go, and as whose.
+/// The connection to the collector, and the resource attributes that identify this member.
 pub struct Collector {
     address: String,
     client: Option<Client>,
@@ -70,7 +70,7 @@ impl Collector {
     }
 }
 
-/// Sends until `stop`, and then what is left.
+/// Exports batches until `stop`, and then flushes the queue.
 pub async fn run(collector: Collector, mut waiting: mpsc::Receiver<Span>, mut stop: watch::Receiver<bool>) {
     loop {
         let mut batch = Vec::new();

@@ -1,9 +1,7 @@
-//! Distributed tracing (`--enable-distributed-tracing`): spans of clients' requests, sent to a collector by
-//! OpenTelemetry's protocol.
+//! Distributed tracing (`--enable-distributed-tracing`): exports spans of client requests over OTLP.
 //!
-//! Stands beside a request, never in its way: a span is made when the request has ended, and dropped when the collector
-//! can't keep up. Of each traced call there are two: the call itself, and under it what etcd was asked for
-//! (`operation`).
+//! Tracing never blocks a request. Spans are built after the request has ended, and dropped if the collector cannot
+//! keep up. A traced call has a span for the RPC, and usually a child span for the etcd operation (`operation`).
 
 mod export;
 mod operation;
@@ -22,18 +20,17 @@ use tokio::task::JoinHandle;
 use crate::auth::Caller;
 use otlp::{KeyValue, Span};
 
-/// Spans that may wait to be sent.
 const WAITING: usize = 2048;
 const MILLION: u64 = 1_000_000;
 
-/// Decides what is traced, and keeps it until it is sent.
+/// Samples requests, and queues their spans for export.
 pub struct Tracer {
-    /// Of a million requests whose clients do not say, so many are traced.
+    /// The sampling rate for requests without a `traceparent`.
     sampled_per_million: u64,
     spans: mpsc::Sender<Span>,
 }
 
-/// A traced request under way.
+/// A sampled request in flight.
 pub struct Traced {
     trace_id: [u8; 16],
     span_id: [u8; 8],
@@ -42,7 +39,7 @@ pub struct Traced {
 }
 
 impl Tracer {
-    /// Starts sending; the task ends with `stop`, once it has sent what waits. Nothing if tracing is off.
+    /// Starts the export task, which flushes its queue and exits on `stop`. `None` if tracing is disabled.
     pub fn start(config: &Config, stop: watch::Receiver<bool>) -> Option<(Tracer, JoinHandle<()>)> {
         if !config.enable_distributed_tracing {
             return None;
@@ -59,7 +56,8 @@ impl Tracer {
         ))
     }
 
-    /// Whether a request is traced: as its client decided (W3C's `traceparent`), else by chance.
+    /// Begins a trace if the request is sampled. A W3C `traceparent` from the client decides that, or else the sampling
+    /// rate.
     pub fn begin(&self, caller: &Caller) -> Option<Traced> {
         let parent = caller.field("traceparent").and_then(parse_parent);
         let (trace_id, parent) = match parent {
@@ -81,7 +79,8 @@ impl Tracer {
         })
     }
 
-    /// The call is answered. `message` is what a unary call asked for; of a stream there are notes.
+    /// Queues the spans of a finished call. `message` is the request of a unary call. Streams use
+    /// [`Tracer::trace_message`] instead.
     pub(crate) fn end(&self, traced: &Traced, entry: &Entry, message: Option<&Bytes>, status: Option<&Status>) {
         let name = format!("{}/{}", entry.service, entry.name);
         let call = Span {
@@ -108,7 +107,7 @@ impl Tracer {
         }
     }
 
-    /// One message of a stream that is worth a span of its own.
+    /// Queues a span for one request of a stream, if it is sampled.
     pub fn note(&self, caller: &Caller, method: Method, message: &Bytes) {
         let Some(traced) = self.begin(caller) else { return };
         if let Some((name, attributes)) = operation::of(method, message) {
@@ -121,13 +120,13 @@ impl Tracer {
     }
 
     fn send(&self, span: Span) {
-        // Full: the collector is slower than we are, and requests do not wait for it.
+        // Drops the span if the queue is full, so that no request waits for the collector.
         let _ = self.spans.try_send(span);
     }
 }
 
 impl Traced {
-    /// From its beginning until now, under the call.
+    /// A child span of the call, from the call's start until now.
     fn span(&self, name: String) -> Span {
         Span {
             trace_id: self.trace_id.to_vec(),
@@ -149,12 +148,12 @@ struct Parent {
     sampled: bool,
 }
 
-/// `00-<trace, 32 hex digits>-<span, 16>-<flags, 2>`; what breaks the form counts as absent.
+/// Parses `00-<trace ID, 32 hex digits>-<span ID, 16>-<flags, 2>`. A malformed header counts as absent.
 fn parse_parent(text: &[u8]) -> Option<Parent> {
     let mut parts = std::str::from_utf8(text).ok()?.split('-');
     let version = parts.next().filter(|version| version.len() == 2 && *version != "ff")?;
     let (trace, span, flags) = (parts.next()?, parts.next()?, parts.next()?);
-    // Later versions may say more behind it.
+    // Later versions may append fields.
     if trace.len() != 32 || span.len() != 16 || flags.len() != 2 || (version == "00" && parts.next().is_some()) {
         return None;
     }
@@ -168,7 +167,7 @@ fn parse_parent(text: &[u8]) -> Option<Parent> {
 
 fn chance<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    // Without chance there are zeros, which collectors refuse; the request is answered all the same.
+    // If the RNG fails, the ID stays zero and the collector rejects the span. The request is unaffected.
     let _ = rand::fill(&mut bytes);
     bytes
 }
@@ -178,13 +177,13 @@ fn nanoseconds(time: SystemTime) -> u64 {
     u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// As OpenTelemetry's conventions for gRPC judge a server.
+/// The codes that OpenTelemetry's gRPC conventions count as errors of a server span.
 fn is_servers_fault(code: Code) -> bool {
     use Code::{DataLoss, DeadlineExceeded, Internal, Unavailable, Unimplemented, Unknown};
     matches!(code, Unknown | DeadlineExceeded | Unimplemented | Internal | Unavailable | DataLoss)
 }
 
-/// `InvalidArgument` is `INVALID_ARGUMENT`.
+/// The name in the gRPC specification, such as `INVALID_ARGUMENT`.
 fn code_name(code: Code) -> &'static str {
     const NAMES: [&str; 17] = [
         "OK",

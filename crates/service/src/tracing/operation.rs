@@ -1,4 +1,4 @@
-//! What etcd was asked for, as a span tells it: names and attributes are etcd's. Values of keys are never told.
+//! The span name and attributes of each operation, as in etcd. Spans contain keys, but never values.
 
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::request_op::Request as Op;
@@ -10,7 +10,7 @@ use super::otlp::KeyValue;
 
 type Operation = (&'static str, Vec<KeyValue>);
 
-/// Nothing for methods that etcd does not tell of, and for messages that can't be read.
+/// `None` for methods that etcd does not trace, and for malformed messages.
 pub fn of(method: Method, message: &Bytes) -> Option<Operation> {
     let message = message.clone();
     match method {
@@ -79,7 +79,7 @@ fn watch_attributes(create: &pb::WatchCreateRequest) -> Vec<KeyValue> {
     ]
 }
 
-/// Of the operations the first that has what is asked for.
+/// Each `first` attribute comes from the first comparison or success operation that has such a value.
 fn txn_attributes(txn: &pb::TxnRequest) -> Vec<KeyValue> {
     let ops = || txn.success.iter().filter_map(|op| op.request.as_ref());
     let keys = || ops().map(key_of).find(|key| !key.is_empty()).unwrap_or_default();

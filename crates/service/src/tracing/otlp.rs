@@ -1,4 +1,4 @@
-//! The part of OpenTelemetry's trace messages that is sent (`opentelemetry/proto/trace/v1`), with their tags.
+//! The subset of OpenTelemetry's trace messages (`opentelemetry/proto/trace/v1`) that the exporter sends.
 
 /// Span kinds.
 pub const INTERNAL: i32 = 1;
@@ -108,7 +108,7 @@ impl KeyValue {
         KeyValue::new(key, Value::Text(value.to_owned()))
     }
 
-    /// Keys may be any bytes; here they are told as text.
+    /// Keys are arbitrary bytes, so invalid UTF-8 is replaced.
     pub fn bytes(key: &str, value: &[u8]) -> KeyValue {
         KeyValue::new(key, Value::Text(String::from_utf8_lossy(value).into_owned()))
     }

@@ -35,7 +35,8 @@ pub fn files(config: &Config) -> Vec<(&'static str, String)> {
     files
 }
 
-/// A chain expires with its first certificate. A CA bundle may keep an old CA during a rotation, so its last one counts.
+/// A chain expires with its earliest certificate. A CA bundle may keep an old CA during a rotation, so its latest
+/// expiry applies.
 fn expiry(flag: &str, path: &str) -> Option<i64> {
     // A pipe would block, and was read at startup.
     let text = std::fs::metadata(path).ok()?.is_file().then(|| std::fs::read(path).ok())??;

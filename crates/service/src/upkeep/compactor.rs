@@ -1,4 +1,4 @@
-//! Drives `member::maintenance::compaction`: the leader proposes what a client would.
+//! Automatic compaction: drives `member::maintenance::compaction`. The leader proposes ordinary Compact requests.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -35,7 +35,7 @@ pub async fn run(node: Arc<Node>, retention: Retention) {
     }
 }
 
-/// Whether the history before this revision is gone now.
+/// Proposes a compaction. Returns whether the history is now compacted to at least `revision`.
 async fn compact(node: &Node, revision: i64, mode: &str, fields: &[Field<'_>]) -> bool {
     log::info(&format!("starting auto {mode} compaction"), fields);
     let request = CompactionRequest { revision, physical: false };
@@ -44,7 +44,7 @@ async fn compact(node: &Node, revision: i64, mode: &str, fields: &[Field<'_>]) -
     let mut fields = fields.to_vec();
     fields.push(field("took", begun.elapsed()));
     match result {
-        // Somebody else may have compacted further.
+        // `Compacted` counts as a success: a client has already compacted further.
         Err(status) if status != Status::from(Error::Compacted) => {
             fields.push(error_field(&status.message));
             log::warn(&format!("failed auto {mode} compaction"), &fields);

@@ -17,7 +17,7 @@ use crate::node::{Node, store_error};
 use crate::peer_client::Peers;
 use crate::queues::Client;
 
-/// Asks all other members for their hash up to a revision.
+/// Fetches every other member's KV hash up to `revision`, concurrently.
 async fn ask(peers: &Peers, cluster: &Cluster, revision: i64, limit: Duration) -> Responses {
     let mut asked = JoinSet::new();
     for member in cluster.members() {
@@ -55,11 +55,11 @@ async fn ask(peers: &Peers, cluster: &Cluster, revision: i64, limit: Duration) -
     told
 }
 
-/// Compares the data of a member that is about to start with that of the others. Who can't be asked, or is not as far,
-/// says nothing.
+/// Compares this member's KV hash with its peers' before startup. Peers that are unreachable, or do not have the
+/// revision, are skipped.
 ///
 /// # Errors
-/// etcd's text when another member has other data.
+/// etcd's message, if a peer has a different hash.
 pub async fn check_before_start(
     peers: &Peers,
     cluster: &Cluster,
@@ -162,7 +162,7 @@ async fn raise(node: &Arc<Node>, id: MemberId) {
         alarm: AlarmType::Corrupt as i32,
     };
     if let Err(status) = node.propose(Body::Alarm, &request.encode_to_vec()).await {
-        // The next check finds it again.
+        // The next check finds the mismatch again.
         log::error("failed to raise a corruption alarm", &[error_field(&status.message)]);
     }
 }

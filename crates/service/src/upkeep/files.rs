@@ -10,7 +10,7 @@ pub async fn warn_of_open_files() {
     const INTERVAL: Duration = Duration::from_secs(600);
     loop {
         let limit = file_limit();
-        // Where that can't be read, nothing is known.
+        // Without /proc the count is 0, so there is no warning.
         let used = std::fs::read_dir("/proc/self/fd").map_or(0, |files| files.count() as u64);
         if used >= limit / 5 * 4 {
             log::warn("80% of file descriptors are used", &[field("used", used), field("limit", limit)]);

@@ -1,32 +1,30 @@
-//! Gives memory back that is no longer needed: the allocator would keep it for the next requests.
+//! Returns freed memory to the kernel (`malloc_trim`), because the allocator would keep it for later requests.
 //!
-//! The allocator is the system's own. Others keep as much after the same work, cost the same for each request, and hold
-//! more at rest. What it has free can only be found by a walk through all of it, under its locks; so this goes by what
-//! is cheap to see.
+//! Quorate uses the system allocator. Alternatives retain as much after the same work, cost the same per request, and
+//! use more when idle. Finding free memory takes a walk of the whole heap under the allocator's locks, so cheap
+//! estimates decide when to trim.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::node::Node;
 
-/// Between two looks at what is held.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Looks between two walks through all that is free.
 const PAUSE: u32 = 5;
-/// Looks after which memory that goes on growing is walked through all the same.
+/// After this many polls, a process that is still growing is trimmed anyway.
 const LONGEST_PAUSE: u32 = 30;
-/// Looks without a disk snapshot after which a burst of writes is over, or the WAL's replay at startup.
+/// After this many polls without a new disk snapshot, a burst of writes or the WAL replay at startup is over.
 const SETTLED: u64 = 33;
-/// About what an open watch stream, a watcher and a key take.
+/// The approximate memory of an open watch stream, a watcher and a key.
 const STREAM_BYTES: usize = 16 << 10;
 const WATCHER_BYTES: usize = 256;
 const KEY_BYTES: usize = 100;
 /// The budget for the key lists of large range responses.
 const CURSOR_BYTES: u64 = 128 << 20;
-/// Less than this is not worth the walk.
+/// A smaller expected gain does not justify a trim.
 const WORTH_BYTES: usize = 32 << 20;
 
-/// Runs as long as the process.
+/// Runs until the member stops. Each poll also sweeps the watch hub, idle range cursors and unread responses.
 pub async fn give_back(node: Arc<Node>) {
     let mut looks = Looks::default();
     let mut snapshot = Snapshot::default();
@@ -40,18 +38,19 @@ pub async fn give_back(node: Arc<Node>) {
             + watching.watchers as usize * WATCHER_BYTES
             + node.store().keys() * KEY_BYTES;
         let held = http2::shelved_bytes() + counted;
-        // Clients may have come and gone between two looks.
+        // The peak covers clients that came and went between two polls.
         let most = http2::take_shelved_peak() + counted;
         let settled = snapshot.has_settled(node.progress().snapshot_index());
         if looks.find(held, most, world::os::own_memory()) || settled {
-            // There is nothing to hear of it.
+            // The task has no result, and a panic in it needs no handling here.
             let _ = tokio::task::spawn_blocking(world::os::give_memory_back).await;
             looks.given_back(held, world::os::own_memory());
         }
     }
 }
 
-/// The newest disk snapshot. What evicted entries free shows nowhere: the process is as large as before.
+/// The age of the newest disk snapshot. No counter shows the memory of evicted Raft entries, and the process does not
+/// shrink, so a trim follows once snapshots stop.
 #[derive(Default)]
 struct Snapshot {
     index: u64,
@@ -59,7 +58,7 @@ struct Snapshot {
 }
 
 impl Snapshot {
-    /// True once for each that has stayed the newest for long enough.
+    /// True once per snapshot, when it has been the newest for [`SETTLE_POLLS`] polls.
     fn has_settled(&mut self, index: u64) -> bool {
         if index != self.index {
             *self = Snapshot { index, looks: 0 };
@@ -69,19 +68,19 @@ impl Snapshot {
     }
 }
 
-/// What was seen since memory was given back last.
+/// The memory use that was observed since the last trim.
 #[derive(Default)]
 struct Looks {
     count: u32,
-    /// The most that holders had whom we know.
+    /// The peak of the estimate for responses, watchers and keys.
     most: usize,
-    /// What the process had then, and at the last look.
+    /// The lowest resident size since the last trim. `last_resident` is the size at the previous poll.
     least: usize,
     last: usize,
 }
 
 impl Looks {
-    /// Whether it is worth it now: holders have gone, or the process has grown by work that is over.
+    /// Records a poll. A trim is due if tracked memory was released, or if the process has grown and is now stable.
     fn find(&mut self, held: usize, most: usize, owned: usize) -> bool {
         self.count += 1;
         self.most = self.most.max(most);
@@ -109,8 +108,7 @@ mod tests {
 
     const MIB: usize = 1 << 20;
 
-    /// How often memory is given back while the process has so many MiB, one look after another; of what it has grown
-    /// by, half is free.
+    /// Counts the trims for a series of resident sizes in MiB, one per poll.
     fn times(owned: impl IntoIterator<Item = usize>) -> usize {
         let mut looks = Looks::default();
         looks.given_back(0, 20 * MIB);

@@ -1,5 +1,5 @@
-//! What a member does by itself at its times, most of it where it leads. What it proposes goes through the log like a
-//! client's request.
+//! A member's periodic background tasks. Some act only on the leader. Their proposals go through the Raft log like a
+//! client's requests.
 
 mod certificates;
 mod compactor;
@@ -17,7 +17,7 @@ use member::maintenance::corruption::Kind;
 
 use crate::node::{self, Node};
 
-/// Starts it all. It runs until the member stops.
+/// Spawns all tasks. They run until the member stops.
 pub fn start(node: &Arc<Node>, prepared: &Prepared) {
     let config = &prepared.config;
     tokio::spawn(node::watch_for_loss(node.clone(), config.election()));

@@ -1,4 +1,4 @@
-//! Carries out [`member::nospace`] while this member's NOSPACE alarm is raised.
+//! Drives [`member::nospace`] while this member's NOSPACE alarm is raised.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::node::{Node, encode, store_error};
 use crate::queues::Client;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Between two attempts that cannot help: each may scan all data.
+/// The pause after an attempt that cannot help, because each attempt may scan all data.
 const BACKOFF: Duration = Duration::from_secs(10);
 
 pub async fn recover(node: Arc<Node>, auto_defrag: bool) {
@@ -78,7 +78,7 @@ async fn step(node: &Node, auto_defrag: bool, last: &mut Option<(Recovery, i64)>
             };
         }
         Recovery::NotKubernetes => {}
-        // The next step begins with it.
+        // The next step begins with the defragmentation.
         Recovery::Defragment if auto_defrag && !is_defragmented => return Ok(()),
         Recovery::Defragment if auto_defrag => {}
         Recovery::Defragment => log::warn("database is full but has free pages; run etcdctl defrag", &sizes),

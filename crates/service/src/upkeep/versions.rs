@@ -1,6 +1,6 @@
-//! The version that all members agree on: the leader asks the others what they are, and proposes what follows.
+//! Monitors the cluster version: the leader polls the members' server versions, and proposes changes.
 //!
-//! What follows is the member crate's rule; a member alone knows without asking (its duties propose).
+//! `member::duties` has the rules. A single member needs no polling, so its duties propose the version themselves.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use tokio::task::JoinSet;
 use crate::node::Node;
 use net::fetch::CallError;
 
-/// Between two rounds.
+/// The time between polls. A new leader also polls immediately.
 const INTERVAL: Duration = Duration::from_secs(4);
 
-/// Runs as long as the process.
+/// Runs until the member stops.
 pub async fn monitor(node: Arc<Node>) {
     let mut agreement = Agreement::default();
     loop {
@@ -34,7 +34,7 @@ pub async fn monitor(node: Arc<Node>) {
 
 async fn agree(node: &Arc<Node>, agreement: &mut Agreement) {
     let lowest = versions(node).await.and_then(|all| all.into_iter().map(Version::whole_minor).min());
-    // Leadership may have gone meanwhile.
+    // This member may have lost leadership during the poll.
     if !node.leads() {
         return;
     }
@@ -47,8 +47,7 @@ async fn agree(node: &Arc<Node>, agreement: &mut Agreement) {
     }
 }
 
-/// Ends a downgrade once all members run the version that it was for. Runs as long as the process; looks at this
-/// interval, 0 for never.
+/// Ends a downgrade once all members run its target version. It checks every `interval`, or never if that is 0.
 pub async fn end_downgrades(node: Arc<Node>, interval: Duration) {
     if interval.is_zero() {
         return;
@@ -73,7 +72,7 @@ pub async fn end_downgrades(node: Arc<Node>, interval: Duration) {
     }
 }
 
-/// The versions of all members; `None` while one of them does not answer.
+/// The server versions of all members; `None` if any of them does not respond.
 async fn versions(node: &Arc<Node>) -> Option<Vec<Version>> {
     let mut asked = JoinSet::new();
     for member in node.cluster().members() {

@@ -1,4 +1,4 @@
-//! Every method with keys made here, tokens of others, and what is no token.
+//! Tests of every signing method with generated keys, and of external and malformed tokens.
 
 use rcgen::{PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ECDSA_P521_SHA512, PKCS_ED25519, PKCS_RSA_SHA256};
 
@@ -19,7 +19,7 @@ fn alice() -> Asker {
     }
 }
 
-/// A private and a public key.
+/// Generates a private and a public key, as PEM.
 fn pair(algorithm: &'static rcgen::SignatureAlgorithm) -> (String, String) {
     let pair = rcgen::KeyPair::generate_for(algorithm).expect("a key");
     (pair.serialize_pem(), pair.public_key_pem())

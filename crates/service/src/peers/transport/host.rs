@@ -1,4 +1,4 @@
-//! The member as the transport sees it: where messages, failures and snapshots of peers go.
+//! Implements `peer::Host`: passes the peers' messages, failures and snapshots to the member.
 
 use std::io;
 use std::path::PathBuf;
@@ -19,13 +19,13 @@ use crate::node::Node;
 use crate::peers::removal::{Noted, RemovalMonitor};
 use crate::threads::{RaftCommand, apply_at_once};
 
-/// What the transport is given of the member.
+/// The transport's access to the member.
 pub struct MemberHost {
     pub node: Arc<Node>,
     pub disk: DynDisk,
     pub snap_dir: PathBuf,
     pub removal: Arc<RemovalMonitor>,
-    /// Messages were laid down for the replicator.
+    /// Signals that messages are queued for the replicator.
     pub arrived: Notify,
 }
 
@@ -39,8 +39,8 @@ impl MemberHost {
         Ok(())
     }
 
-    /// Runs beside the tasks that read what peers send, and has its turn when each of them has laid down all that had
-    /// arrived: then it is one batch. Driven in place, if the replicator rests: this thread is awake.
+    /// Runs on the peers thread after the reader tasks have queued all available messages, so that these form one
+    /// batch. It steps an idle replicator in place, which saves waking another thread.
     pub(super) async fn attend(self: Arc<Self>) {
         loop {
             self.arrived.notified().await;
@@ -54,7 +54,7 @@ impl Host for MemberHost {
         self.hand_over(message)
     }
 
-    /// The replicator never waits, for a leader neither: one queue is enough.
+    /// The replicator never blocks, even without a leader, so proposals need no separate queue.
     fn propose(&self, message: Message) -> Result<(), Refusal> {
         self.hand_over(message)
     }
@@ -94,11 +94,12 @@ impl Host for MemberHost {
     }
 }
 
-/// Chunks of an image that wait for the disk.
+/// The maximum number of received snapshot chunks that wait for the disk.
 const IMAGE_QUEUE: usize = 8;
 
 impl MemberHost {
-    /// Whether the image is what the message says, before raft hears of it. What is not goes away.
+    /// Verifies the received database against the message's snapshot before Raft sees the message. An invalid file is
+    /// deleted.
     async fn check(&self, incoming: Incoming) -> io::Result<()> {
         let file = DatabaseFile {
             disk: self.disk.clone(),
@@ -107,7 +108,7 @@ impl MemberHost {
         };
         let checking = tokio::task::spawn_blocking(move || {
             incoming.check(&file).map_err(|error| {
-                // If this fails, it is passed over at the next start, and overtaken by a later disk snapshot.
+                // If this fails, the next startup ignores the file, and a later disk snapshot supersedes it.
                 let _ = file.disk.remove_file(&file.received(incoming.index().0));
                 io::Error::other(error)
             })
@@ -115,7 +116,7 @@ impl MemberHost {
         checking.await.map_err(io::Error::other)?
     }
 
-    /// Writes an image beside the database, under the name by which its installation finds it.
+    /// Writes the received database to the snap directory, under the name that the install looks for.
     async fn store(&self, index: u64, mut image: ImageReader) -> io::Result<u64> {
         let (sender, mut chunks) = mpsc::channel::<Option<Bytes>>(IMAGE_QUEUE);
         let (disk, snap_dir) = (self.disk.clone(), self.snap_dir.clone());
@@ -133,7 +134,7 @@ impl MemberHost {
                         metrics.snap_db_save_total_duration_seconds.observe_duration(begun.elapsed());
                         return Ok(size);
                     }
-                    // The sender broke off: what is there is not the image.
+                    // The stream ended without its end marker, so the file is incomplete.
                     None => return Err(io::ErrorKind::UnexpectedEof.into()),
                 }
             }
@@ -143,7 +144,7 @@ impl MemberHost {
             match chunk {
                 Ok(chunk) => {
                     if sender.send(Some(chunk)).await.is_err() {
-                        // The writer has failed, and says so below.
+                        // The writer has failed. Its error is returned below.
                         break;
                     }
                 }

@@ -1,4 +1,4 @@
-//! The transport's lines in the server's log.
+//! Writes the transport's log lines to the server's log.
 
 use peer::{Level, Log, Value};
 use telemetry::log::{self, Field, field};

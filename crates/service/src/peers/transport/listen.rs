@@ -1,4 +1,4 @@
-//! The peer port: hands the connections of other members, and what they ask of pages, to the transport.
+//! The peer listeners: accept other members' connections, and pass them to the transport.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +15,12 @@ use tokio::sync::watch;
 
 use crate::peers::PeerPages;
 
-/// The longest request to a page: a lease's, with room to spare.
+/// The maximum request body for an endpoint other than `/raft`. It is well above the largest lease request.
 const PAGE_REQUEST_LIMIT: usize = 1 << 20;
-/// How long a member may connect and say nothing: etcd's `ConnReadTimeout`.
+/// How long a new connection may stay silent: etcd's `ConnReadTimeout`.
 const SILENCE: Duration = Duration::from_secs(5);
 
-/// What a peer listener serves.
+/// The handlers and TLS settings of a peer listener.
 #[derive(Clone)]
 pub struct PeerDoor {
     pub transport: Transport,
@@ -29,7 +29,7 @@ pub struct PeerDoor {
 }
 
 impl PeerDoor {
-    /// `check_holder`: `--peer-skip-client-san-verification` says no.
+    /// `verify_client_san` is false with `--peer-skip-client-san-verification`.
     pub fn new(
         transport: Transport,
         pages: Arc<PeerPages>,
@@ -51,7 +51,7 @@ impl PeerDoor {
     }
 }
 
-/// Serves the connections of a listener until shutdown; they live on the runtime given.
+/// Accepts connections until `stop`, and serves them on `runtime`.
 pub async fn listen(
     mut door: PeerDoor,
     url: Url,
@@ -72,7 +72,7 @@ impl PeerDoor {
             return;
         };
         let _place = guest.place;
-        // What Go's listener says of who comes by a file.
+        // Go reports the remote address of a Unix socket as `@`.
         let remote = guest.address.map_or_else(|| "@".to_owned(), |address| address.to_string());
         let pages = Arc::new(Pages(self.pages));
         if let Err(error) = self.transport.serve(guest.stream, remote, pages, stop).await {
@@ -81,7 +81,7 @@ impl PeerDoor {
     }
 }
 
-/// The pages beside `/raft`, in the transport's terms.
+/// Adapts the peer endpoints to the transport's request and response types.
 struct Pages(Arc<PeerPages>);
 
 impl peer::Pages for Pages {
@@ -98,7 +98,7 @@ impl peer::Pages for Pages {
             };
             let response = self.0.handle(Request::from_parts(head, Body::full(body))).await;
             let (head, body) = response.into_parts();
-            // These pages are made in one piece: there is no error to come.
+            // These endpoints return complete bodies, so collecting cannot fail.
             let whole = body.collect(usize::MAX).await.unwrap_or_default();
             Response::from_parts(head, whole)
         })

@@ -1,7 +1,7 @@
-//! Consensus' traffic with the other members: what `peer` asks of the member around it, and the peer port's listeners.
+//! Connects the Raft transport (`peer`) to the member, and runs the peer listeners.
 //!
-//! Messages out are an effect of the replicator, messages in are its inputs. Never looks
-//! into a message.
+//! Outgoing messages are effects of the replicator, and incoming ones are its inputs. This module does not interpret
+//! them.
 
 mod host;
 mod lines;
@@ -30,7 +30,7 @@ impl Connect for Connector {
     fn connect<'a>(&'a self, to: &'a PeerUrl) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
         Box::pin(async move {
             let url = url::parse(&to.to_string()).map_err(io::Error::other)?;
-            // The transport tells the reason in its lines: it should be the one that people know.
+            // The transport logs this error, so it gets the TLS wording that operators know from etcd.
             let stream = self.0.dial(&url).await;
             let stream = stream.map_err(|error| io::Error::new(error.kind(), net::tls::reason(&error)))?;
             Ok(Box::new(stream) as Box<dyn Io>)

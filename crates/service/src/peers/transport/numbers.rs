@@ -12,7 +12,7 @@ use telemetry::metrics::{Counter, Histogram};
 use crate::node::Node;
 use crate::threads::RaftCommand;
 
-/// What is counted with every message of a peer.
+/// The frequently updated series of one peer.
 struct PerPeer {
     sent_bytes: Arc<Counter>,
     received_bytes: Arc<Counter>,
@@ -21,7 +21,7 @@ struct PerPeer {
 
 pub(super) struct Numbers {
     node: Arc<Node>,
-    /// The first peer in touch cuts the wait for an election short (`--initial-election-tick-advance`).
+    /// `--initial-election-tick-advance`: the first connected peer shortens the wait for an election.
     hurry: bool,
     peers: RwLock<BTreeMap<u64, Arc<PerPeer>>>,
 }
@@ -35,7 +35,7 @@ impl Numbers {
         }
     }
 
-    /// Looked up by text once a peer, not once a message.
+    /// Caches the series, to avoid a lookup by label for each message.
     fn peer(&self, id: MemberId) -> Arc<PerPeer> {
         if let Some(known) = self.peers.read().get(&id.0) {
             return known.clone();
@@ -89,7 +89,7 @@ impl peer::Metrics for Numbers {
         if !active {
             metrics.network_disconnected_peers_total.with(&labels).inc();
         } else if self.hurry {
-            // Only left: the transport may be holding its locks.
+            // Only queues the input: the transport may hold its locks, so the replicator must not be stepped here.
             self.node.raft().send(RaftCommand::Input(Input::PeerActive));
         }
     }
