@@ -1,6 +1,6 @@
-//! The alarms that are raised: (member, kind) pairs, shared with whoever shows them.
+//! The active alarms, as (member, type) pairs.
 //!
-//! Changed only by the applier, through entries; read by the gates before a proposal and by health pages on any thread.
+//! Only the applier changes them. Write checks and health endpoints read them from any thread.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,7 +38,7 @@ impl Alarms {
         self.inner.corrupt.load(Ordering::Acquire)
     }
 
-    /// The raised alarms of a kind; `None` for all kinds.
+    /// The active alarms of one type, or all of them for `AlarmType::None`.
     pub fn list(&self, kind: AlarmType) -> Vec<AlarmMember> {
         let wanted = kind as i32;
         let list = self.inner.list.read();
@@ -51,12 +51,12 @@ impl Alarms {
             .collect()
     }
 
-    /// Whether this very alarm is raised.
+    /// Whether this member has an active alarm of this type.
     pub fn is_raised(&self, member: MemberId, kind: AlarmType) -> bool {
         self.inner.list.read().binary_search(&(kind as i32, member.0)).is_ok()
     }
 
-    /// Raises an alarm; false if it was raised already.
+    /// Activates an alarm. Returns false if it was already active.
     pub(crate) fn raise(&self, member: u64, kind: i32) -> bool {
         let mut list = self.inner.list.write();
         let Err(place) = list.binary_search(&(kind, member)) else {
@@ -67,7 +67,7 @@ impl Alarms {
         true
     }
 
-    /// Lowers an alarm; false if it was not raised.
+    /// Deactivates an alarm. Returns false if it was not active.
     pub(crate) fn lower(&self, member: u64, kind: i32) -> bool {
         let mut list = self.inner.list.write();
         let Ok(place) = list.binary_search(&(kind, member)) else {
@@ -78,7 +78,7 @@ impl Alarms {
         true
     }
 
-    /// Puts these in the place of all that were raised: those of another database.
+    /// Replaces all alarms with those loaded from a database.
     pub(crate) fn replace(&self, alarms: &[AlarmMember]) {
         let mut all: Vec<(i32, u64)> = alarms.iter().map(|alarm| (alarm.alarm, alarm.member_id)).collect();
         all.sort_unstable();

@@ -1,7 +1,6 @@
-//! The database file of a member: where it is, how it is opened, whether this version may work on it, and the change to
-//! a received one.
+//! A member's database file: its path, how to open it, its version check, and its replacement by a received one.
 //!
-//! Used at a start and when a leader's snapshot takes the place of everything. Never reads keys or leases.
+//! Used at startup and when a leader's snapshot is installed. It reads no keys or leases.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,7 +15,7 @@ use crate::cluster::{State, Version};
 #[derive(Clone)]
 pub struct DatabaseFile {
     pub disk: DynDisk,
-    /// The folder `member/snap`.
+    /// The directory `member/snap`.
     pub snap_dir: PathBuf,
     pub options: Options,
 }
@@ -26,12 +25,12 @@ impl DatabaseFile {
         self.snap_dir.join("db")
     }
 
-    /// The database received with the snapshot of this index, until it takes the other's place.
+    /// The path of the database that was received with the snapshot at this index, until it is installed.
     pub fn received(&self, index: u64) -> PathBuf {
         snap::database_path(&self.snap_dir, index)
     }
 
-    /// Opens the database, or makes an empty one.
+    /// Opens the database, or creates an empty one.
     ///
     /// # Errors
     /// As [`Backend::open`].
@@ -51,18 +50,18 @@ impl DatabaseFile {
         Backend::open(&self.disk, &self.path(), settled)
     }
 
-    /// Puts the received database of this index in the place of the other. Durable when it returns; a handle to the
-    /// other one goes on with a file that has no name any more.
+    /// Durably renames the received database of this index over the current one. An open handle to the old one keeps
+    /// reading the unlinked file.
     ///
     /// # Errors
-    /// From the disk. The directory opens whatever of it was done.
+    /// A disk operation failed. The next startup succeeds whether or not the rename happened.
     pub fn take_received(&self, index: u64) -> io::Result<()> {
         self.disk.rename(&self.received(index), &self.path())?;
         self.disk.sync_dir(&self.snap_dir)
     }
 }
 
-/// Why this version must not work on a database.
+/// Why this version cannot use a database.
 #[derive(Debug, thiserror::Error)]
 pub enum Unfit {
     #[error(transparent)]
@@ -71,10 +70,10 @@ pub enum Unfit {
     Refused(String),
 }
 
-/// Whether this version may work on a database with this membership; the path is for the message.
+/// Checks that this version supports a database's schema and cluster version. `path` is for the error message.
 ///
 /// # Errors
-/// `Unfit`, with advice.
+/// The database is unsupported or unreadable.
 pub fn check(view: &ReadView, state: &State, path: &Path) -> Result<(), Unfit> {
     let own = Version::server_minor();
     schema::check(view)?;

@@ -11,7 +11,7 @@ use crate::replicate::{Committed, Effect, Input, ReadContext};
 use crate::snapshot::{DiskSnapshot, Incoming};
 use crate::stats::Progress;
 
-/// Between two [`ApplyCommand::Duty`] ticks.
+/// The interval between two [`ApplyCommand::Duty`] commands.
 pub const DUTY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Work for the applier. Commands run in the order in which they are queued.
@@ -21,9 +21,9 @@ pub enum ApplyCommand {
     Reads(RaftIndex, Vec<ReadContext>),
     /// Replace the database with the one that the leader sent.
     Install(Snapshot),
-    /// This request does not fit the quota. It is answered when the alarm is raised.
+    /// The request with this ID exceeds the backend quota. It gets its error once the NOSPACE alarm is raised.
     Full(u64),
-    /// Propose what the member itself has to propose.
+    /// Run the periodic work of the applier and of [`Duties`].
     Duty,
 }
 
@@ -39,7 +39,7 @@ pub fn route(effect: Effect, progress: &Progress) -> (Option<Effect>, Option<App
     }
 }
 
-/// What follows from an [`ApplyCommand`]. The caller carries these out in order.
+/// An effect of an [`ApplyCommand`]. The caller carries these out in order.
 pub enum ApplyEffect {
     /// For the log and the metrics.
     Report(Fact),
@@ -47,19 +47,20 @@ pub enum ApplyEffect {
     SnapshotOpened,
     /// All state comes from a snapshot now, including the membership.
     Restored,
-    /// This member was added, removed or given new peer URLs.
+    /// The member with this ID was added, promoted, removed or given new peer URLs.
     MemberChanged(MemberId),
     /// Queue this for the replicator.
     Replicate(Input),
+    /// Deliver this result to its waiting caller.
     Answer(Answer),
-    /// Wake the callers that were answered, then the watchers.
+    /// Wake the callers that have a result, then the watchers.
     Notify,
     ReleaseReads(RaftIndex, Vec<ReadContext>),
     Compact(mvcc::CompactJob),
     SaveSnapshot(DiskSnapshot),
     /// This member has applied its own removal.
     Removed,
-    /// This member's attributes are applied, so it may serve clients. Repeats.
+    /// This member's attributes are applied, so it may serve clients. Emitted repeatedly.
     Ready,
 }
 
@@ -111,7 +112,7 @@ impl ApplyStage<'_> {
     fn hand_out(&mut self, emit: &mut impl FnMut(ApplyEffect)) {
         let outcome = &mut *self.outcome;
         outcome.facts.drain(..).for_each(|fact| emit(ApplyEffect::Report(fact)));
-        // Before the answers: a client that learns of a membership change may request the next one at once, and Raft
+        // Before the responses: a client that learns of a membership change may request the next one at once, and Raft
         // drops a change while it believes that another is pending.
         let conf_changes = std::mem::take(&mut outcome.conf_changes);
         for change in conf_changes.iter().flat_map(|change| &change.changes) {
@@ -134,10 +135,10 @@ impl ApplyStage<'_> {
 
     fn duty(&mut self, now: Duration, emit: &mut impl FnMut(ApplyEffect)) -> Result<(), ApplyError> {
         self.applier.tick(now, self.outcome)?;
-        // The next entry may never come.
+        // Emit now, because there may be no further entry.
         self.hand_out(emit);
         self.duties.follow_leadership(now);
-        // Proposals are rejected while a long WAL is replayed, and each would be retried only after its timeout.
+        // While a long WAL is replayed, proposals may be rejected, and each would be retried only after its timeout.
         if !self.progress.is_overloaded() {
             let mut proposals = Vec::new();
             self.duties.step(now, &mut proposals);

@@ -1,8 +1,8 @@
-//! What a member proposes by itself: its attributes, the cluster version, revocations of expired leases, lease
-//! checkpoints.
+//! The proposals that a member makes on its own: its attributes, the cluster version, revocations of expired leases,
+//! and lease checkpoints.
 //!
-//! Asked by the shell about every 500 ms and at once after each `Effect::BecameLeader` (a new leader has to start
-//! counting the leases' time). Only says what is due: the shell proposes it, and nobody waits for the answers.
+//! The driver steps this about every 500 ms, and right after each `Effect::BecameLeader`, because a new leader must
+//! start the lease timers. The driver submits the proposals, and no caller waits for their results.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,22 +21,21 @@ use crate::propose::{Body, RequestIds, wrap};
 use crate::replicate::{EntryKind, Proposal, ProposalId};
 use crate::stats::Progress;
 
-/// How the duties are set up.
 #[derive(Clone, Debug)]
 pub struct DutiesConfig {
     /// The member's `--name`.
     pub name: String,
     /// The member's advertised client URLs.
     pub client_urls: Vec<String>,
-    /// After what time an own proposal counts as lost and is made again: the request timeout.
+    /// How long to wait for the attributes to be applied before they are proposed again: the request timeout.
     pub retry: Duration,
-    /// One election: what a new leader adds to every lease.
+    /// The election timeout, by which a new leader extends every lease.
     pub election: Duration,
-    /// The time now: the attributes are due.
+    /// The current time. The attributes are due then.
     pub started: Duration,
 }
 
-/// The machine of a member's own proposals.
+/// The state machine for a member's own proposals.
 #[derive(Debug)]
 pub struct Duties {
     config: DutiesConfig,
@@ -45,7 +44,7 @@ pub struct Duties {
     auth: Auth,
     ids: Arc<RequestIds>,
     progress: Arc<Progress>,
-    /// Requests that carry this life's attributes: one of them applied makes the member ready.
+    /// The IDs of the requests that carry this process's attributes. The member is ready once one of them is applied.
     published_by: Vec<u64>,
     publish_at: Duration,
     version_at: Duration,
@@ -80,8 +79,8 @@ impl Duties {
         }
     }
 
-    /// Starts or stops counting the time of leases. Returns whether this member leads, and has applied an entry of its
-    /// term: before that it can renew no lease, so none may expire.
+    /// Starts or stops the lease timers. Returns whether this member leads and has applied an entry of its term: before
+    /// that it can renew no lease, so none may expire.
     pub fn follow_leadership(&mut self, now: Duration) -> bool {
         let term = self.progress.term();
         let leads = self.progress.leader() == self.cluster.local_id().0 && self.progress.applied_term() == term;
@@ -122,15 +121,15 @@ impl Duties {
         proposals[first..].iter_mut().for_each(|proposal| proposal.of_leader = true);
     }
 
-    /// A leader's snapshot took the place of entries that were never applied here. The attributes may have been set by
-    /// one of them, and nobody will tell: they are due again at once, and not only when the request counts as lost. Who
-    /// leads already counts down the leases that came with it from the next step on.
+    /// Call it after a snapshot install. The snapshot may cover the entry with this member's attributes, which is then
+    /// never applied here, so they are proposed again at once. If this member already leads, the next step starts the
+    /// timers of the restored leases.
     pub fn restored(&mut self, now: Duration) {
         self.publish_at = now;
         self.lessor.demote();
     }
 
-    /// Whether this member's attributes are applied: only then it is ready to serve.
+    /// Whether this member's attributes are applied. Only then is it ready to serve clients.
     pub fn is_published(&self) -> bool {
         self.published_by.contains(&self.cluster.attributes_set_by())
     }
@@ -146,8 +145,8 @@ impl Duties {
         self.propose(Body::ClusterMemberAttrSet, &request.encode_to_vec(), proposals)
     }
 
-    /// Alone, the members' lowest version is the own one. With others, the shell asks them and proposes what
-    /// [`Agreement`] says.
+    /// Sets the cluster version of a single-member cluster. With more members, the driver queries their versions and
+    /// proposes what [`VersionMonitor`] decides.
     fn agree_on_version(&mut self, proposals: &mut Vec<Proposal>) {
         let agreed = self.agreement.look(Some(Version::server_minor()), &self.cluster);
         if let Some(version) = agreed.filter(|_| self.cluster.read(|state| state.members.len() <= 1)) {
@@ -158,7 +157,7 @@ impl Duties {
     fn scan_leases(&mut self, now: Duration, proposals: &mut Vec<Proposal>) {
         for lease in self.lessor.expired(now, LEASE_SCAN_LIMIT) {
             let request = LeaseRevokeRequest { id: lease.0 };
-            // Keys go with it, whoever may write them.
+            // As root, because the revocation deletes the lease's keys.
             self.propose_as(self.auth.itself(), Body::LeaseRevoke, &request.encode_to_vec(), proposals);
         }
         let checkpoints = self.lessor.due_checkpoints(now, LEASE_CHECKPOINT_BATCH);
@@ -189,15 +188,15 @@ impl Duties {
     }
 }
 
-/// What a cluster is taken for while not all of its members can be asked.
+/// The cluster version until the versions of all members are known.
 const OLDEST: Version = Version::new(3, 0, 0);
 
-/// The request that gives the cluster a version.
+/// The encoded request that sets the cluster version.
 pub fn set_version(version: Version) -> Vec<u8> {
     ClusterVersionSetRequest { ver: version.to_string() }.encode_to_vec()
 }
 
-/// The request that begins a downgrade to a version, or ends the one there is.
+/// The encoded request that enables a downgrade to `target`, or cancels it for `None`.
 pub fn set_downgrade(target: Option<Version>) -> Vec<u8> {
     let request = DowngradeInfoSetRequest {
         enabled: target.is_some(),
@@ -206,16 +205,16 @@ pub fn set_downgrade(target: Option<Version>) -> Vec<u8> {
     request.encode_to_vec()
 }
 
-/// Looks now and then at what the cluster's version should be.
+/// Decides the cluster version from periodic polls of the members' versions.
 #[derive(Debug, Default)]
 pub struct Agreement {
-    /// What the look before this one has found.
+    /// The downgrade state at the previous poll.
     downgrade: Downgrade,
 }
 
 impl Agreement {
-    /// The version that the cluster should have, if that is another than it has. A downgrade is followed from the second
-    /// look on, so that who cancels it soon after has changed nothing, whenever the looks come.
+    /// Returns the new cluster version, if it should change. A downgrade takes effect only at the second poll that sees
+    /// it, so a prompt cancellation changes nothing, whatever the timing of the polls.
     pub fn look(&mut self, lowest: Option<Version>, cluster: &Cluster) -> Option<Version> {
         let (version, downgrade) = cluster.read(|state| (state.version, state.downgrade.clone()));
         let is_new = downgrade.enabled && downgrade != self.downgrade;
@@ -225,8 +224,8 @@ impl Agreement {
     }
 }
 
-/// What the cluster's version should be now, if that is another: it rises with the members' lowest version (patch 0;
-/// `None` while one of them can't be asked) and goes down for a downgrade, as long as all members can follow.
+/// The new cluster version, if it should change. It rises to `lowest`, the lowest member version with patch 0, which is
+/// `None` while a member is unreachable. In a downgrade it drops by one minor version, if all members can follow.
 fn agreement(lowest: Option<Version>, cluster: Option<Version>, downgrade: &Downgrade) -> Option<Version> {
     let Some(cluster) = cluster else {
         return Some(lowest.unwrap_or(OLDEST));
@@ -240,7 +239,7 @@ fn agreement(lowest: Option<Version>, cluster: Option<Version>, downgrade: &Down
     (cluster.same_minor(one_above) && lowest.same_minor(one_above)).then_some(target)
 }
 
-/// Whether a downgrade has reached its end: every member runs the version that it was for.
+/// Whether a downgrade is complete: every member runs the target version.
 pub fn is_downgraded(members: &[Version], downgrade: &Downgrade) -> bool {
     let target = downgrade.target_version.parse::<Version>();
     downgrade.enabled && target.is_ok_and(|target| members.iter().all(|version| version.same_minor(target)))
@@ -280,7 +279,7 @@ mod tests {
         (duties, lessor, progress)
     }
 
-    /// A member can be elected while a snapshot waits to take the place of its database.
+    /// A member can be elected while a snapshot waits to be installed.
     #[test]
     fn leases_of_a_snapshot_end_under_who_leads_already() {
         let (mut duties, lessor, progress) = duties();

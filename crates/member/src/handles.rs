@@ -1,4 +1,5 @@
-//! What any thread may read of a running member. The decision state machines take it as their view of the member.
+//! The state of a running member that any thread may read. The state machines for requests and maintenance take it as
+//! their input.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,18 +1,19 @@
-//! One member of a cluster as deterministic machines: propose, replicate, apply, lease, auth, cluster, alarm, snapshot.
+//! One cluster member as deterministic state machines: proposals, replication, apply, leases, RBAC, membership, alarms
+//! and snapshots.
 //!
-//! Two machines joined by a bounded queue do the work: [`replicate::Replicator`] orders proposals and says what the log
-//! has to write, [`apply::Applier`] gives each committed entry its effect, exactly once. The shell's threads and the
-//! simulator drive the same two. Nothing here reads a clock, sleeps, spawns a thread or opens a file by itself: time is
-//! passed in as a [`std::time::Duration`] since the process started, files go through [`world::Disk`].
+//! Two state machines, joined by a bounded queue, do most of the work. [`replicate::Replicator`] orders proposals
+//! through Raft, and decides what the WAL must write. [`apply::Applier`] executes each committed entry exactly once.
 //!
-//! How a shell drives it:
+//! This crate reads no clock, never sleeps, starts no thread and opens no file directly. Time is an argument, a
+//! [`std::time::Duration`] since the process started, and files go through [`world::Disk`]. The *driver* supplies both,
+//! and carries out the effects: `service` with threads and sockets, or the simulator. It works as follows:
 //!
-//! 1. [`bootstrap::open`] gives the machines, the write-ahead log, the committer and the shared handles.
-//! 2. One thread owns the `Replicator`: it feeds [`replicate::Input`]s and carries out the [`replicate::Effect`]s.
-//!    `Append` and `RecordSnapshot` go, in order, to the thread that owns the log ([`replicate::LogBatch`] says when a
-//!    sync is due); its acknowledgement comes back as `LogSynced`.
-//! 3. One thread runs [`driver::ApplyStage`] on the commands that [`driver::route`] makes of those effects, and carries
-//!    out its effects in order.
+//! 1. [`bootstrap::open`] returns the state machines, the WAL, the committer and the shared handles.
+//! 2. One thread at a time steps the `Replicator` with [`replicate::Input`]s, and carries out its
+//!    [`replicate::Effect`]s. `Append` and `RecordSnapshot` go to the WAL's thread in order ([`replicate::LogBatch`]
+//!    says when to sync), and each sync is reported back as `LogSynced`.
+//! 3. One thread at a time runs [`driver::ApplyStage`] on the commands that [`driver::route`] derives from those
+//!    effects, and carries out the resulting effects in order.
 //! 4. Any thread reads [`handles::Handles`], and steps the state machines of single requests and of background work:
 //!    [`admission::gate`], [`prefix_quota`], [`lessor::call`], [`cluster::guards`], [`removal`] and [`maintenance`].
 

@@ -1,8 +1,9 @@
-//! Every method of etcd 3.7.4 and our own, in one list, for routes and counters; a test checks it against the contract.
+//! The table of all gRPC methods, those of etcd 3.7.4 and our own, for routing and metrics. A test compares it with
+//! etcd's.
 
 use crate::propose::Body;
 
-/// Who answers a method.
+/// Selects the handler of a gRPC method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
     Range,
@@ -33,7 +34,7 @@ pub enum Method {
     Authenticate,
     UserAdd,
     UserChangePassword,
-    /// The other methods of authentication: each is a request of the log.
+    /// Any other auth method. Each is proposed to Raft as this kind of request.
     Auth(Body),
     HealthCheck,
     HealthList,
@@ -53,7 +54,7 @@ pub enum Method {
     Quotas,
 }
 
-/// Who sends how many messages.
+/// The streaming type of a gRPC method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
     Unary,
@@ -76,7 +77,7 @@ impl Shape {
     }
 }
 
-/// One line of the list.
+/// One row of [`METHODS`].
 #[derive(Clone, Copy, Debug)]
 pub struct Entry {
     pub service: &'static str,
@@ -86,12 +87,12 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Whether its counters are shown before its first call: services that Go registers late are not.
+    /// Whether its metrics are exported as zero before its first call. etcd omits the services that it registers late.
     pub fn counted_from_start(&self) -> bool {
         self.service != ELECTION && self.service != LOCK && !self.is_own()
     }
 
-    /// Whether etcd lacks it.
+    /// Whether it is a Quorate extension, which etcd lacks.
     pub fn is_own(&self) -> bool {
         self.service.starts_with("quorate.")
     }
@@ -136,9 +137,9 @@ const LOCK: &str = "v3lockpb.Lock";
 const BACKUP: &str = "quorate.v1.Backup";
 const DIAGNOSTICS: &str = "quorate.v1.Diagnostics";
 
-/// The list. A method's place in it is its number.
+/// All methods. A method's index here is its number.
 pub const METHODS: &[Entry] = &[
-    // The hot ones first: the look-up goes from front to back.
+    // The most frequent methods come first, because the lookup is a linear search.
     unary(KV, "Range", Method::Range),
     unary(KV, "Put", Method::Put),
     unary(KV, "Txn", Method::Txn),

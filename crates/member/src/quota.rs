@@ -1,6 +1,6 @@
-//! What a request costs of the database's quota, and whether it still fits.
+//! The backend quota (`--quota-backend-bytes`): the cost of a request, and whether it fits.
 //!
-//! Asked twice: by the server before it proposes, and by the applier, where it never stops an entry but
+//! It is checked twice: by the server before it proposes, and by the applier. At apply it never stops an entry, but
 //! makes this member raise `NOSPACE`.
 
 use api::MemberId;
@@ -37,14 +37,13 @@ impl Quota {
         cost == 0 || self.limit.is_none_or(|limit| db_size.saturating_add(cost) < limit)
     }
 
-    /// Whether there is room again for more than a moment: a tenth of the limit. Else an alarm that ends would soon be
-    /// raised anew.
+    /// Whether at least a tenth of the quota is free. With less, a cleared alarm would soon be raised again.
     pub fn has_room(&self, db_size: u64) -> bool {
         self.limit.is_none_or(|limit| db_size <= limit - limit / 10)
     }
 }
 
-/// How a member says that its database is full, or is not any more.
+/// The request that raises or clears a member's NOSPACE alarm.
 pub fn no_space(member: MemberId, action: AlarmAction) -> AlarmRequest {
     AlarmRequest {
         action: action as i32,
@@ -53,22 +52,20 @@ pub fn no_space(member: MemberId, action: AlarmAction) -> AlarmRequest {
     }
 }
 
-/// What a put costs.
 pub fn put_cost(put: &PutRequest) -> u64 {
     PUT_OVERHEAD_BYTES + put.key.len() as u64 + put.value.len() as u64
 }
 
-/// What a lease costs.
 pub fn lease_cost(_: &LeaseGrantRequest) -> u64 {
     LEASE_COST_BYTES
 }
 
-/// What is small, or frees space, costs nothing.
+/// The cost of a request that is small or frees space.
 pub fn free<M>(_: &M) -> u64 {
     0
 }
 
-/// What a transaction costs: the dearer of its branches, those of nested transactions included.
+/// The cost of the more expensive branch, including nested transactions.
 pub fn txn_cost(txn: &TxnRequest) -> u64 {
     branch_cost(&txn.success).max(branch_cost(&txn.failure))
 }

@@ -13,27 +13,28 @@ use api::MemberId;
 
 use crate::cluster::Member;
 
-/// Between two attempts of a probe without a result.
+/// The delay before an inconclusive probe is repeated.
 pub const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A member and one of its peer URLs.
 pub type Address = (MemberId, String);
 
-/// How the process at an address receives this member.
+/// How the process at a peer address responds to this member's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reception {
     Accepted,
-    /// It does not know this member, or is not the member that was meant.
+    /// It does not know this member, or is not the member that was expected there.
     Unknown,
+    /// It claims that this member was removed.
     Removed,
 }
 
-/// A request to the process at an address.
+/// What a probe finds out about the process at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Question {
     /// Which member is it?
     Identity,
-    /// Does it answer a linearizable read?
+    /// Does it serve a linearizable read?
     Serves,
     /// Is its hash at this member's revision equal to this member's?
     HasAllData,
@@ -43,6 +44,7 @@ pub enum Question {
 pub struct Probe {
     pub address: Address,
     pub reception: Reception,
+    /// What to find out.
     pub question: Question,
 }
 
@@ -68,9 +70,9 @@ pub enum Step {
 #[derive(Debug)]
 struct Observation {
     reception: Reception,
-    /// This member had had a leader when it was first received like this.
+    /// Whether this member had already had a leader when it first got this response.
     had_leader: bool,
-    /// The result of [`Question::Identity`].
+    /// The result of [`ProbeKind::Identity`].
     responder: Option<Option<MemberId>>,
     is_confirmed: bool,
     retry_at: Duration,
@@ -84,7 +86,7 @@ pub struct RemovalDetector {
 }
 
 impl RemovalDetector {
-    /// Records how this member was received. Returns whether that is news.
+    /// Records how a peer responded to this member. Returns whether that has changed.
     pub fn observe(&mut self, address: Address, reception: Reception, had_leader: bool) -> bool {
         let is_new = self.observations.get(&address).is_none_or(|last| last.reception != reception);
         if is_new {

@@ -1,6 +1,6 @@
-//! Where a member stands, as numbers that any thread may read.
+//! A member's Raft progress and counters, readable from any thread.
 //!
-//! Written by the machines, read by handlers, metrics and health pages. Never decides anything.
+//! The replicator and the applier write them. Handlers, metrics and health endpoints read them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,8 +18,6 @@ pub struct Progress {
     applied: AtomicU64,
     applied_term: AtomicU64,
     position: Mutex<(RaftIndex, Term, i64)>,
-    /// Whether reads at the head need no round of messages: a leader alone in its cluster whose own first entry is
-    /// applied.
     reads_are_local: AtomicBool,
     proposals_failed: AtomicU64,
     leader_changes: AtomicU64,
@@ -63,11 +61,11 @@ impl Progress {
 }
 
 numbers! {
-    /// The leader's member id; 0 when there is none.
+    /// The leader's member ID; 0 if there is none.
     leader, set_leader, leader;
     /// Proposals refused (`etcd_server_proposals_failed_total`).
     proposals_failed, set_proposals_failed, proposals_failed;
-    /// Times a leader was seen (`etcd_server_leader_changes_seen_total`).
+    /// Leader changes (`etcd_server_leader_changes_seen_total`).
     leader_changes, set_leader_changes, leader_changes;
     /// Writes proposed again after a leader change.
     write_retries, set_write_retries, write_retries;
@@ -80,7 +78,7 @@ numbers! {
 }
 
 impl Progress {
-    /// The current raft term: the header's `raft_term`.
+    /// The current Raft term: the response header's `raft_term`.
     pub fn term(&self) -> Term {
         Term(self.term.load(Ordering::Acquire))
     }
@@ -100,13 +98,14 @@ impl Progress {
     pub fn position(&self) -> (RaftIndex, Term, i64) {
         *self.position.lock()
     }
-    /// Whether a linearizable read may be answered at once from the current view: this member is the leader of a
-    /// cluster of one and has applied all that was committed before its term. Every acknowledged write is applied
-    /// before it is acknowledged.
+    /// Whether a linearizable read may skip the read index. That requires that this member is the only one, leads, and
+    /// has applied every entry from before its term or that another member may have received. Writes are applied before
+    /// they are acknowledged, so its view is then current.
     pub fn reads_are_local(&self) -> bool {
         self.reads_are_local.load(Ordering::Acquire)
     }
-    /// Whether more committed entries wait to be applied than a member may have: new proposals are refused.
+    /// Whether more than [`crate::limits::MAX_UNAPPLIED`] committed entries wait to be applied. Admission pauses
+    /// meanwhile.
     pub fn is_overloaded(&self) -> bool {
         self.unapplied() > crate::limits::MAX_UNAPPLIED
     }

@@ -11,11 +11,11 @@ const INITIAL_WINDOW: u64 = 4 << 20;
 /// queueing delay. Large batches use a disk best, so the delay is short only while small writes compete with bulk.
 const SHORT_DELAY: Duration = Duration::from_millis(8);
 const LONG_DELAY: Duration = Duration::from_millis(200);
-/// Small writes compete if there was one this recently, and they are less than one part in so many of the bytes.
+/// Small writes compete if there was one this recently, and they make up less than 1/`SMALL_SHARE` of the bytes.
 const SMALL_WRITE_MEMORY: Duration = Duration::from_secs(10);
 const SMALL_SHARE: u64 = 16;
-/// A member claims at least one part in so many of the cluster's drain rate. Otherwise a follower, whose target is one
-/// round trip higher, would crowd out the leader's clients.
+/// A member claims at least 1/`MIN_SHARE` of the cluster's drain rate. Otherwise a follower, whose target is one round
+/// trip higher, would crowd out the leader's clients.
 const MIN_SHARE: u64 = 4;
 /// The base latency rises only to the minimum of this many uncongested rounds in a row.
 const BASE_ROUNDS: u32 = 16;
@@ -67,7 +67,7 @@ impl Estimator {
         self.latency
     }
 
-    /// A proposal was lost.
+    /// Halves the window after a proposal was lost.
     pub fn back_off(&mut self) {
         self.size = (self.size / 2).max(MIN_WINDOW);
     }

@@ -47,8 +47,8 @@ pub fn check_space(member: &Handles, cost: u64) -> Space {
 }
 
 impl WriteGate {
-    /// Sheds load. etcd always does at this backlog. Delay is better, unless the disk cannot keep up or the operator
-    /// has asked for etcd's behaviour.
+    /// Sheds load. etcd always rejects writes at this backlog. Quorate delays them instead, unless the disk cannot keep
+    /// up or the operator has enabled `PriorityRequest`.
     ///
     /// # Errors
     /// `etcdserver: too many requests`

@@ -42,11 +42,11 @@ pub struct Origin {
     pub connection: u64,
 }
 
-/// A write that asks for admission.
+/// A write that is submitted for admission.
 #[derive(Clone, Debug)]
 pub struct Submission {
     pub origin: Origin,
-    /// When the caller gives up, on the clock of [`crate::replicate::Replicator::set_time`].
+    /// When the caller times out, on the clock of [`crate::replicate::Replicator::set_time`].
     pub deadline: Duration,
     /// When it began to wait, on the same clock.
     pub submitted: Duration,

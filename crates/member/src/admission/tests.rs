@@ -1,3 +1,5 @@
+//! Fairness of the admission queue, and the sizing of the write window.
+
 use std::collections::VecDeque;
 
 use super::*;
@@ -56,7 +58,8 @@ fn eviction_takes_from_the_heaviest_client_and_cancellation_frees_bytes() {
     assert_eq!((rest, queue.bytes()), (vec![2, 4, 5], 0));
 }
 
-/// Members that always have a 100 KB write to admit, in front of one bottleneck of 100 MB/s. Another client sends small writes.
+/// Members that always have a 100 KB write to admit, in front of one bottleneck of 100 MB/s. Another client sends small
+/// writes.
 #[derive(Default)]
 struct Model {
     windows: Vec<Window>,

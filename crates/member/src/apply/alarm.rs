@@ -1,4 +1,4 @@
-//! Alarms, and what they close.
+//! Applies alarm requests, and rejects the requests that an active alarm blocks.
 
 use api::pb::etcdserverpb::alarm_request::AlarmAction;
 use api::pb::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
@@ -11,7 +11,7 @@ use super::{Applier, ApplyOutcome, Fact};
 use crate::request::Request;
 
 impl Applier {
-    /// Why an alarm keeps a request from being executed. All members find the same: alarms are in the log.
+    /// The error for a request that an active alarm blocks. Alarms go through the Raft log, so all members agree.
     pub(super) fn closed_by_alarm(&self, request: &Request) -> Option<Error> {
         let alarms = &self.parts.alarms;
         if alarms.corrupt() && request.is_data() {
@@ -37,7 +37,7 @@ impl Applier {
         };
         let key = || schema::alarm_key(&this);
         let shown = match AlarmAction::try_from(request.action) {
-            // Kinds that no version knows are kept and shown too.
+            // Alarm types that no etcd version defines are stored and listed too.
             Ok(AlarmAction::Get) => {
                 let all = alarms.list(AlarmType::None);
                 all.into_iter().filter(|alarm| any || alarm.alarm == request.alarm).collect()
@@ -58,7 +58,7 @@ impl Applier {
                 }
                 if lowered { vec![this] } else { Vec::new() }
             }
-            // Go's server dies on it; nothing was changed here on any member.
+            // etcd crashes on an unknown action. Here it changes nothing on any member.
             Err(_) => return Err(Status::new(Code::InvalidArgument, "etcdserver: unknown alarm action")),
         };
         Ok(AlarmResponse {

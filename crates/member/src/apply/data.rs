@@ -1,4 +1,4 @@
-//! Requests on keys and leases.
+//! Applies key-value and lease requests.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use super::{Applier, ApplyError, ApplyOutcome, Outcome, Response};
 use crate::cluster::Version;
 use crate::replicate::Committed;
 
-/// The inner error is the client's, the outer one ends the process.
+/// The inner error goes to the client. The outer one is fatal to the process.
 type Executed<T> = Result<Result<T, Status>, ApplyError>;
 
-/// From this cluster version on every member keeps checkpoints in its database.
+/// From this cluster version on, every member persists lease checkpoints.
 const CHECKPOINTS_KEPT_FROM: Version = Version::new(3, 6, 0);
 
 pub(super) fn header(revision: i64) -> Option<ResponseHeader> {
@@ -52,8 +52,8 @@ impl Applier {
         }
     }
 
-    /// A compaction is in force at once; its deletes follow behind the apply. Who asked for a physical one waits for
-    /// them.
+    /// The compaction takes effect for readers at once, and its deletes run in the background. For a physical
+    /// compaction, the gRPC handler waits for them.
     pub(super) fn compact(
         &mut self,
         entry: &Committed,
@@ -87,7 +87,7 @@ impl Applier {
         })
     }
 
-    /// The lease and its keys go in one transaction and, if there were keys, one revision.
+    /// Deletes the lease and its keys in one transaction. That creates one revision, or none if there are no keys.
     pub(super) fn lease_revoke(
         &mut self,
         entry: &Committed,

@@ -1,8 +1,7 @@
-//! The change to a leader's snapshot: everything that this member holds, in one go, for another database.
+//! Installs a leader's snapshot: replaces all of this member's state with the received database.
 //!
-//! All handles go on: readers find the new store, the committer writes to the new file, watchers go on from where they
-//! were, out of the new history. Only what waits for an entry that the snapshot has swallowed is not answered; it runs
-//! into its timeout, as in Go.
+//! Existing handles stay valid: readers see the new store, the committer writes to the new file, and watchers resume
+//! from the new history. A caller whose entry the snapshot covers gets no response and times out, as in etcd.
 
 use std::time::Duration;
 
@@ -15,16 +14,14 @@ use super::{Applier, ApplyError, ApplyOutcome};
 use crate::snapshot::{Incoming, ReceiveError};
 
 impl Applier {
-    /// Changes over to a received snapshot that the log has recorded. The next entry is the one behind it. The
-    /// transport has to let go of all peers then, and to take those of the new membership. `opened` is called once the
-    /// new database is open.
+    /// Installs a received snapshot that the WAL has recorded. The next entry to apply is the one after it. The driver
+    /// must then reconnect the transport to the new membership. `opened` is called once the new database is open.
     ///
     /// # Errors
-    /// `ApplyError`: the process has to end. The next start finishes what was begun, or says what is wrong with the
-    /// database.
+    /// The process must exit. The next startup completes the install, or reports what is wrong with the database.
     ///
     /// # Panics
-    /// If it is not ahead of what is applied: raft never hands out such a snapshot.
+    /// If the snapshot is not ahead of the applied index. Raft never emits such a snapshot.
     pub fn install(
         &mut self,
         incoming: &Incoming,
@@ -66,14 +63,14 @@ impl Applier {
             .file
             .take_received(incoming.index().0)
             .map_err(|error| ReceiveError::Swap { path: path.clone(), error })?;
-        // Its committer is not needed: the one that there is follows the handle.
+        // The new committer is dropped: the existing one follows the backend handle to the new file.
         let (received, _) = parts.file.open_received()?;
         opened();
         world::fail::point("applyAfterOpenSnapshot");
         let state = incoming.fits(&received, &path)?;
         let alarms = schema::read_alarms(&received.view())?;
         let auth = schema::read_auth(&received.view())?;
-        // Before the keys: whoever has lost the right to them meanwhile must not see what became of them.
+        // Before the keys, so that a watcher whose permission was revoked meanwhile does not see their changes.
         parts.auth.replace(auth);
         parts.writer.store().watch_hub().stir();
         parts.leases.clear();

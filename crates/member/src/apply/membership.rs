@@ -1,4 +1,5 @@
-//! Requests of the members among themselves: membership, attributes, cluster version, downgrade, storage version.
+//! Applies cluster requests: membership changes, member attributes, the cluster version and downgrades. Also migrates
+//! the storage version.
 
 use api::pb::membershippb::{ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use api::{Error, MemberId, Status};
@@ -10,7 +11,7 @@ use crate::cluster::{ChangeError, Downgrade, Member, MemberChange, Version, stor
 use crate::replicate::Committed;
 
 impl Applier {
-    /// A change that the membership does not allow leaves no trace but the index; its proposer hears why.
+    /// An invalid change only advances the consistent index, and its proposer gets the error.
     pub(super) fn change_membership(
         &mut self,
         wanted: &MemberChange,
@@ -55,7 +56,7 @@ impl Applier {
                 store::put_member(batch, member);
                 true
             }
-            // A member may be gone before its attributes arrive.
+            // The member may have been removed before its attributes were applied.
             None => state.removed.contains(&set.member_id),
         });
         if !known {
@@ -90,7 +91,7 @@ impl Applier {
         store::put_version(self.parts.writer.batch(), version);
         let before = self.parts.cluster.change(|state| state.version.replace(version));
         done.facts.push(Fact::Version(before, version));
-        // What a lower version has to read must not stand in the log behind its newest snapshot.
+        // After a downgrade, the WAL must hold no entry of the higher version after its newest snapshot.
         self.snapshot_forced |= before.is_some_and(|before| version < before);
         self.version_look = std::time::Duration::ZERO;
         Ok(Response::Done)
@@ -106,8 +107,8 @@ impl Applier {
         Response::Done
     }
 
-    /// Takes the database to the storage version of the cluster version (`docs/data-directory.md#versions`): each
-    /// member by itself, not through the log.
+    /// Migrates the database to the storage version that matches the cluster version
+    /// (`docs/data-directory.md#versions`). Each member does so locally, without a Raft entry.
     pub(super) fn follow_cluster_version(&mut self) -> Result<(), ApplyError> {
         let Some(cluster) = self.parts.cluster.version() else {
             return Ok(());
@@ -116,7 +117,7 @@ impl Applier {
             major: cluster.major,
             minor: cluster.minor,
         };
-        // 3.0 is the version of a cluster whose members could not be asked.
+        // The cluster version is 3.0 until the leader has learned the versions of all members.
         if wanted < StorageVersion::V3_5 {
             return Ok(());
         }
@@ -140,7 +141,7 @@ impl Applier {
         match schema::set_storage_version(&mut batch, now, wanted) {
             Ok(true) => self.parts.backend.append(batch),
             Ok(false) => {}
-            // Nothing tells what this database is: entries of this version will. Go waits as well.
+            // The database's version cannot be detected until it has applied entries of this version. etcd also waits.
             Err(_) => return Ok(()),
         }
         self.parts
@@ -150,7 +151,7 @@ impl Applier {
     }
 }
 
-/// What a change has made of a member, which was like `before`.
+/// The event that reports a membership change. `before` is the member as it was before the change.
 fn told(change: &MemberChange, before: Option<Member>, members: &[Member]) -> Option<Fact> {
     let now = || members.iter().find(|member| member.id == change.member_id()).cloned();
     match change {

@@ -1,7 +1,11 @@
-//! Gives each committed entry its effect, in log order, exactly once.
+//! The applier: executes committed entries in Raft log order, exactly once.
 //!
-//! Entries at or below the database's consistent index change nothing; every other entry moves it, together with its
-//! effects, in one batch, which consecutive key-value requests share. Never decides by the clock, local configuration (but the two that etcd has), or who waits.
+//! Invariants:
+//!
+//! - An entry at or below the database's consistent index changes nothing. Any other entry advances that index in the
+//!   same batch as its effects. Consecutive key-value requests share a batch.
+//! - An entry's effect never depends on the clock or on whether a caller waits for it. It depends on local
+//!   configuration only where it does in etcd.
 
 mod alarm;
 mod data;
@@ -37,14 +41,14 @@ pub use outcome::{Answer, Applied, ApplyError, ApplyOutcome, Fact, Observer, Res
 pub use short::is_short;
 use space::Space;
 
-/// Entries that share a batch at most. Readers see none of them before the last one is applied.
+/// The maximum number of entries in one batch. Readers see none of them before the last one is applied.
 const MAX_BATCH_ENTRIES: usize = 64;
 
-/// What an applier works on and is told at its start.
+/// The state and settings that an [`Applier`] is built from.
 pub struct Parts {
     pub writer: mvcc::Writer,
     pub backend: backend::Backend,
-    /// Where the database of a snapshot from the leader takes the place of this one.
+    /// The database file, which a snapshot from the leader replaces.
     pub file: DatabaseFile,
     pub leases: LeaseWriter,
     pub cluster: Cluster,
@@ -53,45 +57,45 @@ pub struct Parts {
     pub quota: Quota,
     pub ids: Arc<RequestIds>,
     pub progress: Arc<Progress>,
-    /// The last entry whose effects the database holds.
+    /// The index of the last entry whose effects are in the database.
     pub consistent_index: RaftIndex,
-    /// The entry before the first that will be handed over: the last disk snapshot's.
+    /// The index and term of the newest disk snapshot. The applier receives the entries after it.
     pub snapshot: (RaftIndex, Term),
-    /// Disk snapshots are made when more than this many entries were applied since the last.
+    /// A disk snapshot is due when more than this many entries were applied since the last one.
     pub snapshot_count: u64,
-    /// Or more than this many bytes of them.
+    /// A disk snapshot is also due after this many bytes of entries.
     pub snapshot_bytes: u64,
     pub max_learners: usize,
-    /// Gate `LeaseCheckpointPersist`.
+    /// The feature gate `LeaseCheckpointPersist`.
     pub lease_checkpoint_persist: bool,
-    /// When an own proposal that was not applied is made again: the request timeout.
+    /// How long the applier waits for its NOSPACE alarm before it proposes it again: the request timeout.
     pub retry: Duration,
-    /// The time now: the first look at the storage version is due.
+    /// The current time. The first check of the storage version is due then.
     pub started: Duration,
 }
 
-/// The machine. One thread owns it.
+/// The state machine that executes committed entries. One thread drives it at a time.
 pub struct Applier {
     parts: Parts,
-    /// The last entry handed over.
+    /// The index and term of the last entry received.
     last: (RaftIndex, Term),
-    /// Entries up to that one whose effects are still in the writer's batch.
+    /// The number of applied entries whose effects are still in the writer's batch, invisible to readers.
     unpublished: usize,
-    /// The index of the newest disk snapshot, made or asked for.
+    /// The index of the newest disk snapshot, whether written or only requested.
     snapshot_at: RaftIndex,
-    /// Bytes of the entries applied since.
+    /// Bytes of the entries applied since that snapshot.
     bytes_since: u64,
-    /// A disk snapshot is wanted whatever the count says.
+    /// A disk snapshot is due regardless of the thresholds.
     snapshot_forced: bool,
     space: Space,
-    /// When to look at the storage version next.
+    /// When to check the storage version next. Zero means after the current entries.
     version_look: Duration,
-    /// The newest entry that a lower storage version could not hold.
+    /// The newest entry that needs etcd 3.6 or later to be replayed.
     newest_of_3_6: RaftIndex,
     /// The applied index when the storage version was first found above the cluster version.
     lowering_since: Option<RaftIndex>,
     prefix_quotas: PrefixQuotas,
-    /// The revision of the settings key that they were loaded from.
+    /// The revision of the settings key that the prefix quotas were loaded from.
     quotas_revision: i64,
     /// The keys of the lease that the current request has revoked.
     revoked_keys: Vec<Bytes>,
@@ -131,15 +135,15 @@ impl Applier {
         self.quotas_revision = self.prefix_quotas.table().revision;
     }
 
-    /// Has somebody told of what is applied.
+    /// Registers the observer of applied requests, in place of any earlier one.
     pub fn observe(&mut self, observer: Box<dyn Observer>) {
         self.observer = Some(observer);
     }
 
-    /// Applies entries in order. `now` is only used for deadlines of leases.
+    /// Applies entries in order. `now` only sets local deadlines, such as those of leases and simple tokens.
     ///
     /// # Errors
-    /// `ApplyError`: the process has to end.
+    /// The process must exit.
     pub fn apply(&mut self, now: Duration, committed: &[Committed], done: &mut ApplyOutcome) -> Result<(), ApplyError> {
         if let Some(observer) = &mut self.observer {
             observer.begin();
@@ -172,7 +176,8 @@ impl Applier {
         Ok(())
     }
 
-    /// Readers have to find the effects before they learn of the index, and the index before the answer is given.
+    /// Makes the batch visible. Readers must see the effects before the applied index, and that index before the client
+    /// gets its response.
     fn publish(&mut self) {
         let (index, term) = self.last;
         if std::mem::take(&mut self.unpublished) > 0 {
@@ -193,7 +198,7 @@ impl Applier {
     /// must not get ahead of the keys.
     fn apply_new(&mut self, now: Duration, entry: &Committed, done: &mut ApplyOutcome) -> Result<bool, ApplyError> {
         match entry.kind {
-            // A leader's own entry, or a membership change that the leader had to drop.
+            // A new leader's empty entry, or a membership change that the leader dropped.
             EntryKind::Normal if entry.data.is_empty() => Ok(true),
             EntryKind::Normal => self.apply_request(now, entry, done),
             EntryKind::ConfChange => {
@@ -233,7 +238,7 @@ impl Applier {
         let waiter = outcome.waiter;
         match self.space.after(outcome, &self.parts, now, done) {
             Some(result) if self.parts.ids.is_own(waiter) => done.answers.push(Answer { id: waiter, result }),
-            // Nobody waits here; or it is answered once the alarm that it causes is raised.
+            // The caller waits at another member, or the response is held until the NOSPACE alarm is raised.
             Some(_) | None => {}
         }
         if let Some(held) = self.space.release(id) {
@@ -242,14 +247,14 @@ impl Applier {
         Ok(shares_batch)
     }
 
-    /// Why a request has no effect whatever it says: an alarm, or whose it is. All members find the same.
+    /// The error for a request that an alarm or a missing permission blocks. All members reach the same result.
     fn refused(&self, asker: &Asker, request: &Request) -> Option<Error> {
         let leases = self.parts.leases.lessor();
         self.closed_by_alarm(request)
             .or_else(|| self.parts.auth.check_applied(asker, request, leases).err())
     }
 
-    /// One request. The outer error ends the process, the inner one is the client's.
+    /// Executes one request. An error for the client is part of the result; an `ApplyError` is fatal to the process.
     fn execute(
         &mut self,
         now: Duration,
@@ -258,7 +263,7 @@ impl Applier {
         request: Request,
         done: &mut ApplyOutcome,
     ) -> Result<Outcome, ApplyError> {
-        // Measured before the request is executed, as Go does.
+        // Checked before the request is executed, as in etcd.
         let fits = self.fits_quota(&request);
         let result = match request {
             Request::Put(put) => self.put(entry, &put)?.map(Response::Put),
@@ -277,7 +282,7 @@ impl Applier {
                 Ok(Response::Done)
             }
             Request::Auth(request) => self.auth(now, entry, request),
-            // Reads through the log are of old versions, and change nothing.
+            // Only old etcd versions send reads through the Raft log. They change nothing.
             Request::Range(_) | Request::Nothing => Ok(Response::Done),
         };
         Ok(Outcome { waiter: id, result, fits })
@@ -288,7 +293,7 @@ impl Applier {
         let before = self.parts.auth.changes();
         let answer = self.parts.auth.apply(request, entry.index, now, writer.batch())?;
         if self.parts.auth.changes() != before {
-            // Who watches may have lost the right to.
+            // Wake the watch streams, so that they check their permissions again.
             writer.store().watch_hub().stir();
         }
         Ok(Response::Auth(writer.revision(), answer))
@@ -308,14 +313,14 @@ impl Applier {
         if let Some(observer) = &mut self.observer {
             observer.applied_conf_change(id, &result);
         }
-        // The first members of a cluster are added by entries with id 0, for which nobody waits.
+        // The entries that add a cluster's initial members have ID 0, and no caller waits for them.
         if id != 0 && self.parts.ids.is_own(id) {
             done.answers.push(Answer { id, result });
         }
         Ok(())
     }
 
-    /// Asks for a disk snapshot when enough was applied since the last, or when a lower cluster version wants one.
+    /// Requests a disk snapshot when enough was applied since the last one, or when one is forced, as by a downgrade.
     fn snapshot_if_due(&mut self, done: &mut ApplyOutcome) {
         let (index, term) = self.last;
         let due = index.0 - self.snapshot_at.0 > self.parts.snapshot_count
@@ -330,8 +335,8 @@ impl Applier {
         done.snapshot = Some(self.parts.cluster.read(|state| DiskSnapshot::of(state, index, term)));
     }
 
-    /// Regular work between entries, about every 500 ms: the storage version follows the cluster version, an alarm that
-    /// did not come through is asked for again, and one that has lost its cause ends.
+    /// Periodic work, about every 500 ms: migrates the storage version, proposes a lost NOSPACE alarm again, and clears
+    /// one whose cause is gone.
     ///
     /// # Errors
     /// As [`Applier::apply`].
@@ -345,23 +350,23 @@ impl Applier {
         Ok(())
     }
 
-    /// A request was refused before the log, because it does not fit the quota: its client is answered once the alarm
-    /// is raised.
+    /// Handles a request that was rejected before the Raft log because it exceeds the backend quota. Its client gets
+    /// the error once the NOSPACE alarm is raised.
     pub fn refuse_for_space(&mut self, waiter: u64, now: Duration, done: &mut ApplyOutcome) {
         self.space.refuse(waiter, &self.parts, now, done);
     }
 
-    /// Asks for a disk snapshot at the newest applied entry (for tests and tools).
+    /// Makes a disk snapshot due at the newest applied entry. For tests and tools.
     pub fn force_snapshot(&mut self) {
         self.snapshot_forced = true;
     }
 
-    /// The last entry applied, with its term.
+    /// The index and term of the last applied entry.
     pub fn applied(&self) -> (RaftIndex, Term) {
         self.last
     }
 
-    /// The writing half of the store, for the end of a compaction that the last life left behind and the like.
+    /// Direct access to the store's writer, bypassing the Raft log. The simulator uses it to inject bugs.
     pub fn writer(&mut self) -> &mut mvcc::Writer {
         &mut self.parts.writer
     }
@@ -381,12 +386,12 @@ impl Applier {
     }
 }
 
-/// What executing a request gave.
+/// The result of executing one request.
 struct Outcome {
-    /// The request's id; 0 if the answer is given elsewhere.
+    /// The request ID.
     waiter: u64,
     result: Result<Response, Status>,
-    /// Whether the database had room for it.
+    /// Whether the request fit the backend quota.
     fits: bool,
 }
 

@@ -1,4 +1,4 @@
-//! What applying gives back to the shell.
+//! The results that the applier returns to its driver.
 
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::AlarmMember;
@@ -12,7 +12,7 @@ use crate::replicate::Proposal;
 use crate::request::Body;
 use crate::snapshot::DiskSnapshot;
 
-/// What a request was answered. Headers hold the revision; ids and term are the server's to add.
+/// The response to an applied request. Its header holds only the revision: the server adds the IDs and the term.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Response {
     Put(pb::PutResponse),
@@ -24,38 +24,40 @@ pub enum Response {
     Alarm(pb::AlarmResponse),
     /// With the store's revision, for the header.
     Auth(i64, AuthAnswer),
-    /// The membership after a change of it.
+    /// The members after a membership change.
     Members(Vec<Member>),
-    /// Requests of the members among themselves: nothing to tell.
+    /// An internal request, which has no response message.
     Done,
 }
 
-/// An answer for the waiter of a request.
+/// The result of a request, for the caller that is registered under its ID.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Answer {
     pub id: u64,
     pub result: Result<Response, Status>,
 }
 
-/// What applying brought about. The shell empties it after each call; the buffers are used again.
+/// The output of the applier. The driver drains it after each call, and reuses the buffers.
 #[derive(Default)]
 pub struct ApplyOutcome {
+    /// Results for the callers that wait at this member.
     pub answers: Vec<Answer>,
     /// For `Input::Applied`.
     pub applied: RaftIndex,
     pub conf_changes: Vec<raftpb::ConfChangeV2>,
-    /// Own proposals that follow from what was applied (the `NOSPACE` alarm).
+    /// Proposals that the applier itself makes: raising or clearing the NOSPACE alarm.
     pub proposals: Vec<Proposal>,
-    /// Their deletes are to be carried out, slice by slice, behind the apply; jobs one after another.
+    /// Compactions whose deletes the driver runs in the background, in slices and one job at a time.
     pub compactions: Vec<mvcc::CompactJob>,
+    /// Events for the log and the metrics.
     pub facts: Vec<Fact>,
     /// A disk snapshot is due.
     pub snapshot: Option<DiskSnapshot>,
-    /// This member was removed: the process stops about a second later.
+    /// This member has applied its own removal, so the process must shut down.
     pub removed_self: bool,
 }
 
-/// A request that was applied, or refused where it would have been.
+/// A request that was executed or rejected at apply.
 pub struct Applied<'a> {
     pub id: u64,
     /// The revision that it created.
@@ -64,43 +66,45 @@ pub struct Applied<'a> {
     pub revoked_keys: &'a [Bytes],
     /// The entry's data.
     pub data: &'a Bytes,
-    /// An entry may hold no request.
+    /// `None` if the entry holds no request.
     pub body: Option<Body>,
     pub result: &'a Result<Response, Status>,
     pub work: mvcc::Work,
 }
 
-/// Is told of requests as they are applied, for metrics and the log. Decides nothing.
+/// Observes requests as they are applied, for metrics and logging. It cannot affect their results.
 pub trait Observer: Send {
     /// Entries are about to be applied.
     fn begin(&mut self);
 
-    /// The next request of them is done.
+    /// The next request has been applied.
     fn applied(&mut self, request: &Applied<'_>);
 
     /// The next entry was a membership change with this request ID.
     fn applied_conf_change(&mut self, _id: u64, _result: &Result<Response, Status>) {}
 }
 
-/// What the log of every member should tell.
+/// An event at apply that every member logs.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Fact {
     Added(Member),
     Promoted(MemberId),
-    /// As it was.
+    /// The member as it was before its removal.
     Removed(Member),
     Updated(Member),
-    /// A change that the membership does not allow.
+    /// A membership change was rejected as invalid.
     Refused(ChangeError),
-    /// The cluster's version changes from this, if it had one, to that.
+    /// The cluster version changed from the first value, if there was one, to the second.
     Version(Option<Version>, Version),
-    /// A request found no room in the database: the alarm is on its way.
+    /// A request exceeded the backend quota, and the NOSPACE alarm has been proposed.
     Full,
+    /// An alarm was activated.
     Raised(AlarmMember),
+    /// An alarm was deactivated.
     Lowered(AlarmMember),
 }
 
-/// Why applying cannot go on. Always the end of the process.
+/// A failure at apply. It is always fatal to the process.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
     #[error("entry {index}: {problem}")]

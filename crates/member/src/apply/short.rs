@@ -1,7 +1,7 @@
-//! Tells entries that are applied in no time from those that may take long.
+//! Identifies entries that are cheap to apply.
 //!
-//! For the shell, which applies a short entry on the thread that is awake anyway instead of waking another one. Says
-//! nothing about the result.
+//! The driver applies such an entry on the current thread instead of waking the apply thread. This never affects the
+//! entry's result.
 
 use crate::replicate::{Committed, EntryKind};
 use crate::request;
@@ -9,7 +9,7 @@ use crate::request;
 /// Larger entries cost more to copy than a thread costs to wake.
 const MOST_BYTES: usize = 64 << 10;
 
-/// Whether applying an entry costs no more than a few keys do: puts, and transactions that name each of their keys.
+/// Whether an entry touches only a few keys: a put, or a transaction without ranges.
 pub fn is_short(entry: &Committed) -> bool {
     if entry.kind != EntryKind::Normal || entry.data.len() > MOST_BYTES {
         return false;

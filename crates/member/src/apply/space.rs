@@ -1,13 +1,14 @@
-//! What happens when the database is full: this member raises the alarm, here and nowhere else, and ends it when there
-//! is room again.
+//! Raises this member's NOSPACE alarm when its database is full, and clears it when there is room again. No other code
+//! raises it automatically.
 //!
-//! The quota is local and never stops an entry: it is executed, and its answer says "no space". Only the alarm, at its
-//! place in the log, changes what passes. As in Go, a client that ran into it, before the log or behind it, is answered
-//! once the alarm is raised, so that it finds the alarm when it looks.
+//! The backend quota is local, so it never stops an entry: the entry is executed, and its client gets the "database
+//! space exceeded" error. Only the alarm, at its index in the Raft log, blocks requests. As in etcd, a client that
+//! exceeds the quota, before the Raft log or at apply, gets its error once the alarm is raised, so it always finds the
+//! alarm set.
 //!
-//! Each member knows its own file alone, so it ends no alarm but its own (the leader also those of members that are
-//! gone), by the request that an operator would send. It takes its time: who makes room by hand finds the alarm and
-//! lowers it.
+//! A member knows only its own file size, so it clears only its own alarm; the leader also clears those of former
+//! members. It sends the request that an operator would send, after a delay, so that an operator who has freed the
+//! space still finds an alarm to disarm.
 
 use std::time::Duration;
 
@@ -25,11 +26,11 @@ use crate::replicate::{EntryKind, Proposal, ProposalId};
 #[derive(Debug, Default)]
 pub(super) struct Space {
     asked: Option<Asked>,
-    /// A member whose alarm has no cause any more, and since when.
+    /// A member whose alarm no longer has a cause, and since when.
     needless: Option<(MemberId, Duration)>,
 }
 
-/// An alarm on its way.
+/// A proposed alarm that is not applied yet, with the responses that wait for it.
 #[derive(Debug)]
 struct Asked {
     id: u64,
@@ -38,7 +39,7 @@ struct Asked {
 }
 
 impl Space {
-    /// Looks at the result of a request; `None` if its answer is held back.
+    /// Passes a request's result through, or returns `None` and holds it back if the request exceeded the quota.
     pub fn after(
         &mut self,
         outcome: Outcome,
@@ -53,7 +54,7 @@ impl Space {
         None
     }
 
-    /// Answers "no space" once the alarm is raised.
+    /// Responds with `NoSpace` once the alarm is raised.
     pub fn refuse(&mut self, waiter: u64, parts: &Parts, now: Duration, done: &mut ApplyOutcome) {
         let full = parts.ids.is_own(waiter).then(|| Answer {
             id: waiter,
@@ -70,13 +71,14 @@ impl Space {
         }
     }
 
-    /// The answers held back for the alarm with this id.
+    /// The responses that were held back for the alarm request with this ID.
     pub fn release(&mut self, id: u64) -> Option<Vec<Answer>> {
         let asked = self.asked.take_if(|asked| asked.id == id)?;
         Some(asked.held)
     }
 
-    /// Asks again when the alarm did not come through: refused by an overloaded member, or lost with a leader.
+    /// Proposes the alarm again if it was not applied in time: an overloaded member rejected it, or it was lost in a
+    /// leader change.
     pub fn retry(&mut self, parts: &Parts, now: Duration, done: &mut ApplyOutcome) {
         let Some(asked) = &mut self.asked else { return };
         if is_raised(parts) {
@@ -89,7 +91,7 @@ impl Space {
         }
     }
 
-    /// Has an alarm lowered that has been without a cause for a while.
+    /// Proposes to clear an alarm that has had no cause for [`NOSPACE_CLEAR_DELAY`].
     pub fn relieve(&mut self, parts: &Parts, now: Duration, done: &mut ApplyOutcome) {
         let Some(member) = without_cause(parts) else {
             self.needless = None;
@@ -103,13 +105,13 @@ impl Space {
         if due {
             propose(parts, member, AlarmAction::Deactivate, done);
         }
-        // Should it get lost on its way, it is asked for again as much later.
+        // If the proposal is lost, it is repeated after the same delay.
         self.needless = Some((member, if due { now } else { since }));
     }
 }
 
-/// Whose alarm may end: this member's once there is room again, and, where it leads, that of an ID which is no
-/// member: one that was removed, or that came with a restored database.
+/// The member whose alarm may be cleared: this one, once it has room again. On the leader, also an ID that is not a
+/// member, because it was removed or came with a restored database.
 fn without_cause(parts: &Parts) -> Option<MemberId> {
     // When NOSPACE ends, etcd 3.5 also stops rejecting writes for CORRUPT, and would diverge from the other members.
     if !parts.alarms.no_space() || parts.alarms.corrupt() {
@@ -138,7 +140,7 @@ fn ask(parts: &Parts, now: Duration, done: &mut ApplyOutcome) -> Asked {
     }
 }
 
-/// Returns the request's id.
+/// Returns the request ID.
 fn propose(parts: &Parts, member: MemberId, action: AlarmAction, done: &mut ApplyOutcome) -> u64 {
     let id = parts.ids.next();
     let request = quota::no_space(member, action);

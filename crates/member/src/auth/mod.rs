@@ -1,8 +1,8 @@
-//! Authentication: users, roles, what they permit, and simple tokens, shared with whoever asks.
+//! Authentication and RBAC: users, roles, permissions and simple tokens.
 //!
-//! A request is checked as of its own entry; reads, and what never reaches the log, before they are answered. Changed
-//! only by the applier, through entries and received snapshots. Never makes a token, never reads a clock: both come
-//! from outside.
+//! A request in the Raft log is checked against the state at its entry. Reads and other requests that bypass the Raft
+//! log are checked by the serving member. Only the applier changes the state, through entries and received snapshots.
+//! The caller supplies the time and the random part of each token.
 
 pub mod password;
 mod permit;
@@ -31,18 +31,18 @@ use tokens::SimpleTokens;
 pub(crate) use permit::Permit;
 pub use state::{ROOT, check_name};
 
-/// The one text of authentication that etcd's table of errors does not have.
+/// The only auth error message that is missing from etcd's gRPC error table.
 pub(crate) const NO_PASSWORD_USER: &str = "auth: authentication failed, password was given for no password user";
 
-/// Whose request it is. The default is nobody.
+/// The authenticated identity of a caller, as in etcd's `AuthInfo`. The default is an unauthenticated caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Asker {
     pub username: String,
-    /// The revision of users and roles at which that was found out; 0 for nobody.
+    /// The auth revision at which the caller was authenticated; 0 if it was not.
     pub revision: u64,
 }
 
-/// What an auth request was answered, beside its header.
+/// The response to an auth request, without its header.
 #[derive(Clone, Debug, PartialEq)]
 pub enum AuthAnswer {
     Done,
@@ -50,8 +50,9 @@ pub enum AuthAnswer {
         enabled: bool,
         revision: u64,
     },
-    /// The user may have a token. A simple one is this, and known from now on.
+    /// The user may receive a token. With simple tokens, this one is valid from now on.
     Authenticated {
+        /// The authenticated user.
         asker: Asker,
         simple_token: String,
     },
@@ -60,7 +61,7 @@ pub enum AuthAnswer {
     Permissions(Vec<Permission>),
 }
 
-/// A shared handle to all of it.
+/// A shared handle to the auth store.
 #[derive(Clone, Debug)]
 pub struct Auth {
     inner: Arc<Inner>,
@@ -68,17 +69,17 @@ pub struct Auth {
 
 #[derive(Debug)]
 struct Inner {
-    /// What the state says, for those who need no lock to see that authentication is off.
+    /// Copied from the state, so that checks take no lock while authentication is disabled.
     enabled: AtomicBool,
     revision: AtomicU64,
-    /// Counts what may have changed anybody's rights; unlike the revision also that authentication went on.
+    /// Counts the changes that may affect permissions. Unlike the revision, it also counts enabling authentication.
     changes: AtomicU64,
     state: RwLock<State>,
     tokens: SimpleTokens,
 }
 
 impl Auth {
-    /// Simple tokens live so long after their last use.
+    /// A simple token expires `token_ttl` after its last use.
     pub(crate) fn new(stored: schema::StoredAuth, token_time_to_live: Duration) -> Auth {
         let auth = Auth {
             inner: Arc::new(Inner {
@@ -93,7 +94,7 @@ impl Auth {
         auth
     }
 
-    /// Puts what another database says in the place of everything but tokens.
+    /// Replaces everything except the tokens with the state loaded from a database.
     pub(crate) fn replace(&self, stored: schema::StoredAuth) {
         let mut state = self.inner.state.write();
         *state = State::of(stored, &state);
@@ -106,23 +107,23 @@ impl Auth {
         self.inner.enabled.store(state.enabled, Ordering::Release);
     }
 
-    /// Grows whenever rights may have changed: who has checked some need not do so again before.
+    /// Increases whenever permissions may have changed. A permission check stays valid until then.
     pub fn changes(&self) -> u64 {
         self.inner.changes.load(Ordering::Acquire)
     }
 
-    /// Whether requests are checked.
+    /// Whether authentication is enabled.
     pub fn is_enabled(&self) -> bool {
-        // Who has waited for an entry to be applied sees what it did by that wait.
+        // Relaxed is enough: a caller that has waited for an entry's apply is synchronized by that wait.
         self.inner.enabled.load(Ordering::Relaxed)
     }
 
-    /// How often users, roles or permissions have changed.
+    /// The auth revision, which increases with each change of a user, role or permission.
     pub fn revision(&self) -> u64 {
         self.inner.revision.load(Ordering::Acquire)
     }
 
-    /// Whoever is named by something that does not age: a simple token, a certificate.
+    /// The identity for a credential that carries no auth revision, such as a simple token or a certificate.
     pub fn asker(&self, username: String) -> Asker {
         Asker {
             username,
@@ -130,7 +131,7 @@ impl Auth {
         }
     }
 
-    /// The member itself, as far as it has to name somebody.
+    /// The identity for the member's own requests: root if authentication is enabled.
     pub(crate) fn itself(&self) -> Asker {
         if self.is_enabled() {
             self.asker(ROOT.to_owned())
@@ -147,7 +148,7 @@ impl Auth {
         rule(&Permit { state: &state, asker })
     }
 
-    /// Whether a request may have its effect, as of its entry.
+    /// Authorizes a request at apply, against the state at its entry.
     ///
     /// # Errors
     /// As `check_read` and `check_root`.
@@ -162,7 +163,7 @@ impl Auth {
     /// `AuthOldRevision`, on which clients log in again.
     pub fn check_token(&self, asker: &Asker) -> Result<(), Error> {
         let state = self.inner.state.read();
-        // A user that this member does not know may be one that it has yet to apply.
+        // An unknown user may have been added by an entry that this member has not applied yet.
         let since = state.password_since.get(asker.username.as_bytes()).unwrap_or(&state.revision);
         if asker.revision < *since {
             return Err(Error::AuthOldRevision);
@@ -170,7 +171,7 @@ impl Auth {
         Ok(())
     }
 
-    /// Whether a range may be read.
+    /// Checks the permission to read a range.
     ///
     /// # Errors
     /// `UserEmpty`, `AuthOldRevision`, `PermissionDenied`.
@@ -178,7 +179,7 @@ impl Auth {
         self.check(asker, |permit| permit.read(key, range_end))
     }
 
-    /// Whether a range may be read as of now by a user whose name was found out at some time before.
+    /// Checks whether a user who was authenticated earlier may still read a range, at the current auth revision.
     ///
     /// # Errors
     /// `UserEmpty`, `PermissionDenied`.
@@ -195,7 +196,7 @@ impl Auth {
         Permit { state: &state, asker }.read(key, range_end)
     }
 
-    /// Whether a transaction that only reads may be answered.
+    /// Checks the permissions of a read-only transaction.
     ///
     /// # Errors
     /// As `check_read`.
@@ -203,7 +204,7 @@ impl Auth {
         self.check(asker, |permit| permit.txn(txn, leases))
     }
 
-    /// Whether the asker has root's role.
+    /// Checks that the caller has the root role.
     ///
     /// # Errors
     /// `UserEmpty`, `UserNotFound`, `PermissionDenied`.
@@ -211,7 +212,7 @@ impl Auth {
         self.check(asker, |permit| permit.administer())
     }
 
-    /// Whether all keys of a lease may be read: who asks for them is told of them.
+    /// Checks the permission to read every key of a lease, because a time-to-live response lists them.
     ///
     /// # Errors
     /// As `check_read`.
@@ -219,7 +220,7 @@ impl Auth {
         self.check(asker, |permit| permit.lease(leases, id, Permit::read))
     }
 
-    /// Whether all keys of a lease may be written: who renews it keeps them.
+    /// Checks the permission to write every key of a lease, because a renewal keeps them alive.
     ///
     /// # Errors
     /// As `check_read`.
@@ -227,10 +228,10 @@ impl Auth {
         self.check(asker, |permit| permit.lease(leases, id, Permit::write))
     }
 
-    /// What a user's password has to match, and the revision that holds for.
+    /// A user's password hash, and the auth revision at which it was read.
     ///
     /// # Errors
-    /// When authentication is off, or nobody of this name has a password.
+    /// Authentication is disabled, or the user does not exist or has no password.
     pub fn password_of(&self, name: &str) -> Result<(Bytes, u64), Status> {
         if !self.is_enabled() {
             return Err(Error::AuthNotEnabled.into());
@@ -243,12 +244,12 @@ impl Auth {
         Ok((user.password.clone(), state.revision))
     }
 
-    /// Whom a simple token stands for; using it lets it live on.
+    /// The user of a simple token. Each use renews the token.
     pub fn user_of_token(&self, token: &str, now: Duration) -> Option<String> {
         self.inner.tokens.user_of(token, now)
     }
 
-    /// Gives a request its effect.
+    /// Applies an auth request.
     pub(crate) fn apply(
         &self,
         request: AuthRequest,
@@ -319,7 +320,7 @@ impl Auth {
         Ok(AuthAnswer::Done)
     }
 
-    /// The password was checked before this was proposed, as of a revision that its proposer compares afterwards.
+    /// The proposer has already checked the password, and afterwards verifies that the auth revision is unchanged.
     fn authenticate(
         &self,
         state: &State,
@@ -335,7 +336,7 @@ impl Auth {
         if user.options.is_some_and(|options| options.no_password) {
             return Err(Error::AuthFailed.into());
         }
-        // With the entry before this one: so Go's members have it.
+        // etcd uses the previous entry's index, and a token must be the same on all members.
         let simple_token = format!("{letters}.{}", index.0 - 1);
         if !letters.is_empty() {
             self.inner.tokens.assign(simple_token.clone(), name.clone(), now);
@@ -354,7 +355,7 @@ fn names<'n>(names: impl Iterator<Item = &'n Bytes>) -> AuthAnswer {
     AuthAnswer::Names(names.map(|name| String::from_utf8_lossy(name).into_owned()).collect())
 }
 
-/// A role's permissions as they are told: root's are not written down anywhere.
+/// The permissions that RoleGet returns. Those of root are implicit, and not stored.
 fn permissions(state: &State, role: &str) -> Result<Vec<Permission>, Error> {
     let found = state.role(role)?;
     if role != ROOT {

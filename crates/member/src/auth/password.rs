@@ -1,4 +1,4 @@
-//! Passwords as they are kept: bcrypt's text. Chance comes from outside.
+//! Password hashing with bcrypt. The caller supplies the random salt.
 
 use api::{Code, Status};
 use base64::Engine;
@@ -6,36 +6,36 @@ use base64::engine::general_purpose::STANDARD;
 use bcrypt::{BcryptError, Version};
 use bytes::Bytes;
 
-/// What a new password costs where nobody says.
+/// The default of `--bcrypt-cost`.
 pub const DEFAULT_COST: u32 = 10;
 
-/// The text to keep, with the salt given. Takes long on purpose: about 50 ms at the default cost.
+/// Hashes a password for storage. Slow by design: about 50 ms at the default cost.
 ///
 /// # Errors
-/// For more than 72 bytes, of which bcrypt would drop the rest; in Go's words.
+/// The password is too long for bcrypt, which uses only 72 bytes. The message is Go's.
 pub fn hash(password: &str, cost: u32, salt: [u8; 16]) -> Result<String, Status> {
     match bcrypt::non_truncating_hash_with_salt(password, cost, salt) {
-        // As Go writes it, which reads no newer marks in old versions.
+        // Go writes the prefix `$2a$`, and its old versions read no newer one.
         Ok(parts) => Ok(parts.format_for_version(Version::TwoA)),
         Err(BcryptError::Truncation(_)) => Err(Status::new(Code::Unknown, "bcrypt: password length exceeds 72 bytes")),
         Err(error) => Err(Status::new(Code::Unknown, error.to_string())),
     }
 }
 
-/// Whether this is the password; takes as long as to hash it. What is no bcrypt text is nobody's password.
+/// Whether a password matches a stored hash. As slow as [`hash`]. An invalid hash matches no password.
 pub fn matches(password: &str, kept: &[u8]) -> bool {
     std::str::from_utf8(kept).is_ok_and(|kept| bcrypt::verify(password, kept).unwrap_or(false))
 }
 
-/// As a request carries it.
+/// Encodes a hash for a request's `hashed_password` field.
 pub fn to_request(kept: &str) -> String {
     STANDARD.encode(kept)
 }
 
-/// What an entry says is to be kept. `None` for what is no base64.
+/// The hash to store for an entry. `None` if `hashed` is not base64, or `plain` cannot be hashed.
 ///
-/// Members older than 3.5 proposed passwords as they are, and each member salted them by itself. Here the salt is the
-/// entry's index: so all members that replay such a log have the same bytes.
+/// Before etcd 3.5, entries carried the plaintext password, and each member chose its own salt. Here the salt is the
+/// entry's index, so all members that replay such an entry store the same bytes.
 pub(super) fn from_request(plain: &str, hashed: &str, index: u64) -> Option<Bytes> {
     if !plain.is_empty() && hashed.is_empty() {
         let mut salt = [0; 16];

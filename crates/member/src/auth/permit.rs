@@ -1,5 +1,5 @@
-//! Who may do what: etcd's rules on keys, leases and administration, by what stands at one moment. The table of
-//! requests says which of them a request is held against.
+//! etcd's authorization rules for keys, leases and administration. The table in `request/kinds.rs` assigns a rule to
+//! each kind of request.
 
 use api::pb::etcdserverpb::request_op::Request as Op;
 use api::pb::etcdserverpb::{
@@ -12,14 +12,14 @@ use super::Asker;
 use super::state::{Account, State};
 use crate::lessor::Lessor;
 
-/// One asker before the rules.
+/// Evaluates the rules for one caller against one auth state.
 pub struct Permit<'s> {
     pub(super) state: &'s State,
     pub(super) asker: &'s Asker,
 }
 
 impl Permit<'_> {
-    /// The asker's account. Whoever was told of permissions before the last change of them has to ask anew.
+    /// The caller's account. A caller that was authenticated at an older auth revision must authenticate again.
     fn account(&self) -> Result<&Account, Error> {
         if self.asker.revision == 0 {
             return Err(Error::UserEmpty);
@@ -42,7 +42,7 @@ impl Permit<'_> {
         may.then_some(()).ok_or(Error::PermissionDenied)
     }
 
-    /// Root's rights do not depend on when they were found out.
+    /// Requires the root role, whichever auth revision the caller was authenticated at.
     pub fn administer(&self) -> Result<(), Error> {
         if self.asker.username.is_empty() {
             return Err(Error::UserEmpty);
@@ -51,7 +51,7 @@ impl Permit<'_> {
         account.is_root.then_some(()).ok_or(Error::PermissionDenied)
     }
 
-    /// Each key on a lease, for those who are not root.
+    /// Applies `rule` to each key of a lease, unless the caller is root.
     pub fn lease(
         &self,
         leases: &Lessor,
@@ -71,7 +71,7 @@ impl Permit<'_> {
 
     pub fn put(&self, put: &PutRequest, leases: &Lessor) -> Result<(), Error> {
         self.write(&put.key, b"")?;
-        // Who could not revoke the lease must not hang another key on it.
+        // A caller that may not revoke the lease must not attach a key to it.
         self.lease(leases, LeaseId(put.lease), Self::write)?;
         if put.prev_kv {
             self.read(&put.key, b"")?;
@@ -87,7 +87,7 @@ impl Permit<'_> {
         Ok(())
     }
 
-    /// All that is compared, and both branches, whichever is taken.
+    /// Checks all comparisons and both branches, whichever one runs.
     pub fn txn(&self, txn: &TxnRequest, leases: &Lessor) -> Result<(), Error> {
         txn.compare
             .iter()
@@ -117,7 +117,7 @@ impl Permit<'_> {
         self.administer()
     }
 
-    /// Everybody may look at themselves.
+    /// Any user may read their own account.
     pub fn user(&self, get: &AuthUserGetRequest, _: &Lessor) -> Result<(), Error> {
         if get.name == self.asker.username {
             Ok(())
@@ -126,7 +126,7 @@ impl Permit<'_> {
         }
     }
 
-    /// And at their roles.
+    /// Any user may read the roles that they have.
     pub fn role(&self, get: &AuthRoleGetRequest, _: &Lessor) -> Result<(), Error> {
         if self.has_role(&get.role) { Ok(()) } else { self.administer() }
     }

@@ -1,18 +1,17 @@
-//! A set of keys as few ranges as it takes: what a user may read, or write.
+//! The keys that a user may read or write, as a minimal set of ranges.
 
 use bytes::Bytes;
 
 /// Where a range of keys ends.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum End {
-    /// Before this key.
+    /// Exclusive.
     Before(Bytes),
     Never,
 }
 
 impl End {
-    /// Of the keys that a key and a range end name in requests and permissions: nothing for one key, a zero byte for
-    /// all from it on.
+    /// Interprets etcd's `range_end`: empty means the single key, and a zero byte means all keys from `key` on.
     fn of(key: &[u8], range_end: &[u8]) -> End {
         match range_end {
             [] => End::Before([key, &[0]].concat().into()),
@@ -22,16 +21,16 @@ impl End {
     }
 }
 
-/// Ranges of keys, in order; none touches another.
+/// Sorted ranges that neither overlap nor touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Ranges {
     ranges: Vec<(Bytes, End)>,
 }
 
 impl Ranges {
-    /// The union of ranges as permissions have them: key and range end.
+    /// The union of permissions, each given as its key and range end.
     pub fn union<'p>(given: impl Iterator<Item = (&'p [u8], &'p [u8])>) -> Ranges {
-        // No key is empty; databases of old versions have such permissions, and they have never permitted anything.
+        // Databases of old etcd versions can hold permissions with an empty key, which have never granted anything.
         let mut all: Vec<(Bytes, End)> = given
             .filter(|(key, _)| !key.is_empty())
             .map(|(key, range_end)| (Bytes::copy_from_slice(key), End::of(key, range_end)))
@@ -48,13 +47,13 @@ impl Ranges {
         Ranges { ranges }
     }
 
-    /// Whether every key of a request is in it.
+    /// Whether the set contains every key of the requested range.
     pub fn cover(&self, key: &[u8], range_end: &[u8]) -> bool {
         let behind = self.ranges.partition_point(|(begin, _)| begin.as_ref() <= key);
         let Some((_, end)) = behind.checked_sub(1).map(|at| &self.ranges[at]) else {
             return false;
         };
-        // A range that is empty because it ends before it begins belongs to whoever may have its first key.
+        // A range that ends before it begins is empty, and needs only the permission for its first key.
         let begins_inside = match end {
             End::Before(end) => key < end.as_ref(),
             End::Never => true,
@@ -91,7 +90,7 @@ mod tests {
         assert!(!Ranges::default().cover(b"a", b""));
     }
 
-    /// All keys of one or two letters of "abc", in order.
+    /// All keys of one or two letters from "abc", sorted.
     fn universe() -> Vec<Vec<u8>> {
         let letters = [b'a', b'b', b'c'];
         let pairs = letters.iter().flat_map(|one| letters.iter().map(move |two| vec![*one, *two]));
@@ -120,15 +119,14 @@ mod tests {
     }
 
     proptest! {
-        /// Against a look at each key. Between two neighbours of the universe lie keys that it does not have, so a
-        /// range counts as covered there only if one and the same permission, or ones that meet in a key, reach over
-        /// the gap.
+        /// Compares with a check of each single key. Other keys lie between two neighbors of the universe, so such a
+        /// gap is covered only if one permission spans it, or several that touch.
         #[test]
         fn as_key_by_key(given in proptest::collection::vec(range(), 0..6), asked in range()) {
             let union = Ranges::union(given.iter().map(|(begin, end)| (&begin[..], &end[..])));
             let (key, end) = (&asked.0[..], &asked.1[..]);
             prop_assume!(matches!(end, [] | [0]) || key < end);
-            // The gaps are asked through a key that stands for them: each key with a high letter behind it, too.
+            // Each gap is represented by two keys: its lower neighbor with a zero byte, and with a high byte, appended.
             let mut keys: BTreeSet<Vec<u8>> = universe().into_iter().collect();
             keys.extend(universe().into_iter().flat_map(|key| [[&key[..], &[0]].concat(), [&key[..], b"~"].concat()]));
             keys.insert(vec![0xff, 0xff]);

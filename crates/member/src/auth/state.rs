@@ -1,5 +1,5 @@
-//! Users and roles, and every change of them. Each change stands in the batch of its entry; one that fails leaves no
-//! trace.
+//! Users and roles, and the requests that change them. Each change is written to its entry's batch. A request that
+//! fails changes nothing.
 
 use std::collections::BTreeMap;
 
@@ -13,13 +13,13 @@ use bytes::Bytes;
 use super::password;
 use super::ranges::Ranges;
 
-/// The user that can't go while authentication is on, and the role that may do everything.
+/// The user that cannot be deleted while authentication is enabled, and the role that has all permissions.
 pub const ROOT: &str = "root";
 
-/// The longest key of bbolt.
+/// bbolt's maximum key size.
 const MOST_NAME_BYTES: usize = 32_768;
 
-/// A user, and what follows from its roles.
+/// A user, with the merged permissions of its roles.
 #[derive(Clone, Debug)]
 pub(super) struct Account {
     pub stored: User,
@@ -28,7 +28,7 @@ pub(super) struct Account {
     pub writes: Ranges,
 }
 
-/// All of it, as of the last applied entry.
+/// The auth store as of the last applied entry.
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub enabled: bool,
@@ -40,11 +40,11 @@ pub(super) struct State {
     pub password_since: BTreeMap<Bytes, u64>,
 }
 
-/// Names are keys of the database, and no longer than those may be. Go's members end on longer ones, so none may get
-/// into the log either.
+/// Checks the length of a user or role name, which becomes a database key. etcd crashes when it applies a longer one,
+/// so it must not enter the Raft log either.
 ///
 /// # Errors
-/// A name that is too long.
+/// The name is too long.
 pub fn check_name(name: &str) -> Result<(), Status> {
     match name.len() {
         0..=MOST_NAME_BYTES => Ok(()),
@@ -59,7 +59,7 @@ fn no_password_user() -> Status {
     Status::new(Code::Unknown, super::NO_PASSWORD_USER)
 }
 
-/// Whether a permission may be for this range: one key, from one to a later one, or all from one on.
+/// Whether a permission's range is valid: a single key, a non-empty range, or all keys from one on.
 fn is_range(key: &[u8], range_end: &[u8]) -> bool {
     !key.is_empty() && (matches!(range_end, [] | [0]) || key < range_end)
 }
@@ -87,7 +87,7 @@ impl State {
         state
     }
 
-    /// Takes a user in, with what its roles permit.
+    /// Adds or replaces a user in memory, and merges the permissions of its roles.
     fn insert(&mut self, user: User) {
         let roles = || user.roles.iter().filter_map(|role| self.roles.get(role.as_bytes()));
         let union = |wanted: Type| {
@@ -110,7 +110,7 @@ impl State {
         self.insert(user);
     }
 
-    /// Writes a role, and gives those who have it what it permits now.
+    /// Stores a role, and recomputes the permissions of its users.
     fn put_role(&mut self, role: Role, batch: &mut Batch) {
         schema::put_role(batch, &role);
         let name = role.name.clone();
@@ -216,7 +216,7 @@ impl State {
 
     pub fn grant_role(&mut self, name: &str, role: &str, batch: &mut Batch) -> Result<(), Status> {
         let mut user = self.user(name)?.clone();
-        // Root's role works without being there.
+        // The root role can be granted even if it was never added.
         if role != ROOT {
             self.role(role)?;
         }
@@ -287,8 +287,8 @@ impl State {
         }
         let mut role = self.role(role)?.clone();
         let permissions = &mut role.key_permission;
-        // Go looks at the first of a key only; and its order among equal keys is in the bytes that all members must
-        // have.
+        // etcd compares only the first permission with this key. Its order among equal keys is part of the stored
+        // bytes, which must be identical on all members, hence Go's sort.
         let first = permissions.partition_point(|other| other.key < granted.key);
         match permissions.get_mut(first) {
             Some(same) if same.key == granted.key && same.range_end == granted.range_end => {
@@ -322,7 +322,7 @@ impl State {
     }
 }
 
-/// The password to keep, out of a request; nothing for a user who has none.
+/// The password hash to store for a request; empty for a user without a password.
 fn kept(options: &UserAddOptions, plain: &str, hashed: &str, index: u64) -> Result<Bytes, Status> {
     if options.no_password {
         return Ok(Bytes::new());

@@ -1,4 +1,4 @@
-//! Rules on users and roles that no recording shows.
+//! RBAC rules that the golden files do not cover.
 
 use api::RaftIndex;
 use api::pb::authpb::permission::Type;
@@ -62,7 +62,7 @@ fn permit(auth: &Auth, role: &str, kind: Type, key: &[u8], range_end: &[u8]) {
     apply(auth, AuthRequest::AuthRoleGrantPermission(request)).unwrap();
 }
 
-/// With root, and with `user`, who has the role `role`.
+/// Authentication enabled, with root and with the user `user`, which has the role `role`.
 fn enabled() -> Auth {
     let auth = auth();
     for (user, role) in [("root", "root"), ("user", "role")] {
@@ -190,7 +190,7 @@ fn tokens_end_with_the_password_and_the_switch() {
     assert_eq!(authenticate(), Err(Error::AuthNotEnabled.into()));
 }
 
-/// The plainest way to say who may what: look at every permission of every role for each single key.
+/// A naive model of RBAC, which checks every permission of every role for each key.
 #[derive(Debug, Default)]
 struct Reference {
     permissions: Vec<(usize, Type, u8, u8)>,
@@ -210,7 +210,7 @@ impl Reference {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
-    /// Keys are one byte, which no other key lies between as long as all ranges end at a byte, too.
+    /// Keys are single bytes. The keys between them do not matter, because all ranges also end at single bytes.
     #[test]
     fn as_the_plain_reference(
         steps in proptest::collection::vec((0usize..3, 0usize..4, 1u8..20, 1u8..8), 1..25),
@@ -225,7 +225,7 @@ proptest! {
             match kind {
                 Some(kind) => {
                     permit(&auth, names[role], kind, &[begin], &[end]);
-                    // The same range is given once; of several that begin at one key, only the first is looked at.
+                    // A repeated range replaces its type, but only the first permission with that key is compared.
                     let given = reference.permissions.iter_mut().find(|(r, _, b, _)| (*r, *b) == (role, begin));
                     match given {
                         Some(same) if same.3 == end => same.1 = kind,
@@ -254,7 +254,7 @@ proptest! {
     }
 }
 
-/// A name is a key of the database: one that does not fit ended every member that applied it, at each start again.
+/// A name is a database key. One that is too long would crash every member that applies it, at each restart.
 #[test]
 fn names_are_no_longer_than_keys() {
     let auth = auth();

@@ -1,7 +1,7 @@
-//! Simple tokens: which text stands for which user, on this member, until when.
+//! Simple tokens: the user and the expiry of each token on this member.
 //!
-//! Every member learns of a token when it applies the `Authenticate` that made it; a start forgets them all, as in Go.
-//! Its text is made outside, and so is the time told from there.
+//! Every member learns a token when it applies the `Authenticate` entry that created it. A restart forgets all tokens,
+//! as in etcd. The caller supplies the token's text and the time.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +12,7 @@ use parking_lot::{Mutex, RwLock};
 #[derive(Debug)]
 struct Held {
     user: String,
-    /// In nanoseconds since the process began: using a token renews it, under the shared lock.
+    /// Nanoseconds since the process started. Atomic, so that a use can renew the token under the read lock.
     until: AtomicU64,
 }
 
@@ -20,12 +20,12 @@ fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// The tokens that are valid here.
+/// The tokens that this member accepts.
 #[derive(Debug)]
 pub(super) struct SimpleTokens {
     time_to_live: Duration,
     held: RwLock<HashMap<String, Held>>,
-    /// When to look for those whose time is over.
+    /// When to remove expired tokens next.
     sweep_at: Mutex<Duration>,
 }
 
@@ -47,14 +47,14 @@ impl SimpleTokens {
         let mut sweep_at = self.sweep_at.lock();
         if now >= *sweep_at {
             held.retain(|_, token| *token.until.get_mut() > nanos(now));
-            // So that a token costs a few looks in its life, however many there are.
+            // Each token is then visited only a few times per TTL, however many there are.
             *sweep_at = now.saturating_add(self.time_to_live / 4);
         }
         let until = AtomicU64::new(self.end(now));
         held.insert(token, Held { user, until });
     }
 
-    /// The user of a token, which lives on from now.
+    /// The user of an unexpired token. Renews the token.
     pub fn user_of(&self, token: &str, now: Duration) -> Option<String> {
         let held = self.held.read();
         let found = held.get(token)?;

@@ -1,7 +1,6 @@
-//! A database at rest, carried on by entries of the log it comes from: what a backup is restored with.
+//! Applies Raft entries to a database offline, to restore a backup.
 //!
-//! The same applier as in a running member gives them their effect. There is no log, no other member, and nobody who
-//! waits for an answer.
+//! It uses the same applier as a running member, but has no WAL, no peers and no waiting callers.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,7 +23,7 @@ use crate::quota::Quota;
 use crate::replicate::Committed;
 use crate::stats::Progress;
 
-/// Operations between two commits. Nobody waits for them, and each costs two syncs.
+/// Operations per commit. Large, because no caller waits for a commit, and each costs two syncs.
 const BATCH: usize = 50_000;
 
 /// A database and its applier.
@@ -69,7 +68,7 @@ impl AtRest {
             cluster: Cluster::new(ClusterId(0), MemberId(0), database.state.clone()),
             alarms: database.alarms()?,
             auth: database.auth(config.auth_token_ttl)?,
-            // Whether there was room is in the log: the alarm that was raised.
+            // The local quota does not matter: any NOSPACE alarm of the original cluster is among the entries.
             quota: Quota::new(-1),
             ids: Arc::new(RequestIds::new(MemberId(0), 0)),
             progress: Arc::new(Progress::default()),
@@ -91,10 +90,10 @@ impl AtRest {
         })
     }
 
-    /// Gives the next entry its effect. In the file it is after [`AtRest::commit`].
+    /// Applies the next entry. Its effects reach the file with [`OfflineApplier::commit`].
     ///
     /// # Errors
-    /// `ApplyError`: an entry that this version does not know, or a damaged database.
+    /// This version does not know the entry, or the database is corrupt.
     pub fn apply(&mut self, entry: &Entry) -> Result<(), ApplyError> {
         let index = entry.index.unwrap_or(0);
         let committed = Committed::of(entry).ok_or_else(|| ApplyError::Entry {
@@ -110,15 +109,15 @@ impl AtRest {
         Ok(())
     }
 
-    /// Whether so much waits that it should be written before more is applied.
+    /// Whether enough changes are pending that the caller should commit before it applies more.
     pub fn should_commit(&self) -> bool {
         self.backend.should_commit()
     }
 
-    /// Writes what was applied into the file.
+    /// Writes the applied entries to the file.
     ///
     /// # Errors
-    /// The disk's: the file is to be thrown away.
+    /// The write failed. The caller must discard the file.
     pub fn commit(&mut self) -> Result<(), OpenError> {
         self.committer.commit()?;
         Ok(())
@@ -133,7 +132,7 @@ impl AtRest {
         self.store.revision()
     }
 
-    /// The last entry applied, with its term.
+    /// The index and term of the last applied entry.
     pub fn applied(&self) -> (RaftIndex, Term) {
         self.applier.applied()
     }

@@ -11,7 +11,7 @@ use world::{DynDisk, OpenMode};
 
 const VERSION: u32 = 1;
 
-/// The files of one member.
+/// The clean-stop record of one member, and the files that it describes.
 pub struct CleanStop {
     disk: DynDisk,
     path: PathBuf,
@@ -40,7 +40,7 @@ impl CleanStop {
         file.write_at(text.as_bytes(), 0)
     }
 
-    /// Whether no process has written to the files since a clean stop. What cannot be read proves nothing.
+    /// Whether no process has written to the files since a clean stop. Any read error means no.
     pub(super) fn is_proven(&self) -> bool {
         let compare = || -> io::Result<bool> {
             let file = self.disk.open(&self.path, OpenMode::Read)?;

@@ -1,4 +1,4 @@
-//! What a member is told at its start, and where its files are.
+//! A member's startup settings, and the paths in its data directory.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::ExistingCluster;
 
-/// What a member is told at its start. Durations and counts as in the flags of the same names.
+/// A member's startup settings. An undocumented field has the meaning of the flag with the same name.
 #[derive(Clone, Debug)]
 pub struct Config {
     pub name: String,
@@ -17,20 +17,20 @@ pub struct Config {
     pub peer_urls: Vec<String>,
     /// Advertised client URLs.
     pub client_urls: Vec<String>,
-    /// `--initial-cluster`: name and one peer URL each, in the order given. The own ones have been compared with the
-    /// advertised ones (for which names are resolved).
+    /// `--initial-cluster`, as pairs of a name and one peer URL, in the order given. The caller has already compared
+    /// this member's URLs with the advertised ones, which needs DNS.
     pub initial_cluster: Vec<(String, String)>,
     pub initial_cluster_token: String,
     /// `--initial-cluster-state existing`.
     pub join_existing: bool,
-    /// What running members of `--initial-cluster` said on `/members`, if any of them answered. Only looked at while
-    /// there is no log ([`super::has_log`]): one who joins has its id from it, one who begins a cluster must not be in
-    /// it.
+    /// The `/members` response of a running member of `--initial-cluster`, if any responded. Used only while there is
+    /// no WAL ([`super::has_log`]): a joining member finds its ID there, and a member of a new cluster must not have
+    /// started there before.
     pub existing: Option<ExistingCluster>,
     /// `--force-new-cluster`.
     pub force_new_cluster: bool,
-    /// The members that this gives up are known to be gone, or the flag was given twice. Without it they are named
-    /// first ([`super::OpenError::Others`]).
+    /// With `--force-new-cluster`: the other members are known to be gone, or the flag was given twice. Otherwise
+    /// startup returns them in [`super::OpenError::Others`], for the caller to check.
     pub others_given_up: bool,
     /// `--heartbeat-interval`.
     pub tick: Duration,
@@ -40,7 +40,7 @@ pub struct Config {
     pub pre_vote: bool,
     /// `--snapshot-catchup-entries`.
     pub catch_up_entries: u64,
-    /// Where consensus says what it does.
+    /// The logger for Raft's diagnostic output.
     pub raft_log: RaftLog,
     pub snapshot_count: u64,
     /// For tests: [`crate::limits::SNAPSHOT_BYTES`].
@@ -53,17 +53,17 @@ pub struct Config {
     /// `--max-request-bytes`.
     pub max_request_bytes: usize,
     pub max_learners: usize,
-    /// Gate `LeaseCheckpoint`.
+    /// The feature gate `LeaseCheckpoint`.
     pub lease_checkpoint: bool,
-    /// Gate `LeaseCheckpointPersist`.
+    /// The feature gate `LeaseCheckpointPersist`.
     pub lease_checkpoint_persist: bool,
     /// `--auth-token-ttl`.
     pub auth_token_ttl: Duration,
-    /// For tests: the size of the log's segments.
+    /// For tests: the size of WAL segments.
     pub wal_options: wal::Options,
 }
 
-/// Takes raft's log lines; the default drops them.
+/// Receives Raft's diagnostic output; unrelated to the replicated Raft log. The default discards it.
 #[derive(Clone)]
 pub struct RaftLog(pub Arc<dyn raft::Logger>);
 
@@ -80,7 +80,7 @@ impl std::fmt::Debug for RaftLog {
 }
 
 impl Config {
-    /// The defaults of the flags, for a member alone under this name, directory and peer URL.
+    /// The default settings for a single-member cluster.
     pub fn single(name: &str, data_dir: PathBuf, peer_url: &str, client_url: &str) -> Config {
         Config {
             name: name.into(),
@@ -127,7 +127,7 @@ impl Config {
         self.wal_dir.clone().unwrap_or_else(|| self.usual_wal_dir())
     }
 
-    /// Where the log is unless `--wal-dir` says otherwise.
+    /// The WAL directory without `--wal-dir`.
     pub fn usual_wal_dir(&self) -> PathBuf {
         self.member_dir().join("wal")
     }
@@ -136,11 +136,12 @@ impl Config {
         self.snap_dir().join("db")
     }
 
-    /// 5 s and two elections: how long a request may take.
+    /// 5 s plus two election timeouts.
     pub fn request_timeout(&self) -> Duration {
         crate::limits::REQUEST_TIMEOUT + 2 * self.election()
     }
 
+    /// The election timeout.
     pub fn election(&self) -> Duration {
         self.tick * self.election_ticks
     }

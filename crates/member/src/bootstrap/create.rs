@@ -1,4 +1,4 @@
-//! A new member: its ids, its log, and the entries that make the first members the members.
+//! Bootstraps a new member: its IDs, its WAL, and the entries that add the initial members.
 
 use std::path::Path;
 
@@ -14,9 +14,10 @@ use super::initial::{check_not_bootstrapped, first_members, own_place};
 use super::{Config, OpenError, refuse};
 use crate::cluster::{Member, MemberChange, id};
 
-/// Makes the log of a new member, and gives the members that it knows before the log tells of any. What the log of a
-/// first member begins with is added by [`finish`], which a power cut in between leads to as well; that of one who
-/// joins stays empty until the leader fills it.
+/// Creates a new member's empty WAL, and returns the members that it must contact before its Raft log names any.
+///
+/// [`finish`] adds the first entries of a new cluster, also after a power loss between the two calls. A joining
+/// member's WAL stays empty until the leader replicates to it.
 pub(super) fn log(disk: &DynDisk, config: &Config, database: &Database) -> Result<Vec<Member>, OpenError> {
     check_place(disk, config)?;
     let held = database.backend.consistent_index().0;
@@ -39,7 +40,7 @@ pub(super) fn log(disk: &DynDisk, config: &Config, database: &Database) -> Resul
     Ok(members)
 }
 
-/// Refuses a folder for the log that holds a member's data, and a second log for a member that has one.
+/// Rejects a WAL directory that holds a member's data, and a second WAL for a member that already has one.
 fn check_place(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
     let wal_dir = config.wal_dir();
     if holds_data(disk, &wal_dir)? {
@@ -60,16 +61,16 @@ fn check_place(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// By what lies there, not by the path: links and mounts give a folder many names.
+/// Checks the contents instead of the path, because links and mounts give a directory many names.
 fn holds_data(disk: &DynDisk, folder: &Path) -> Result<bool, OpenError> {
-    // The folder `snap` has no sign but the database, and others may call a file so, too; this member's own is locked
-    // by now.
+    // A `snap` directory is recognizable only by its database, and an unrelated file may be named `db` too. This
+    // member's own database is locked by now, which identifies it.
     let database = disk.open(&folder.join("db"), OpenMode::Read);
     let is_locked = database.and_then(|file| file.try_flock(false)).is_ok_and(|free| !free);
     Ok(is_locked || exists(disk, &folder.join("member/snap/db"))? || exists(disk, &folder.join("snap/db"))?)
 }
 
-/// Own id, cluster id and members of a cluster that begins now.
+/// This member's ID, the cluster ID and the initial members of a new cluster.
 fn begin(config: &Config) -> Result<(MemberId, ClusterId, Vec<Member>), OpenError> {
     let members = first_members(config)?;
     let own = own_id(config, &members);
@@ -79,7 +80,7 @@ fn begin(config: &Config) -> Result<(MemberId, ClusterId, Vec<Member>), OpenErro
     Ok((own, cluster_id(&members), members))
 }
 
-/// The same of a cluster that runs already.
+/// This member's ID, the cluster ID and the members of the running cluster that it joins.
 fn join(config: &Config) -> Result<(MemberId, ClusterId, Vec<Member>), OpenError> {
     let Some(existing) = &config.existing else {
         return refuse(
@@ -100,8 +101,8 @@ pub(super) fn cluster_id(members: &[Member]) -> ClusterId {
     id::cluster_id(&ids)
 }
 
-/// Begins a first member's log that is empty: one committed entry for each first member, ascending, at term 1. All
-/// first members write the same bytes, so that their logs agree before the first election.
+/// Fills the empty WAL of a new cluster: one committed entry per initial member, in ID order, at term 1. All initial
+/// members write the same bytes, so their Raft logs agree before the first election.
 pub(super) fn finish(
     config: &Config,
     log: &mut Opened,
@@ -142,7 +143,7 @@ pub(super) fn finish(
     Ok(())
 }
 
-/// A membership change that nobody proposed.
+/// A membership change that is written directly to the WAL, without a proposal.
 pub(super) fn conf_entry(change: &MemberChange, index: u64, term: u64) -> raftpb::Entry {
     raftpb::Entry {
         r#type: Some(raftpb::EntryType::EntryConfChange as i32),

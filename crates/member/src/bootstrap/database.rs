@@ -1,4 +1,4 @@
-//! The database at a start: which file it is, whether this version may open it, what it holds.
+//! Opens the database at startup: picks the file, checks its version, and loads its contents.
 
 use std::path::Path;
 use std::time::Duration;
@@ -18,8 +18,7 @@ use crate::lessor::LeaseWriter;
 /// Address space that etcd reserves for the map when no quota is set, in bytes.
 const INITIAL_MAP_BYTES: usize = 10 << 30;
 
-/// No quota makes it reserve more: a file that outgrows its map is mapped anew, and the processor's address space ends
-/// somewhere.
+/// Caps the reservation for any quota, because the address space is finite. A file that outgrows its map is remapped.
 const MOST_MAP_BYTES: usize = 1 << 44;
 
 /// An open database and the membership in it.
@@ -27,12 +26,12 @@ pub(super) struct Database {
     pub backend: Backend,
     pub committer: Committer,
     pub state: State,
-    /// What this start changes; handed over once the store has read the file, for which nothing may be on its way into
-    /// it.
+    /// The changes that startup makes. They are appended only after the store has read the file, which requires that no
+    /// write is pending.
     pending: Batch,
 }
 
-/// Opens the database, after a received one has taken its place if the log says so. Also reads the WAL.
+/// Opens the database and reads the WAL. Completes an interrupted snapshot install if the WAL records that snapshot.
 /// `is_settled`: the page cache is known to equal the disk.
 pub(super) fn open(
     disk: &DynDisk,
@@ -45,7 +44,7 @@ pub(super) fn open(
     // A forced cluster writes to the WAL before the keys are read, so a corrupt database must be found earlier.
     file.options.reads_keys = !config.force_new_cluster;
     let path = file.path();
-    // Its lock comes first: while another process has it, the log is not read.
+    // Lock the database first, so that the WAL is not read while another process is running.
     let held = if holds_bytes(disk, &path)? { Some(open_file(&file)?) } else { None };
     let found = if had_log {
         log::Found::read(disk, config, is_settled)?
@@ -53,12 +52,12 @@ pub(super) fn open(
         log::Found::default()
     };
     let wanted = found.snapshot.index();
-    // The proof covers no other file.
+    // The clean-stop record does not cover a received database.
     file.options.settled = false;
     let received = file.received(wanted);
     let mut opened = match held {
         Some(opened) => opened,
-        // Not even an empty file is made: the directory stays as it was found.
+        // Fail without creating an empty database, so that the directory stays unchanged.
         None if wanted > 0 && !exists(disk, &received)? => {
             return refuse(missing_for_snapshot(&path, &received, wanted));
         }
@@ -121,7 +120,7 @@ pub(super) fn exists(disk: &DynDisk, path: &Path) -> Result<bool, OpenError> {
     })
 }
 
-/// A file of 0 bytes is what a crash leaves of a database that was never written.
+/// Whether the file exists and is not empty. A crash can leave an empty file before the first write.
 fn holds_bytes(disk: &DynDisk, path: &Path) -> Result<bool, OpenError> {
     if !exists(disk, path)? {
         return Ok(false);
@@ -134,7 +133,7 @@ fn holds_bytes(disk: &DynDisk, path: &Path) -> Result<bool, OpenError> {
     Ok(len > 0)
 }
 
-/// Where the database of a member is, and how it is opened.
+/// The path and the options of a member's database.
 pub(super) fn file(disk: &DynDisk, config: &Config) -> DatabaseFile {
     let initial_map = match usize::try_from(config.quota_backend_bytes) {
         Ok(quota) if quota > 0 => quota.saturating_add(quota / 10).min(MOST_MAP_BYTES),
@@ -160,7 +159,7 @@ fn open_file(file: &DatabaseFile) -> Result<(Backend, Committer), OpenError> {
 }
 
 impl Database {
-    /// What an open database says of its cluster, if this version may work on it; the path is for the message.
+    /// Loads the membership, and checks that this version supports the database. `path` is for the error message.
     pub fn of(backend: Backend, committer: Committer, path: &Path) -> Result<Database, OpenError> {
         let state = cluster::load(&backend.view())?;
         database::check(&backend.view(), &state, path)?;
@@ -172,7 +171,7 @@ impl Database {
         })
     }
 
-    /// Every database of etcd says from the first start on at which revision its users and roles are.
+    /// etcd stores auth revision 1 at the first startup, so every database has one.
     fn begin_auth(&mut self) -> Result<(), OpenError> {
         if self.backend.view().get(Bucket::Auth, schema::AUTH_REVISION)?.is_none() {
             self.pending.put(Bucket::Auth, schema::AUTH_REVISION, schema::encode_u64(1));
@@ -180,13 +179,13 @@ impl Database {
         Ok(())
     }
 
-    /// Corrects a member in memory and, with the next commit, in the file.
+    /// Corrects a member in memory, and in the file with the next commit.
     pub fn put_member(&mut self, member: cluster::Member) {
         cluster_store::put_member(&mut self.pending, &member);
         self.state.members.insert(member.id, member);
     }
 
-    /// Reads the leases, then the keys, and attaches these to those.
+    /// Loads the leases, then builds the key index and attaches the keys to their leases.
     pub fn open_store(
         &mut self,
         config: &Config,
@@ -213,12 +212,12 @@ impl Database {
         Ok(opened)
     }
 
-    /// Users, roles and the switch. Simple tokens live so long.
+    /// Loads the auth store.
     pub fn auth(&self, token_ttl: Duration) -> Result<Auth, OpenError> {
         Ok(Auth::new(schema::read_auth(&self.backend.view())?, token_ttl))
     }
 
-    /// The alarms that were raised.
+    /// Loads the active alarms.
     pub fn alarms(&self) -> Result<Alarms, OpenError> {
         let alarms = Alarms::new();
         alarms.replace(&schema::read_alarms(&self.backend.view())?);

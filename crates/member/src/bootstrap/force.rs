@@ -1,13 +1,13 @@
-//! `--force-new-cluster`: the log of one member goes on as that of a cluster of its own
+//! `--force-new-cluster`: rewrites the end of the WAL so that this member forms a cluster of its own
 //! (`docs/data-directory.md#forced-new-clusters`).
 //!
-//! For the case that the other members are gone for good, which the shell finds out first: nothing is written before.
-//! The removal of all others is written as committed, which no majority has agreed to: a member that lives on elsewhere
-//! must never be started again.
+//! The other members must be permanently gone. The driver checks that first, and nothing is written before it has.
+//! Their removals are written as committed although no quorum agreed, so a surviving member must never be started
+//! again.
 //!
-//! Entries that this member does not know to be committed are kept, other than by Go, which drops them: the last writes
-//! that a lost leader acknowledged are among them, since a follower hears that they are committed only with the next
-//! message. Only a removal of this very member must be committed to end it: otherwise it goes, with all behind it.
+//! Unlike etcd, this keeps the entries that are not known to be committed. They include the last writes that a lost
+//! leader acknowledged, because a follower learns of a commit only from the next message. The exception is an
+//! uncommitted removal of this member, which is dropped with all entries after it.
 
 use api::{ClusterId, MemberId};
 use wal::{Opened, WalBatch};
@@ -18,10 +18,10 @@ use super::database::Database;
 use super::{Config, Note, OpenError, replay};
 use crate::cluster::{Member, MemberChange, State};
 
-/// What Go gives a member that is not in its own membership; to be put right with `etcdctl member update`.
+/// The peer URL that etcd gives a member that is missing from its own membership. `etcdctl member update` corrects it.
 const PLACEHOLDER_URL: &str = "http://localhost:2380";
 
-/// Rewrites the end of the log. Done twice it does nothing more.
+/// Commits the WAL's entries, and appends the removals of all other members. Idempotent.
 pub(super) fn new_cluster(
     config: &Config,
     log: &mut Opened,
@@ -70,7 +70,8 @@ pub(super) fn new_cluster(
     Ok(())
 }
 
-/// What makes `member` the only one: first it is made a voter if it is none, for a membership without voters cannot be.
+/// The changes that leave `member` as the only member. It becomes a voter first, because Raft rejects a configuration
+/// without voters.
 fn changes(state: &State, member: MemberId) -> Vec<MemberChange> {
     let mut changes = Vec::new();
     match state.members.get(&member.0) {

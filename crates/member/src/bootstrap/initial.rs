@@ -1,8 +1,6 @@
-//! `--initial-cluster`: the members a new cluster begins with, and what the running members of an existing one say of
-//! themselves.
+//! `--initial-cluster`: derives the initial members of a new cluster, and validates the flag against a running one.
 //!
-//! Only what can be told from the configuration and from answers already fetched: names are resolved, and members
-//! asked, by the shell.
+//! These are pure checks. The driver resolves names and queries the running members beforehand.
 
 use std::fmt;
 
@@ -11,17 +9,17 @@ use api::{ClusterId, MemberId};
 use super::{Config, OpenError, refuse};
 use crate::cluster::{Member, id};
 
-/// What the running members answered on `/members`: fetched by the shell before a member without a log is opened.
+/// A running member's `/members` response. The driver fetches it before it opens a member that has no WAL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExistingCluster {
-    /// The answer's `X-Etcd-Cluster-ID`.
+    /// From the `X-Etcd-Cluster-ID` header.
     pub cluster_id: ClusterId,
-    /// Peer URLs are compared as texts: where a name resolves to what `--initial-cluster` says, it stands here as it
-    /// stands there.
+    /// Peer URLs are compared as strings. The driver replaces a URL that resolves to one in `--initial-cluster` with
+    /// that spelling.
     pub members: Vec<Member>,
 }
 
-/// As Go prints it into its errors.
+/// The format that etcd uses in its error messages.
 impl fmt::Display for ExistingCluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{{ClusterID:{} Members:[", self.cluster_id)?;
@@ -39,7 +37,7 @@ impl fmt::Display for ExistingCluster {
     }
 }
 
-/// The members of `--initial-cluster`, without ids.
+/// The members of `--initial-cluster`, without IDs.
 fn named(config: &Config) -> Result<Vec<Member>, OpenError> {
     let mut members: Vec<Member> = Vec::new();
     for (name, url) in &config.initial_cluster {
@@ -70,7 +68,7 @@ fn named(config: &Config) -> Result<Vec<Member>, OpenError> {
     Ok(members)
 }
 
-/// The first members of a new cluster, by id: the same on each of them.
+/// The initial members of a new cluster, sorted by ID. Every member derives the same list.
 pub(super) fn first_members(config: &Config) -> Result<Vec<Member>, OpenError> {
     let mut members = named(config)?;
     for member in &mut members {
@@ -86,7 +84,7 @@ pub(super) fn first_members(config: &Config) -> Result<Vec<Member>, OpenError> {
     Ok(members)
 }
 
-/// Refuses to begin a cluster again that is running with this very member: its log is elsewhere, or lost.
+/// Refuses to bootstrap a member that has already run in this cluster: its WAL is elsewhere, or lost.
 pub(super) fn check_not_bootstrapped(existing: &ExistingCluster, own: MemberId) -> Result<(), OpenError> {
     let known = existing.members.iter().find(|member| member.id() == own);
     // A member without client URLs has not started yet.
@@ -100,7 +98,7 @@ pub(super) fn check_not_bootstrapped(existing: &ExistingCluster, own: MemberId) 
     Ok(())
 }
 
-/// Finds this member among the running ones.
+/// Validates `--initial-cluster` against the running cluster, and returns this member's entry there.
 pub(super) fn own_place(config: &Config, existing: &ExistingCluster) -> Result<Member, OpenError> {
     let local = named(config)?;
     let invalid = |text: String| {
@@ -135,7 +133,7 @@ pub(super) fn own_place(config: &Config, existing: &ExistingCluster) -> Result<M
             own = Some(member.clone());
         }
     }
-    // Every local member was matched, for there are as many of them as of the others, and no two share a URL.
+    // The two lists have equal lengths, so this member is unmatched only if two running members share their URLs.
     let own = own.ok_or_else(|| invalid("two existing members have the same peer URLs".into()))?;
     let learners = existing.members.iter().filter(|member| member.is_learner).count();
     if learners > config.max_learners {
@@ -145,9 +143,9 @@ pub(super) fn own_place(config: &Config, existing: &ExistingCluster) -> Result<M
     Ok(own)
 }
 
-/// A member votes and acknowledges with its log. Begun again under its old id with an empty one, it would take back
-/// both, and the leader would tell it of commits that it does not have (Go then ends with `tocommit(..) is out of
-/// range`).
+/// A member's WAL holds its votes and acknowledged entries. Rejoining under the same ID with an empty WAL would retract
+/// both, and the leader would send a commit index beyond its Raft log. etcd then panics with `tocommit(..) is out of
+/// range`.
 fn check_never_started(own: &Member) -> Result<(), OpenError> {
     if !own.is_started() {
         return Ok(());
@@ -162,7 +160,7 @@ fn check_never_started(own: &Member) -> Result<(), OpenError> {
     ))
 }
 
-/// Why two lists of URLs differ, in Go's words; `None` if they are equal as sets.
+/// etcd's description of how two lists of URLs differ; `None` if they are equal in any order.
 fn difference(a: &[String], b: &[String]) -> Option<String> {
     let sorted = |urls: &[String]| {
         let mut urls = urls.to_vec();

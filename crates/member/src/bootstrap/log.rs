@@ -6,7 +6,7 @@ use world::DynDisk;
 
 use super::{Config, OpenError};
 
-/// A WAL that is not modified yet. The default is one that is still to be created.
+/// The result of reading the WAL, before anything modifies it. The default stands for a WAL that does not exist yet.
 #[derive(Default)]
 pub(super) struct Found {
     /// The newest disk snapshot that the WAL records and its hard state commits; index 0 if there is none.
@@ -41,7 +41,7 @@ impl Found {
                 }
             }
             Err(error @ WalError::Disk { .. }) => return Err(error.into()),
-            // If the WAL is at fault and not the name, the search reports it.
+            // If the WAL is corrupt, rather than the file name stale, the search reports it.
             Err(_) => {}
         }
         Found::search(disk, config)

@@ -1,7 +1,7 @@
-//! Opens a data directory, or makes a new one, and builds the member's machines on it.
+//! Opens or creates a data directory, and builds the member's state machines from it.
 //!
-//! The steps and refusals are those of `docs/data-directory.md#startup` and `docs/peer-protocol.md#bootstrap`.
-//! Where Go would start and lose acknowledged writes, or hang, this refuses with advice.
+//! `docs/data-directory.md#startup` and `docs/peer-protocol.md#bootstrap` list the steps and checks. Where etcd would
+//! hang, or start with acknowledged writes lost, startup fails with advice.
 
 pub mod at_rest;
 mod clean_stop;
@@ -45,20 +45,20 @@ pub use config::{Config, RaftLog};
 pub use initial::ExistingCluster;
 pub use replay::carry_on;
 
-/// Folders of a member: only its own user may look inside.
+/// Only the member's own user may access its directories.
 const DIR_MODE: u32 = 0o700;
 
-/// Everything a member consists of, ready to be given to its threads.
+/// The state machines and shared handles of a member, ready for the driver's threads.
 pub struct Opened {
     pub member_id: MemberId,
     pub cluster_id: ClusterId,
-    /// What the replicator is made of.
+    /// The replicator's initial state.
     pub start: Start,
-    /// Members whom the transport has to know before the log names any: those of the cluster that this new member
-    /// begins or joins. Empty at every later start.
+    /// For a new member: the members of the cluster that it bootstraps or joins. The transport needs them before the
+    /// Raft log names any. Empty at every later startup.
     pub initial_peers: Vec<Member>,
-    /// How many members the committed log gives; 0 for one who joins. One alone need not wait for others before it
-    /// campaigns.
+    /// The number of members as of the commit index; 0 for a joining member. A single member campaigns without waiting
+    /// for peers.
     pub members_at_commit: usize,
     pub applier: Applier,
     pub duties: Duties,
@@ -73,35 +73,36 @@ pub struct Opened {
     pub quota: Quota,
     pub ids: Arc<RequestIds>,
     pub progress: Arc<Progress>,
-    /// A compaction that the last life of this member did not finish.
+    /// A compaction that the previous process did not finish.
     pub unfinished_compaction: Option<mvcc::CompactJob>,
-    /// What was found and mended on the way, for the log of the shell.
+    /// What startup found or repaired, for the driver to log.
     pub notes: Vec<Note>,
 }
 
-/// Something worth a line in the server's log.
+/// A startup event that the server logs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Note {
-    /// A log was made: this member is new.
+    /// This member is new, and its WAL was created.
     Created,
     /// The last run stopped cleanly.
     CleanStop,
-    /// The torn end of the log was cut off.
+    /// A torn write was truncated from the end of the WAL.
     LogRepaired(wal::Repair),
-    /// A database received from a leader took the place of the old one.
+    /// An interrupted snapshot install was completed: the received database replaced the old one.
     DatabaseSwapped { index: u64 },
-    /// A leftover was deleted.
+    /// A leftover temporary file was deleted.
     Swept(PathBuf),
-    /// A log without a database: everything is applied again from the log.
+    /// There is a WAL but no database, so the whole WAL is replayed.
     DatabaseMissing,
-    /// A voter according to the v2 store of 3.5 that was a learner in the database: corrected.
+    /// The database listed this member as a learner, but the v2 store of etcd 3.5 as a voter. The database was
+    /// corrected.
     PromotedVoter(MemberId),
-    /// `--force-new-cluster`: so many entries count as committed that were not known to be, and so many membership
-    /// changes were written.
+    /// `--force-new-cluster` committed `kept` entries that were not known to be committed, and wrote `changed`
+    /// membership changes.
     ForcedNewCluster { kept: usize, changed: usize },
-    /// So many keys name a lease that is not there. Go only logs them, too.
+    /// This many keys refer to a lease that does not exist. etcd also only logs them.
     KeysWithoutLease(usize),
-    /// This `.snap` file of 3.5 holds keys of the v2 API.
+    /// This `.snap` file of etcd 3.5 holds keys of the v2 API.
     V2Keys(PathBuf),
 }
 
@@ -141,7 +142,7 @@ impl std::fmt::Display for Note {
     }
 }
 
-/// Why a member does not start.
+/// Why startup failed.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error("{}: {error}", path.display())]
@@ -158,14 +159,14 @@ pub enum OpenError {
     Store(#[from] mvcc::MvccError),
     #[error(transparent)]
     Replicate(#[from] crate::replicate::StartError),
-    /// The database file is locked by another process: try again, as Go does for ever.
+    /// Another process has locked the database file. The caller retries; etcd does so indefinitely.
     #[error("{}: the database file is locked by another process", .0.display())]
     DatabaseLocked(PathBuf),
-    /// `--force-new-cluster` would give these members up: whether they are gone has to be found out first. Nothing was
-    /// written.
+    /// `--force-new-cluster` would remove these members, and the caller must first check that they are gone. Nothing
+    /// was written.
     #[error("--force-new-cluster: the other members must be checked for a leader first")]
     Others(ClusterId, Vec<Member>),
-    /// The start is refused; the text says why and what to do.
+    /// A startup check failed. The text gives the reason and the next step.
     #[error("{0}")]
     Refused(String),
 }
@@ -183,11 +184,11 @@ fn refuse<T>(text: impl Into<String>) -> Result<T, OpenError> {
     Err(OpenError::Refused(text.into()))
 }
 
-/// Opens or creates the member of `config`. `unix_ms` is the wall clock (for request ids only), `now` the time since
-/// the process began, by the clock that all later calls are told.
+/// Opens or creates the member of `config`. `unix_ms` is the wall clock, which seeds the request IDs and the election
+/// jitter. `now` is the time since the process started, on the clock that all later calls use.
 ///
 /// # Errors
-/// `OpenError`: nothing was started. A database that another process holds is left alone.
+/// See [`OpenError`]. A database that another process has locked is not modified.
 pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Result<Opened, OpenError> {
     let mut notes = Vec::new();
     prepare_folders(disk, config, &mut notes)?;
@@ -230,7 +231,7 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
         entries: log.entries,
         applied: database.backend.consistent_index(),
         snapshot: (RaftIndex(snapshot.index.unwrap_or(0)), Term(snapshot.term.unwrap_or(0))),
-        // As of the consistent index: changes up to it are not made again, those behind it are
+        // As of the consistent index: the applier skips the changes up to it, and replays later ones
         // (`docs/data-directory.md#startup`).
         conf_state: database.state.conf_state(),
         tick: config.tick,
@@ -239,7 +240,7 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
         catch_up_entries: config.catch_up_entries,
         catch_up_bytes: config.snapshot_bytes,
         ids: ids.clone(),
-        // Members that start at the same moment draw differently.
+        // Members that start at the same moment must get different election timeouts.
         seed: unix_ms ^ member_id.0,
         logger: config.raft_log.0.clone(),
     };
@@ -254,7 +255,7 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
     assemble(config, now, database, log.wal, known, ids, notes)
 }
 
-/// What the log and the database tell of the cluster.
+/// The state that startup has recovered from the WAL and the database.
 struct Known {
     file: DatabaseFile,
     start: Start,
@@ -263,7 +264,7 @@ struct Known {
     members_at_commit: usize,
 }
 
-/// Builds the machines on what was found.
+/// Loads the store, and builds the state machines from the recovered state.
 fn assemble(
     config: &Config,
     now: Duration,
@@ -340,11 +341,11 @@ fn assemble(
     })
 }
 
-/// Whether this member has been started before: then `--initial-*` mean nothing any more, and nobody needs to be asked
-/// about a running cluster.
+/// Whether this member has a WAL, and so has started before. If so, the `--initial-*` flags are ignored, and no running
+/// member needs to be queried.
 ///
 /// # Errors
-/// What the disk says.
+/// The WAL directory cannot be read.
 pub fn has_log(disk: &DynDisk, config: &Config) -> Result<bool, OpenError> {
     Ok(wal::exists(disk, &config.wal_dir())?)
 }
@@ -370,8 +371,8 @@ fn prepare_folders(disk: &DynDisk, config: &Config, notes: &mut Vec<Note>) -> Re
     Ok(())
 }
 
-/// Makes a folder and those above it that are missing. Each new name survives a power cut: what is acknowledged later
-/// stands below it.
+/// Creates a directory and its missing parents. Each new directory entry is synced, because acknowledged writes will be
+/// stored under it.
 fn make_folder(disk: &DynDisk, path: &Path) -> Result<(), OpenError> {
     let at = |error| OpenError::Disk {
         path: path.to_path_buf(),
@@ -383,21 +384,22 @@ fn make_folder(disk: &DynDisk, path: &Path) -> Result<(), OpenError> {
     let parent = path.parent().unwrap_or(Path::new(""));
     make_folder(disk, parent)?;
     match disk.create_dir(path, DIR_MODE) {
-        // `new/..` is there once `new` is.
+        // A path such as `new/..` exists as soon as `new` does.
         Err(error) if error.kind() == ErrorKind::AlreadyExists && disk.exists(path).map_err(at)? => {}
         made => made.map_err(at)?,
     }
     disk.sync_name(path).map_err(at)
 }
 
-/// Makes the names of all folders durable before anything is written below them: an earlier first start that was killed
-/// may have made them and not come to that.
+/// Syncs the directory entries of the whole path before anything is written under it. An earlier first startup may have
+/// been killed between creating and syncing them.
 fn sync_folders(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
     let wal_dir = config.wal_dir();
     for folder in [config.snap_dir(), wal_dir.clone()] {
         for path in folder.ancestors().filter(|path| *path != Path::new("")) {
             let synced = disk.sync_name(path);
-            // Those above were there before etcd, as a rule, and their file system need not be able to.
+            // Directories above the data directory normally existed before, and their file system may not support the
+            // sync.
             if path.starts_with(&config.data_dir) || path == wal_dir {
                 synced.map_err(|error| OpenError::Disk {
                     path: path.to_path_buf(),

@@ -1,4 +1,4 @@
-//! What the log will bring: looked at before anything is started, so that a start that cannot go well does not begin.
+//! Checks the WAL entries that are about to be replayed, so that a startup that cannot succeed fails early.
 
 use api::MemberId;
 use api::pb::raftpb::{self, EntryType};
@@ -12,7 +12,7 @@ use super::{Config, OpenError, refuse};
 use crate::cluster::{Member, MemberChange, State};
 use crate::request;
 
-/// Refuses a log that has lost what the database holds.
+/// Fails if the database's consistent index is beyond the last WAL entry.
 pub(super) fn check_complete(
     config: &Config,
     log: &Opened,
@@ -37,8 +37,8 @@ pub(super) fn check_complete(
     Ok(())
 }
 
-/// Refuses a log whose entries this version cannot apply, and one by whose committed entries this member is removed.
-/// Gives the membership as those entries make it.
+/// Fails if this version cannot apply an entry of the WAL, or if its committed entries remove this member. Returns the
+/// membership as of the commit index.
 pub(super) fn check(config: &Config, log: &Opened, database: &Database, member: MemberId) -> Result<State, OpenError> {
     let held = database.backend.consistent_index().0;
     for entry in log.entries.iter().filter(|entry| entry.index.unwrap_or(0) > held) {
@@ -60,11 +60,11 @@ pub(super) fn check(config: &Config, log: &Opened, database: &Database, member: 
     Ok(members)
 }
 
-/// Refuses the log of another member, which `--wal-dir` of two members on one machine leads to: a member without a
-/// database would take it over with the other's identity. Nobody who has lost a database starts it with another name
-/// and other addresses.
+/// Rejects another member's WAL. If two members on one host share a `--wal-dir`, the one without a database would
+/// assume the other's identity. An operator who has only lost the database would not also change the name and the peer
+/// URLs.
 fn check_own(config: &Config, members: &State, member: MemberId) -> Result<(), OpenError> {
-    // One who has joined has no name before it first serves.
+    // A member that joined has no name until it has published its attributes.
     let is_other = |found: &&Member| {
         let known = found.peer_urls.iter().any(|url| config.peer_urls.contains(url));
         config.wal_dir.is_some() && !found.name.is_empty() && found.name != config.name && !known
@@ -92,7 +92,7 @@ pub(super) fn check_not_removed(members: &State, member: MemberId) -> Result<(),
     Ok(())
 }
 
-/// The membership of the database, carried on by the entries behind `held`.
+/// The database's membership, updated with the entries after `applied`.
 pub(super) fn membership(
     config: &Config,
     entries: &[raftpb::Entry],
@@ -104,10 +104,10 @@ pub(super) fn membership(
     Ok(state)
 }
 
-/// Makes the membership changes of the entries behind `held` that the membership allows, as applying them does.
+/// Applies the valid membership changes after index `applied` to `state`, as the applier would.
 ///
 /// # Errors
-/// `Refused` for a change that can't be read.
+/// `Refused` if a change cannot be decoded.
 pub fn carry_on(state: &mut State, entries: &[raftpb::Entry], held: u64, max_learners: usize) -> Result<(), OpenError> {
     let conf_change = EntryType::EntryConfChange as i32;
     for entry in entries.iter().filter(|entry| entry.r#type == Some(conf_change)) {

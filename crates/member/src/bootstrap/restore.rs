@@ -1,9 +1,8 @@
-//! What a member begins with whose database comes from a snapshot: the log and the `.snap` file of a new cluster
+//! Writes the WAL and the `.snap` file of a member that is restored from a snapshot
 //! (`docs/data-directory.md#snapshot-files`).
 //!
-//! `etcdutl` writes these first and puts the database in its place last. The log says that it goes on behind a disk
-//! snapshot, so every server, Go's too, refuses to start on a restore that was not finished: the database that holds
-//! the snapshot's content is missing.
+//! `etcdutl` writes these first, and moves the database into place last. The WAL starts after a disk snapshot, so both
+//! Quorate and etcd refuse to start on an unfinished restore: the database with that snapshot's data is missing.
 
 use std::path::{Path, PathBuf};
 
@@ -20,15 +19,15 @@ use super::{Config, OpenError, make_folder, sync_folders};
 use crate::cluster::{Member, MemberChange, State};
 use crate::snapshot::DiskSnapshot;
 
-/// The term of all that a cluster begins with.
+/// The term of a new cluster's initial entries.
 const FIRST_TERM: Term = Term(1);
 
-/// A new cluster that takes over a database, seen by one of its members.
+/// The new cluster that a restore creates, as one of its members sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Beginning {
     pub member_id: MemberId,
     pub cluster_id: ClusterId,
-    /// By id; the same on each of them.
+    /// Sorted by ID, and the same on every member.
     pub members: Vec<Member>,
 }
 
@@ -36,7 +35,7 @@ impl Beginning {
     /// The cluster that `--initial-cluster` and its token describe.
     ///
     /// # Errors
-    /// `Refused` for a configuration that is none.
+    /// `Refused` if `--initial-cluster` is invalid.
     pub fn of(config: &Config) -> Result<Beginning, OpenError> {
         let members = first_members(config)?;
         Ok(Beginning {
@@ -46,16 +45,16 @@ impl Beginning {
         })
     }
 
-    /// What the database has to name as the last entry whose effects it holds.
+    /// The consistent index and term that the restored database must have.
     pub fn applied(&self) -> (RaftIndex, Term) {
         (RaftIndex(self.members.len() as u64), FIRST_TERM)
     }
 
-    /// Makes the folders, the `.snap` file and, whole or not at all, the log. Durable on return. There must be none of
-    /// them yet.
+    /// Creates the directories, the `.snap` file and, atomically, the WAL. None of them may exist yet. All are durable
+    /// on return.
     ///
     /// # Errors
-    /// From the disk; what was made by then is left there.
+    /// A disk operation failed. The files created so far remain.
     pub fn write(&self, disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
         let wal_dir = config.wal_dir();
         make_folder(disk, &config.snap_dir())?;
@@ -73,11 +72,11 @@ impl Beginning {
         sync_folders(disk, config)
     }
 
-    /// Gives the WAL that [`Beginning::write`] has created another cluster ID. At no time is there no WAL, so a
-    /// restore that is killed is still refused by a server.
+    /// Replaces the WAL that [`RestoredCluster::write`] created with one that has the current cluster ID. A WAL exists
+    /// throughout, so a server still refuses a restore that was killed.
     ///
     /// # Errors
-    /// From the disk.
+    /// A disk operation failed.
     pub fn rewrite_log(&self, disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
         let (wal_dir, unfinished) = (config.wal_dir(), unfinished_log(&config.wal_dir()));
         self.write_log(disk, config, &unfinished, &self.disk_snapshot())?;
@@ -96,7 +95,7 @@ impl Beginning {
     }
 
     fn disk_snapshot(&self) -> DiskSnapshot {
-        // The v2 store has names only from members that have started.
+        // The v2 store holds a member's name only after that member has started.
         let unnamed = |member: &Member| Member {
             name: String::new(),
             ..member.clone()
@@ -122,7 +121,7 @@ impl Beginning {
             .collect();
         let hard_state = raftpb::HardState {
             term: Some(term.0),
-            // As every etcd writes it: all first members agree on one that was elected.
+            // As in etcd: every member has voted for the one with the lowest ID.
             vote: self.members.first().map(|member| member.id),
             commit: Some(index.0),
         };
@@ -136,7 +135,7 @@ impl Beginning {
     }
 }
 
-/// Where the log is while it is written: no server takes it for one.
+/// The temporary WAL directory of a restore, which no server mistakes for a WAL.
 pub fn unfinished_log(wal_dir: &Path) -> PathBuf {
     let mut name = wal_dir.as_os_str().to_owned();
     name.push(".restoring");

@@ -1,9 +1,8 @@
-//! The v2 store of 3.5, which kept the membership there first: what the database says differently is mended, or
-//! refused.
+//! Reconciles the database's membership with the v2 store, which is authoritative in etcd 3.5. A difference is
+//! corrected, or fails startup.
 //!
-//! From 3.6 on the database alone counts. A database written by a 3.5 before 3.5.26 may still call a member a learner
-//! that was promoted, or know members that were removed; members that count their majorities differently would elect
-//! two leaders.
+//! From 3.6 on, only the database is used. A database of a release before 3.5.26 may still list a promoted member as a
+//! learner, or list removed members. Members that disagree about the quorum could elect two leaders.
 
 use api::pb::{raftpb, walpb};
 use backend::schema::StorageVersion;
@@ -49,14 +48,15 @@ pub(super) fn reconcile(
             database.put_member(member);
         }
     }
-    // An older file than the log's newest snapshot says who votes, but not who was removed since.
+    // A file older than the WAL's newest snapshot still proves a promotion, but may lack later removals.
     if index == snapshot.index.unwrap_or(0) {
         check_equal(config, &state, &database.state)?;
     }
     Ok(())
 }
 
-/// The membership in the newest `.snap` file, and its index: that of nobody at index 0 if the log goes back that far.
+/// The membership in the newest `.snap` file, and its index. If the WAL starts at index 0, that is the empty
+/// membership.
 fn newest(
     disk: &DynDisk,
     config: &Config,

@@ -1,4 +1,4 @@
-//! Membership changes: what an entry asks for, whether the members allow it, what it makes of them.
+//! Membership changes: their encoding as Raft entries, their validation, and their effect on the membership.
 
 use api::pb::raftpb::{self, ConfChangeType};
 use backend::schema::StoredMember;
@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use super::{Member, State};
 
-/// A membership change as an entry asks for it.
+/// A decoded membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberChange {
     Add(Member),
@@ -18,7 +18,7 @@ pub enum MemberChange {
     Update(Member),
 }
 
-/// Why a membership change is refused. All members find the same.
+/// Why a membership change is invalid. All members reach the same result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     #[error("membership: ID removed")]
@@ -47,7 +47,7 @@ impl From<ChangeError> for api::Error {
     }
 }
 
-/// The context of an addition or promotion.
+/// The JSON in a `ConfChange`'s context, for an addition, promotion or update.
 #[derive(Deserialize)]
 struct Context {
     #[serde(flatten)]
@@ -59,10 +59,10 @@ struct Context {
 }
 
 impl MemberChange {
-    /// Reads an entry's change.
+    /// Decodes the change in an entry.
     ///
     /// # Errors
-    /// A text when the change cannot be what any etcd proposes: unknown kind, bad JSON, or two ids that differ.
+    /// No etcd version proposes such a change: its type is unknown, its JSON is invalid, or its two member IDs differ.
     pub fn read(change: &raftpb::ConfChange) -> Result<MemberChange, String> {
         let node = change.node_id.unwrap_or(0);
         let kind = ConfChangeType::try_from(change.r#type.unwrap_or(0))
@@ -88,7 +88,7 @@ impl MemberChange {
                     MemberChange::Promote(node)
                 } else {
                     let mut member = Member::from(context.member);
-                    // The kind counts for raft, the JSON for the membership; every etcd writes both alike.
+                    // Raft uses the type, and the membership uses the JSON. etcd always writes them consistently.
                     member.is_learner |= kind == ConfChangeType::ConfChangeAddLearnerNode;
                     MemberChange::Add(member)
                 }
@@ -102,13 +102,13 @@ impl MemberChange {
         context.and_then(|context| context.max_learners).unwrap_or(own)
     }
 
-    /// Writes a change as a proposal's data, with the request's id.
+    /// Encodes the change as a proposal's data. `id` is the request ID.
     pub fn to_entry(&self, id: u64) -> Bytes {
         self.to_entry_with_limit(id, None)
     }
 
-    /// The same with the learner limit for an addition, so that its outcome depends on no member's flag, during WAL
-    /// replay either. etcd ignores the field.
+    /// As [`MemberChange::to_entry`], but an addition carries the learner limit. Its outcome then depends on no
+    /// member's flag, even during WAL replay. etcd ignores the field.
     pub fn to_entry_with_limit(&self, id: u64, max_learners: Option<usize>) -> Bytes {
         use prost::Message;
         let context = match self {
@@ -121,7 +121,7 @@ impl MemberChange {
             MemberChange::Remove(_) => None,
         };
         let change = raftpb::ConfChange {
-            // The first members' entries have none.
+            // The entries that add the initial members have no request ID.
             id: (id != 0).then_some(id),
             r#type: Some(self.kind() as i32),
             node_id: Some(self.member_id()),
@@ -130,7 +130,7 @@ impl MemberChange {
         change.encode_to_vec().into()
     }
 
-    /// The member it is about.
+    /// The member that the change affects.
     pub fn member_id(&self) -> u64 {
         match self {
             MemberChange::Add(member) | MemberChange::Update(member) => member.id,
@@ -138,10 +138,10 @@ impl MemberChange {
         }
     }
 
-    /// Whether the membership of the entry before allows it (`docs/peer-protocol.md#membership-changes`).
+    /// Validates the change against the current membership (`docs/peer-protocol.md#membership-changes`).
     ///
     /// # Errors
-    /// `ChangeError` when it does not.
+    /// The change is invalid.
     pub fn check(&self, state: &State, max_learners: usize) -> Result<(), ChangeError> {
         let id = self.member_id();
         if state.removed.contains(&id) {
@@ -175,8 +175,8 @@ impl MemberChange {
         Ok(())
     }
 
-    /// Makes the change in memory; [`MemberChange::check`] has allowed it. Gives what has to be stored: a changed
-    /// member, or none for a removal.
+    /// Applies a change that has passed [`MemberChange::check`] to `state`. Returns the member to store, or `None`
+    /// after a removal.
     pub fn carry_out<'s>(&self, state: &'s mut State) -> Option<&'s Member> {
         let id = self.member_id();
         match self {
@@ -201,7 +201,7 @@ impl MemberChange {
         state.members.get(&id)
     }
 
-    /// What raft calls it.
+    /// Raft's type for this change.
     pub fn kind(&self) -> ConfChangeType {
         match self {
             MemberChange::Add(member) if member.is_learner => ConfChangeType::ConfChangeAddLearnerNode,
@@ -211,7 +211,7 @@ impl MemberChange {
         }
     }
 
-    /// The same for raft.
+    /// The change as Raft applies it to its configuration.
     pub fn to_raft(&self) -> raftpb::ConfChangeV2 {
         raftpb::ConfChangeV2 {
             transition: None,

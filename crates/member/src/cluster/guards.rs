@@ -94,7 +94,7 @@ impl Guards<'_> {
         } else if started < quorum(others) {
             Err(Rejection::NotEnoughStarted)
         } else if self.is_up(id) && self.connected_voters() <= quorum(others) {
-            // A voter that is down is no part of the working quorum, and may always go.
+            // A voter that is down is not part of the working quorum, so removing it is always safe.
             Err(Rejection::NotEnoughConnected)
         } else {
             Ok(())

@@ -1,10 +1,10 @@
-//! Ids of members and clusters: digests of what they are called at birth.
+//! Member and cluster IDs, derived with SHA-1 as in etcd.
 
 use api::{ClusterId, MemberId};
 use sha1::{Digest, Sha1};
 
-/// A member's id from its peer URLs (as Go prints them) and the cluster's token; `unix_seconds` for members added
-/// later.
+/// Derives a member ID from its peer URLs, as Go prints them, and the cluster token. `unix_seconds` is set for a member
+/// that is added at runtime.
 pub fn member_id(peer_urls: &[String], token: &str, unix_seconds: Option<u64>) -> MemberId {
     let mut sorted: Vec<&str> = peer_urls.iter().map(String::as_str).collect();
     sorted.sort_unstable();
@@ -19,7 +19,7 @@ pub fn member_id(peer_urls: &[String], token: &str, unix_seconds: Option<u64>) -
     MemberId(first_eight(&hash.finalize()))
 }
 
-/// A cluster's id from its first members' ids.
+/// Derives a cluster ID from the IDs of its initial members.
 pub fn cluster_id(members: &[MemberId]) -> ClusterId {
     let mut sorted = members.to_vec();
     sorted.sort_unstable();

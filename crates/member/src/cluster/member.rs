@@ -1,4 +1,4 @@
-//! A member.
+//! A cluster member, and its stored and wire forms.
 
 use api::MemberId;
 use api::pb::etcdserverpb;
@@ -45,12 +45,12 @@ impl Member {
         MemberId(self.id)
     }
 
-    /// Whether it has told its name, which it does at its first start.
+    /// Whether the member has published its name, which it does at its first startup.
     pub fn is_started(&self) -> bool {
         !self.name.is_empty()
     }
 
-    /// The JSON that Go writes, in the database, in membership entries and on `/members`.
+    /// The JSON that etcd writes to the database, in membership entries and on `/members`.
     pub fn to_json(&self) -> Bytes {
         StoredMember::from(self).encode()
     }

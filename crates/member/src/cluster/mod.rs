@@ -1,6 +1,6 @@
-//! The membership as the applied entries made it: members, removed ids, cluster version, downgrade.
+//! The applied membership: members, removed IDs, the cluster version and the downgrade state.
 //!
-//! Written by the applier alone, read on any thread. Never talks to other members.
+//! Only the applier changes it. Any thread may read it.
 
 mod conf;
 pub mod guards;
@@ -22,27 +22,27 @@ pub use member::Member;
 pub use store::{LoadError, load};
 pub use version::{NotAVersion, Version};
 
-/// A downgrade that was asked for.
+/// The state of a requested downgrade.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Downgrade {
     pub enabled: bool,
-    /// Version text; empty when not enabled.
+    /// Empty unless `enabled`.
     pub target_version: String,
 }
 
-/// The membership at one moment.
+/// The membership as of one applied entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
     pub members: BTreeMap<u64, Member>,
     pub removed: BTreeSet<u64>,
     pub version: Option<Version>,
     pub downgrade: Downgrade,
-    /// What `meta/storageVersion` says; `None` where the database has none.
+    /// The value of `meta/storageVersion`; `None` if the database has none.
     pub storage_version: Option<Version>,
 }
 
 impl State {
-    /// Who votes and who learns, as raft and the snapshots want it.
+    /// The voters and learners, in the form that Raft and snapshots use.
     pub fn conf_state(&self) -> raftpb::ConfState {
         let ids = |learners: bool| self.members.values().filter(|m| m.is_learner == learners).map(|m| m.id).collect();
         raftpb::ConfState {
@@ -65,7 +65,7 @@ struct Inner {
     cluster_id: ClusterId,
     local_id: MemberId,
     state: RwLock<State>,
-    /// The request id of the newest applied entry that set this member's own attributes.
+    /// The request ID of the newest applied entry that set this member's own attributes.
     attributes_set_by: AtomicU64,
 }
 
@@ -89,7 +89,7 @@ impl Cluster {
         self.inner.local_id
     }
 
-    /// All members, by id.
+    /// All members, sorted by ID.
     pub fn members(&self) -> Vec<Member> {
         self.inner.state.read().members.values().cloned().collect()
     }
@@ -98,7 +98,7 @@ impl Cluster {
         self.inner.state.read().members.get(&id.0).cloned()
     }
 
-    /// Ids that were members once and never will be again, sorted.
+    /// The IDs of removed members, sorted. They are never reused.
     pub fn removed(&self) -> Vec<MemberId> {
         self.inner.state.read().removed.iter().copied().map(MemberId).collect()
     }
@@ -113,7 +113,7 @@ impl Cluster {
         state.members.get(&self.inner.local_id.0).is_some_and(|member| member.is_learner)
     }
 
-    /// The version that all members agreed on; `None` before the first agreement.
+    /// The cluster version; `None` until a leader has set it.
     pub fn version(&self) -> Option<Version> {
         self.inner.state.read().version
     }
@@ -127,7 +127,7 @@ impl Cluster {
         self.inner.state.read().downgrade.clone()
     }
 
-    /// All of it at one moment.
+    /// A consistent copy of the whole state.
     pub fn state(&self) -> State {
         self.inner.state.read().clone()
     }

@@ -25,7 +25,7 @@ pub enum LoadError {
 /// Reads the membership of a database.
 ///
 /// # Errors
-/// `LoadError` for bytes that are not what etcd writes there.
+/// The database cannot be read, or holds a value that is not in etcd's format.
 pub fn load(view: &ReadView) -> Result<State, LoadError> {
     let mut state = State::default();
     each(view, Bucket::Members, |key, value| {
@@ -58,7 +58,7 @@ pub fn load(view: &ReadView) -> Result<State, LoadError> {
     Ok(state)
 }
 
-/// The storage version of a database; `None` while nothing in it tells.
+/// The storage version of a database; `None` if it cannot be detected yet.
 pub(crate) fn storage_version(view: &ReadView) -> Result<Option<Version>, BackendError> {
     Ok(schema::detect(view)?.map(|found| Version::new(found.major, found.minor, 0)))
 }

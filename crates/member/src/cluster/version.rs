@@ -1,9 +1,9 @@
-//! Versions as the cluster speaks of them.
+//! Server, cluster and storage versions.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// `major.minor.patch`. What follows (pre-release, build) is not kept.
+/// `major.minor.patch`. Parsing drops any pre-release or build suffix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version {
     pub major: u32,
@@ -16,16 +16,16 @@ impl Version {
         Version { major, minor, patch }
     }
 
-    /// The version this binary speaks as a member of a cluster: `3.7.0`.
+    /// This binary's version with patch 0, as it appears in the cluster version: `3.7.0`.
     pub fn server_minor() -> Version {
-        // The text is a constant of this build; its test reads it.
+        // The string is a compile-time constant, and a test checks the result.
         api::SERVER_VERSION
             .parse::<Version>()
             .map(Version::whole_minor)
             .unwrap_or(Version::new(3, 7, 0))
     }
 
-    /// The same with patch 0: what cluster and storage versions look like.
+    /// This version with patch 0, which is the form of cluster and storage versions.
     pub fn whole_minor(self) -> Version {
         Version { patch: 0, ..self }
     }
@@ -42,7 +42,7 @@ impl fmt::Display for Version {
     }
 }
 
-/// A text that is no version.
+/// A string that cannot be parsed as a version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a version")]
 pub struct NotAVersion(pub String);

@@ -1,7 +1,7 @@
 //! A keep-alive or time-to-live request, from its arrival at any member to its response.
 //!
 //! Invariants:
-//! - Only the leader answers, and only after a quorum has confirmed it. A deposed leader would renew a lease that its
+//! - Only the leader responds, and only after a quorum has confirmed it. A deposed leader would renew a lease that its
 //!   successor revokes.
 //! - A renewal is acknowledged only when no checkpoint holds less than the full TTL. The next leader would continue
 //!   from that checkpoint.
@@ -16,9 +16,9 @@ use super::{LeaseError, LeaseInfo};
 use crate::cluster::Member;
 use crate::handles::Handles;
 
-/// Between two attempts to reach the leader.
+/// The delay between two attempts to reach the leader.
 pub const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// Between two checks of an expired lease that is being revoked.
+/// The delay between two checks of an expired lease that is being revoked.
 const REVOKE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! One lease.
+//! The state of one lease: its TTL, deadline, checkpoint and keys.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,27 +11,28 @@ use backend::schema;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-/// The deadline of a lease that nobody counts down.
+/// The deadline of every lease on a member that is not the leader.
 pub(super) const NEVER: u64 = u64::MAX;
 
 pub(super) fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(NEVER - 1)
 }
 
-/// A lease. What changes without the log, its deadline, is one atomic number.
+/// A lease. Its deadline changes outside the Raft log, so it is an atomic that a renewal updates without an exclusive
+/// lock.
 #[derive(Debug)]
 pub(super) struct Lease {
     pub id: LeaseId,
     /// Seconds, as granted.
     pub ttl: i64,
-    /// Seconds that the last checkpoint recorded; 0 for none.
+    /// The remaining TTL in seconds at the last checkpoint; 0 if there is none.
     checkpointed: AtomicI64,
     /// A checkpoint was taken, and is not applied yet.
     checkpoint_in_flight: AtomicBool,
-    /// Nanoseconds since the process began.
+    /// Nanoseconds since the process started.
     deadline: AtomicU64,
     revoked: AtomicBool,
-    /// It has run out, and its revocation was asked for.
+    /// The lease has expired here, and its revocation was proposed.
     ran_out: AtomicBool,
     keys: Mutex<BTreeSet<Arc<[u8]>>>,
 }
@@ -62,13 +63,13 @@ impl Lease {
         self.set_deadline(NEVER);
     }
 
-    /// Starts its time anew: what the last checkpoint left of it, or all, and `extend`.
+    /// Restarts the timer with [`Lease::time_to_live`] plus `extend`.
     pub fn refresh(&self, now: Duration, extend: Duration) {
         let left = Duration::from_secs(self.time_to_live().max(0) as u64);
         self.set_deadline(nanos(now.saturating_add(extend).saturating_add(left)));
     }
 
-    /// Seconds it has when its time starts.
+    /// The seconds that a restarted timer gets: the checkpointed remainder, or else the full TTL.
     pub fn time_to_live(&self) -> i64 {
         match self.checkpointed() {
             0 => self.ttl,
@@ -98,12 +99,12 @@ impl Lease {
         self.deadline() <= nanos(now)
     }
 
-    /// Time left; none when it has run out.
+    /// The time left; zero once it has expired.
     pub fn remaining(&self, now: Duration) -> Duration {
         Duration::from_nanos(self.deadline().saturating_sub(nanos(now)))
     }
 
-    /// Seconds left, rounded towards zero; negative once it ran out more than a second ago, as Go says it.
+    /// Seconds left, rounded towards zero. As in etcd, it is negative from one second after expiry.
     pub fn remaining_seconds(&self, now: Duration) -> i64 {
         let left = i128::from(self.deadline().min(i64::MAX as u64)) - i128::from(nanos(now));
         (left / 1_000_000_000) as i64
@@ -143,7 +144,7 @@ impl Lease {
         self.keys.lock().iter().map(|key| Bytes::copy_from_slice(key)).collect()
     }
 
-    /// How it stands in the database.
+    /// The value in the `lease` bucket.
     pub fn encode(&self) -> Bytes {
         schema::encode_lease(&leasepb::Lease {
             id: self.id.0,

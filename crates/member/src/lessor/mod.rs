@@ -1,9 +1,9 @@
-//! Leases: who holds which, until when, and which keys go with them.
+//! The lessor: leases, their deadlines and their attached keys.
 //!
-//! Granting, revoking and attaching happen in log order, by the applier. Renewing happens on any thread of the leader
-//! and writes nothing: it finds the lease under a shared lock of one of many shards and stores a new deadline. Only a
-//! leader counts time ("primary"); its scans name the leases to revoke, and the revoking goes through the log. Never
-//! reads a clock: every call is told the time.
+//! The applier grants, revokes and attaches in Raft log order. A renewal runs on any thread of the leader and writes
+//! nothing to disk: it finds the lease under the read lock of one shard, and stores a new deadline. Only the leader's
+//! lessor, the primary, expires leases. Its scans return the leases to revoke, and each revocation goes through the
+//! Raft log. The caller supplies the time.
 
 pub mod call;
 mod lease;
@@ -26,22 +26,21 @@ use lease::Lease;
 use queue::Queue;
 pub use writer::LeaseWriter;
 
-/// Enough that renewals on many threads rarely meet.
+/// Enough that renewals on many threads rarely contend.
 const SHARDS: usize = 64;
 
-/// How leases behave here.
 #[derive(Clone, Debug)]
 pub struct LessorConfig {
-    /// Shorter grants are raised to it, in seconds.
+    /// A shorter TTL is raised to this.
     pub min_ttl_seconds: i64,
-    /// Whether a leader records how much of long leases is left (gate `LeaseCheckpoint`).
+    /// Whether the leader checkpoints the remaining TTL of long leases (the feature gate `LeaseCheckpoint`).
     pub checkpoints: bool,
-    /// After what time a revocation that did not come is asked for again.
+    /// How long to wait for a revocation to be applied before it is proposed again.
     pub revoke_retry: Duration,
 }
 
 impl LessorConfig {
-    /// The least time to live of a grant, in seconds: one and a half elections, counted in whole ticks, rounded up.
+    /// etcd's minimum TTL: 1.5 election timeouts, rounded down to whole ticks and then up to seconds.
     pub fn min_ttl(election_ticks: u32, tick: Duration) -> i64 {
         let ticks = (3 * election_ticks) / 2;
         let millis = u128::from(ticks) * tick.as_millis();
@@ -61,19 +60,19 @@ pub enum LeaseError {
     /// This member is not the leader, or does not know yet that it is.
     #[error("not a primary lessor")]
     NotPrimary,
-    /// The lease has run out, its revocation is on the way: ask again shortly, it will be `NotFound`.
+    /// The lease has expired, and its revocation is in flight. A retry will soon return `NotFound`.
     #[error("lease has expired and is being revoked")]
     Expired,
 }
 
-/// What a time-to-live request is told.
+/// The data of a time-to-live response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseInfo {
     pub id: LeaseId,
     pub granted_ttl: i64,
     /// Seconds left, rounded towards zero.
     pub remaining: i64,
-    /// Attached keys, sorted; empty unless asked for.
+    /// Attached keys, sorted; empty unless requested.
     pub keys: Vec<Bytes>,
 }
 
@@ -91,13 +90,13 @@ struct Inner {
     checkpoint_seconds: AtomicU64,
     primary: AtomicBool,
     count: AtomicUsize,
-    /// Leases that ran out here and are gone.
+    /// The number of leases that expired here and have been revoked.
     expired: AtomicU64,
     shards: Box<[Shard]>,
-    /// Leases granted since the last scan: the applier never waits for one.
+    /// Leases granted since the last scan. Separate from `expiries`, so that the applier never waits for a scan.
     fresh: Mutex<Vec<Arc<Lease>>>,
-    /// When leases run out. Renewals do not touch it: an entry that comes up too early is put back with the lease's own
-    /// deadline.
+    /// Leases by deadline. Renewals do not update it: an entry that comes due too early is pushed again with the
+    /// lease's current deadline.
     expiries: Mutex<Queue>,
     /// When the next checkpoint of a lease is due.
     checkpoints: Mutex<Queue>,
@@ -126,7 +125,7 @@ impl Lessor {
     }
 
     fn shard(&self, id: LeaseId) -> &Shard {
-        // Client-chosen ids are often small or share their low bits: fold all of them in.
+        // Client-chosen IDs are often small or share their low bits, so the hash mixes all bits.
         let folded = (id.0 as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 58;
         &self.inner.shards[folded as usize % SHARDS]
     }
@@ -135,8 +134,8 @@ impl Lessor {
         self.shard(id).read().get(&id.0).cloned()
     }
 
-    /// Renews a lease and gives its time to live in seconds. Any thread. With checkpoints on, it counts
-    /// only if [`Lessor::reset_before_renewal`] then has nothing to reset.
+    /// Renews a lease, and returns its TTL in seconds. With checkpoints enabled, the renewal may be acknowledged only
+    /// if [`Lessor::reset_before_renewal`] then returns `None`.
     ///
     /// # Errors
     /// `NotFound`, `Expired` or `NotPrimary`.
@@ -153,8 +152,8 @@ impl Lessor {
         Ok(lease.ttl)
     }
 
-    /// A renewal gives a lease its whole time again. Where a checkpoint has recorded less, that has to be proposed, and
-    /// applied, before the client is answered; `None` where there is nothing to take back.
+    /// The checkpoint that restores a lease's full TTL, if an earlier one holds less. It must be proposed and applied
+    /// before the renewal is acknowledged.
     pub fn reset_before_renewal(&self, id: LeaseId) -> Option<LeaseCheckpoint> {
         let recorded = self.inner.config.checkpoints && self.get(id)?.has_checkpoint();
         recorded.then_some(LeaseCheckpoint {
@@ -163,7 +162,7 @@ impl Lessor {
         })
     }
 
-    /// What is known of a lease; with its keys if asked. Any thread.
+    /// Looks up a lease's TTL, and optionally its keys.
     ///
     /// # Errors
     /// `NotFound`.
@@ -177,12 +176,12 @@ impl Lessor {
         })
     }
 
-    /// The keys on a lease, sorted; `None` for one that is not there. Any thread.
+    /// The keys of a lease, sorted; `None` if the lease does not exist.
     pub fn keys(&self, id: LeaseId) -> Option<Vec<Bytes>> {
         Some(self.get(id)?.keys())
     }
 
-    /// All leases, those that run out first in front.
+    /// All leases, earliest deadline first.
     pub fn leases(&self) -> Vec<LeaseId> {
         let mut all: Vec<(u64, i64)> = Vec::with_capacity(self.len());
         for shard in &self.inner.shards {
@@ -197,7 +196,7 @@ impl Lessor {
         self.inner.count.load(Ordering::Relaxed)
     }
 
-    /// How many leases ended because this member found their time over, since the start.
+    /// The number of leases that this member has found expired, and that were revoked, since startup.
     pub fn expired_total(&self) -> u64 {
         self.inner.expired.load(Ordering::Relaxed)
     }
@@ -206,12 +205,12 @@ impl Lessor {
         self.len() == 0
     }
 
-    /// Whether this member counts time.
+    /// Whether this lessor expires leases, which only the leader's does.
     pub fn is_primary(&self) -> bool {
         self.inner.primary.load(Ordering::SeqCst)
     }
 
-    /// This member leads no more: nothing runs out here.
+    /// Stops all lease timers, because this member no longer leads.
     pub fn demote(&self) {
         self.inner.primary.store(false, Ordering::SeqCst);
         for shard in &self.inner.shards {
@@ -221,7 +220,8 @@ impl Lessor {
         self.inner.checkpoints.lock().clear();
     }
 
-    /// Leases that have run out and whose revocation is due (again), at most `limit`.
+    /// At most `limit` expired leases whose revocation is due. A lease is returned again after `revoke_retry`, until it
+    /// is revoked.
     pub fn expired(&self, now: Duration, limit: usize) -> Vec<LeaseId> {
         if !self.is_primary() {
             return Vec::new();
@@ -246,7 +246,7 @@ impl Lessor {
         found
     }
 
-    /// Checkpoints that are due, at most `limit`; always empty unless turned on.
+    /// At most `limit` checkpoints that are due; none unless checkpoints are enabled.
     pub fn due_checkpoints(&self, now: Duration, limit: usize) -> Vec<LeaseCheckpoint> {
         if !self.inner.config.checkpoints || !self.is_primary() {
             return Vec::new();
@@ -257,8 +257,8 @@ impl Lessor {
         while due.len() < limit {
             let Some(lease) = queue.pop_due(now) else { break };
             let left = lease.remaining_seconds_up(now);
-            // Nothing has passed since it was renewed, or it has run out: the next grant, renewal or checkpoint puts it
-            // back.
+            // A lease that was just renewed, or has expired, gets no checkpoint and leaves the queue. Only an applied
+            // checkpoint or a promotion schedules it again.
             if left < lease.ttl && left > 0 {
                 lease.begin_checkpoint();
                 due.push(LeaseCheckpoint {

@@ -1,4 +1,4 @@
-//! What a new leader does with the leases it inherits.
+//! Promotion of the lessor: a new leader starts the timers of the leases that it inherits.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,11 +9,11 @@ use super::lease::{Lease, nanos};
 use crate::limits::{LEASE_SPREAD_ABOVE, LEASE_SPREAD_PER_SECOND};
 
 impl Lessor {
-    /// This member has become the leader: every lease lives from now on for what is left of it and `extend` (one
-    /// election), since the leader before may have renewed it unseen. Piles of leases that would run out in the same
-    /// second are spread.
+    /// Makes this lessor the primary. Every lease restarts with its checkpointed or full TTL plus `extend`, one
+    /// election timeout, because the previous leader may just have renewed it. Large groups of leases that would expire
+    /// in the same second are spread out.
     pub fn promote(&self, now: Duration, extend: Duration) {
-        // First the flag, then the walk: a grant in between sees one or is seen by the other.
+        // Set the flag before the iteration: a concurrent grant then either sees the flag or is visited.
         self.inner.primary.store(true, Ordering::SeqCst);
         self.inner.fresh.lock().clear();
         let mut leases: Vec<Arc<Lease>> = Vec::with_capacity(self.len());
@@ -33,7 +33,7 @@ impl Lessor {
         self.inner.expiries.lock().rebuild(entries);
     }
 
-    /// Puts a lease down for its next checkpoint, if it is so long that it needs one.
+    /// Schedules a lease's next checkpoint, if its remaining TTL exceeds the checkpoint interval.
     pub(super) fn schedule_checkpoint(&self, lease: &Arc<Lease>, now: Duration) {
         let interval = self.inner.checkpoint_seconds.load(Ordering::Relaxed);
         if self.inner.config.checkpoints && lease.time_to_live() > interval as i64 {
@@ -43,7 +43,7 @@ impl Lessor {
     }
 }
 
-/// Delays leases so that no second has more expirations than revocations can follow.
+/// Delays leases so that the expirations per second do not exceed the rate of revocations.
 fn spread(leases: &mut [Arc<Lease>], now: Duration, extend: Duration) {
     leases.sort_by_key(|lease| (lease.deadline(), lease.id.0));
     let second = Duration::from_secs(1);
@@ -63,7 +63,7 @@ fn spread(leases: &mut [Arc<Lease>], now: Duration, extend: Duration) {
             continue;
         }
         let due = second.mul_f64(f64::from(expiring) / f64::from(LEASE_SPREAD_PER_SECOND));
-        // Never negative: a pile's second windows only move forward.
+        // Expirations are only ever postponed.
         let delay = due.saturating_sub(remaining - base);
         next_window = base + delay;
         lease.refresh(now, delay + extend);

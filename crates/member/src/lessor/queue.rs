@@ -1,4 +1,4 @@
-//! Leases by the time at which to look at them next.
+//! A priority queue of leases, by the time at which each is due for a check.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::lease::{Lease, nanos};
 
-/// Revoked leases that may stay in a queue before it is cleaned.
+/// How many revoked leases a queue tolerates, beyond one per live lease, before it drops them.
 const SLACK: usize = 4_096;
 
 #[derive(Debug)]
@@ -17,7 +17,7 @@ struct Entry {
 }
 
 impl Ord for Entry {
-    /// The earliest is the greatest: the heap gives the greatest first.
+    /// Reversed, because `BinaryHeap` is a max-heap.
     fn cmp(&self, other: &Entry) -> Ordering {
         (other.at, other.lease.id.0).cmp(&(self.at, self.lease.id.0))
     }
@@ -37,7 +37,7 @@ impl PartialEq for Entry {
 
 impl Eq for Entry {}
 
-/// A heap of leases. A revoked lease stays until it comes up, or until they are too many.
+/// A min-heap of leases. A revoked lease stays until it is due, or until there are too many.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     heap: BinaryHeap<Entry>,
@@ -52,12 +52,12 @@ impl Queue {
         self.heap.clear();
     }
 
-    /// Takes everything new at once, in linear time.
+    /// Replaces the contents, in linear time.
     pub fn rebuild(&mut self, entries: impl Iterator<Item = (u64, Arc<Lease>)>) {
         self.heap = entries.map(|(at, lease)| Entry { at, lease }).collect();
     }
 
-    /// The next lease whose time has come.
+    /// Pops the next lease that is due and not revoked.
     pub fn pop_due(&mut self, now: Duration) -> Option<Arc<Lease>> {
         while self.heap.peek().is_some_and(|entry| entry.at <= nanos(now)) {
             let entry = self.heap.pop()?;
@@ -68,7 +68,7 @@ impl Queue {
         None
     }
 
-    /// Long leases that are granted and revoked all day must not pile up here until they would have run out.
+    /// Bounds the queue, where leases with long TTLs would otherwise stay until their deadlines even if revoked.
     pub fn drop_revoked_beyond(&mut self, live: usize) {
         if self.heap.len() > 2 * live + SLACK {
             self.heap.retain(|entry| !entry.lease.is_revoked());

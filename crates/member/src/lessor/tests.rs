@@ -1,3 +1,5 @@
+//! Lease grants, expiry, promotion and checkpoints.
+
 use super::*;
 use backend::Batch;
 use mvcc::LeaseSink;
@@ -164,7 +166,7 @@ fn restored_leases_wait_for_a_leader() {
     assert!(lessor.lookup(LeaseId(5), SECOND, false).unwrap().remaining > 1_000_000_000);
 }
 
-/// Otherwise it is applied after the renewal, and the next leader continues from it.
+/// Otherwise the checkpoint is applied after the renewal, and the next leader continues from it.
 #[test]
 fn a_checkpoint_in_flight_has_to_be_reset() {
     let lessor = Lessor::new(LessorConfig {

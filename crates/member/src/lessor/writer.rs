@@ -1,4 +1,4 @@
-//! The applier's half of the lessor: what changes leases in log order.
+//! The applier's half of the lessor: the changes that happen in Raft log order.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use mvcc::LeaseSink;
 use super::lease::Lease;
 use super::{LeaseError, Lessor};
 
-/// Grants, revokes and attaches. One exists; it belongs to the applier.
+/// Grants and revokes leases, and attaches keys. The applier owns the only instance.
 #[derive(Debug)]
 pub struct LeaseWriter {
     lessor: Lessor,
@@ -35,14 +35,15 @@ impl LeaseWriter {
         &self.lessor
     }
 
-    /// Takes in a lease from the database, before any key is attached. Nobody counts it down until this member leads.
+    /// Loads a lease from the database, before any key is attached. Its timer starts when this member becomes the
+    /// leader.
     pub fn restore(&mut self, stored: leasepb::Lease) {
         let ttl = stored.ttl.max(self.lessor.inner.config.min_ttl_seconds);
         let lease = Lease::new(LeaseId(stored.id), ttl, stored.remaining_ttl.max(0));
         self.insert(Arc::new(lease));
     }
 
-    /// Forgets all leases: those of another database are restored next.
+    /// Drops all leases, before those of a received database are restored.
     pub fn clear(&mut self) {
         self.keys.clear();
         for shard in &self.lessor.inner.shards {
@@ -62,10 +63,10 @@ impl LeaseWriter {
         }
     }
 
-    /// Grants a lease and gives its time to live.
+    /// Grants a lease, and returns its TTL.
     ///
     /// # Errors
-    /// `NotFound` for id 0, `TtlTooLarge`, `Exists`, in this order, as Go checks them.
+    /// `NotFound` for ID 0, `TtlTooLarge` or `Exists`, checked in this order as in etcd.
     pub fn grant(&mut self, id: LeaseId, ttl: i64, now: Duration, batch: &mut Batch) -> Result<i64, LeaseError> {
         if id.0 == 0 {
             return Err(LeaseError::NotFound);
@@ -80,7 +81,7 @@ impl LeaseWriter {
         let lease = Arc::new(Lease::new(id, ttl, 0));
         batch.put(Bucket::Lease, schema::lease_key(id), lease.encode());
         self.insert(lease.clone());
-        // Asked after the insertion: see `promote`.
+        // Checked after the insertion, so that a concurrent `promote` cannot miss this lease.
         if self.lessor.is_primary() {
             lease.refresh(now, Duration::ZERO);
             self.lessor.schedule_checkpoint(&lease, now);
@@ -89,7 +90,7 @@ impl LeaseWriter {
         Ok(ttl)
     }
 
-    /// Takes a lease away and gives the keys to delete with it, sorted.
+    /// Removes a lease, and returns its keys, sorted, for the caller to delete.
     ///
     /// # Errors
     /// `NotFound`.
@@ -109,7 +110,7 @@ impl LeaseWriter {
         Ok(keys)
     }
 
-    /// Records what is left of a lease; an unknown one is passed over. `keep`: also in the database.
+    /// Records a lease's remaining TTL, and stores it in the database if `persist` is set. An unknown lease is ignored.
     pub fn checkpoint(&mut self, id: LeaseId, remaining_ttl: i64, keep: bool, now: Duration, batch: &mut Batch) {
         let Some(lease) = self.lessor.get(id) else { return };
         lease.set_checkpointed(remaining_ttl);
@@ -121,7 +122,7 @@ impl LeaseWriter {
         }
     }
 
-    /// Whether any key hangs on any lease.
+    /// Whether any key is attached to a lease.
     pub fn has_keys(&self) -> bool {
         !self.keys.is_empty()
     }
@@ -140,7 +141,7 @@ impl LeaseSink for LeaseWriter {
     }
 
     fn attach(&mut self, lease: LeaseId, key: &Bytes) {
-        // A key whose lease is gone stays without one, as in Go.
+        // A key whose lease does not exist stays unattached, as in etcd.
         let Some(lease) = self.lessor.get(lease) else { return };
         let key: Arc<[u8]> = Arc::from(&key[..]);
         lease.attach(key.clone());

@@ -9,7 +9,7 @@ use crate::handles::Handles;
 
 /// The longest that a change waits for its commit.
 pub const MAX_COMMIT_DELAY: Duration = Duration::from_secs(1);
-/// Worth a commit. Much larger ones would delay the WAL's syncs on the same disk.
+/// A commit is due at this much pending work. Much larger commits would delay the WAL's syncs on the same disk.
 const WORTHWHILE_BYTES: usize = 1 << 20;
 const WORTHWHILE_OPERATIONS: usize = 1_000;
 

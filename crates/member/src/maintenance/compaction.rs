@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Between two checks in revision mode.
+/// The interval between checks in revision mode.
 pub const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 /// After the first periodic compaction, one is due at least this often.
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
@@ -49,7 +49,8 @@ impl AutoCompactor {
         }
     }
 
-    /// Takes the store's current revision. Returns the revision that this member is to compact to, if one is due.
+    /// Samples the store's current revision. Returns the revision to compact to, if this member leads and a compaction
+    /// is due.
     pub fn step(&mut self, now: Duration, revision: i64, leads: bool) -> Option<i64> {
         let target = match self.mode {
             Mode::Revision { keep, .. } => revision.saturating_sub(keep),
@@ -65,7 +66,7 @@ impl AutoCompactor {
         (leads && now >= self.not_before && target > 0 && target != self.compacted).then_some(target)
     }
 
-    /// The history before this revision is gone, whichever client compacted it.
+    /// Records a compaction to this revision, whichever client requested it.
     pub fn compacted(&mut self, now: Duration, revision: i64) {
         self.compacted = revision;
         if let Mode::Periodic(period) = self.mode {

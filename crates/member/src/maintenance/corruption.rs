@@ -11,7 +11,7 @@ use mvcc::HashKv;
 use crate::cluster::Version;
 use crate::handles::Handles;
 
-/// From this cluster version on, all releases hash alike. Older ones differ in what a compaction deletes.
+/// From this cluster version on, all releases compute the same hash. Older ones differ in what a compaction deletes.
 const HASHED_ALIKE_FROM: Version = Version::new(3, 6, 0);
 
 /// Another member's hash up to the requested revision.
@@ -30,8 +30,8 @@ pub type Responses = Vec<(MemberId, Option<PeerHash>)>;
 pub enum Kind {
     /// Hashes all data (`--corrupt-check-time`).
     Full,
-    /// Compares what compactions have hashed anyway (`CompactHashCheck`). Unless it is `forced`, it waits until every
-    /// member hashes alike.
+    /// Compares the hashes that compactions compute anyway (`CompactHashCheck`). Unless `forced` by an explicit feature
+    /// gate, it waits until all members hash identically.
     Compaction { forced: bool },
 }
 
@@ -71,7 +71,7 @@ pub enum Event {
 pub struct Mismatch {
     /// Member 0 stands for the whole cluster, where no majority agrees.
     pub members: Vec<MemberId>,
-    /// The leader's.
+    /// The leader's hash.
     pub hash: HashKv,
     /// etcd's log message.
     pub reason: &'static str,
@@ -172,7 +172,8 @@ pub fn differs(own: HashKv, peer: PeerHash) -> Option<bool> {
     (peer.hash == own.hash || peer.compact_revision == own.compact_revision).then_some(peer.hash != own.hash)
 }
 
-/// The peers were asked about `before`. `after` was taken when all that they can know was applied here.
+/// The peers were queried at the revision of `before`. `after` was computed once this member had applied every entry
+/// that they can have applied.
 fn first_mismatch(local: MemberId, before: HashKv, after: HashKv, responses: &Responses) -> Option<Mismatch> {
     let mismatch = |id, reason| Mismatch {
         members: vec![id],

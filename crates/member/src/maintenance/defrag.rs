@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::handles::Handles;
 
-/// Between two checks for free space.
+/// The interval between checks for free space.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A pause is this many times as long as the step before it.
 const PAUSE_FACTOR: u32 = 9;
@@ -18,7 +18,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(60);
 pub const STEP_PAGES: usize = 128;
 /// Free space up to this is left for the next writes.
 pub const MIN_FREE_BYTES: u64 = 1 << 20;
-/// So is less than one part in this many of the file: a steady workload would allocate it again.
+/// Free space up to 1/`MIN_FREE_SHARE` of the file is also left, because a steady workload would allocate it again.
 const MIN_FREE_SHARE: u64 = 4;
 const MIN_FREE_SHARE_NEAR_QUOTA: u64 = 64;
 

@@ -89,7 +89,7 @@ impl Flight {
         self.wake_first();
     }
 
-    /// `place` is the account that this flight belongs to.
+    /// `account` identifies the quota that this flight belongs to.
     pub fn enqueue(&mut self, amounts: [u64; 2], ticket: &mut Ticket, place: (&Arc<Table>, usize)) {
         let waiter = Waiter {
             wake: ticket.wake.clone(),

@@ -1,3 +1,5 @@
+//! Prefix quota decisions: limits, headroom, transactions and writes in flight.
+
 use std::path::Path;
 
 use api::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};

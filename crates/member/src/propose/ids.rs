@@ -1,4 +1,4 @@
-//! Request ids: unique in a cluster without asking anybody.
+//! Request IDs, generated without coordination as in etcd.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -7,8 +7,9 @@ use api::{LeaseId, MemberId};
 const SUFFIX_BITS: u32 = 48;
 const SUFFIX_MASK: u64 = (1 << SUFFIX_BITS) - 1;
 
-/// Gives out request ids: the low 16 bits of the member id, then 40 bits of the clock at the start, then a count that
-/// carries into the clock's bits. Two members differ in the first part, two lives of one member in the second.
+/// Generates request IDs: the low 16 bits of the member ID, 40 bits of the wall clock at startup, and an 8-bit counter
+/// that carries into the clock's bits. The first part tells members apart, and the second the incarnations of one
+/// member.
 #[derive(Debug)]
 pub struct RequestIds {
     prefix: u64,
@@ -16,7 +17,7 @@ pub struct RequestIds {
 }
 
 impl RequestIds {
-    /// `unix_ms` is the wall clock at the start, in milliseconds since 1970.
+    /// `unix_ms` is the wall clock at startup, in milliseconds since the Unix epoch.
     pub fn new(member: MemberId, unix_ms: u64) -> RequestIds {
         RequestIds {
             prefix: member.0 << SUFFIX_BITS,
@@ -24,18 +25,18 @@ impl RequestIds {
         }
     }
 
-    /// The next id. Never 0 in practice: the member id's low bits or the clock's are set.
+    /// The next ID. In practice it is never 0, because some bit of the member ID or of the clock is set.
     pub fn next(&self) -> u64 {
         let suffix = self.suffix.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
         self.prefix | (suffix & SUFFIX_MASK)
     }
 
-    /// An id for a lease whose client left the choice to the server.
+    /// An ID for a lease whose client left the choice to the server. It is never negative.
     pub fn next_lease(&self) -> LeaseId {
         LeaseId((self.next() & (u64::MAX >> 1)) as i64)
     }
 
-    /// Whether an id was given out by this member (in this or an earlier life), as far as its first 16 bits tell.
+    /// Whether an ID has this member's 16-bit prefix, which it shares with earlier incarnations.
     pub fn is_own(&self, id: u64) -> bool {
         id >> SUFFIX_BITS == self.prefix >> SUFFIX_BITS
     }

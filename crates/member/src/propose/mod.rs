@@ -1,6 +1,6 @@
-//! Turns a client's request into a proposal and keeps who waits for its answer.
+//! Turns a client's request into a proposal, and tracks the callers that wait for results.
 //!
-//! A request is framed as it is. [`crate::admission::gate`] has made a client's bytes canonical before.
+//! A request is framed without re-encoding. [`crate::admission::gate`] has already made its bytes canonical.
 
 mod ids;
 mod waiters;

@@ -1,4 +1,4 @@
-//! Who waits for which request.
+//! The callers that wait for the results of their proposals, by request ID.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 const SHARDS: usize = 32;
 
-/// Request ids differ in their low bits by construction: they are their own hash.
+/// Request IDs differ in their low bits by construction, so an ID serves as its own hash.
 #[derive(Default)]
 struct IdHasher(u64);
 
@@ -21,14 +21,14 @@ impl Hasher for IdHasher {
         }
     }
     fn write_u64(&mut self, id: u64) {
-        // The map takes its bucket from the low bits and its tag from the top seven, which all ids of a member share.
+        // `HashMap` takes the bucket from the low bits, and a tag from the top seven, which all IDs of a member share.
         self.0 = id ^ (id << 57);
     }
 }
 
 type Shard<W> = Mutex<HashMap<u64, W, BuildHasherDefault<IdHasher>>>;
 
-/// Waiters by request id. `W` is whatever the shell answers with: a one-shot sender, a callback, a slot in a table.
+/// Waiters by request ID. `W` is the driver's way to respond: a one-shot sender, a callback or a slot in a table.
 #[derive(Debug)]
 pub struct Waiters<W> {
     shards: Box<[Shard<W>]>,
@@ -51,16 +51,16 @@ impl<W> Waiters<W> {
         &self.shards[id as usize % SHARDS]
     }
 
-    /// Registers a waiter. It has to happen before the request is proposed, else the answer may come first.
+    /// Registers a waiter. Call it before proposing the request, or the result may arrive first.
     ///
     /// # Panics
-    /// If the id is in use: ids are unique.
+    /// If the ID is already registered.
     pub fn register(&self, id: u64, waiter: W) {
         let before = self.shard(id).lock().insert(id, waiter);
         assert!(before.is_none(), "two requests with the id {id:x}");
     }
 
-    /// Takes the waiter out: to answer it, or because it has given up.
+    /// Removes a waiter, to respond to it or because its call was cancelled.
     pub fn take(&self, id: u64) -> Option<W> {
         self.shard(id).lock().remove(&id)
     }
@@ -69,7 +69,6 @@ impl<W> Waiters<W> {
         self.shard(id).lock().contains_key(&id)
     }
 
-    /// How many wait.
     pub fn len(&self) -> usize {
         self.shards.iter().map(|shard| shard.lock().len()).sum()
     }
@@ -78,7 +77,7 @@ impl<W> Waiters<W> {
         self.len() == 0
     }
 
-    /// Takes all waiters, for the end of the process.
+    /// Removes all waiters, at shutdown.
     pub fn take_all(&self) -> Vec<(u64, W)> {
         self.shards.iter().flat_map(|shard| std::mem::take(&mut *shard.lock())).collect()
     }

@@ -10,8 +10,8 @@ use crate::request::Body;
 /// The header's field number in `InternalRaftRequest`.
 pub(crate) const HEADER_TAG: u32 = 100;
 
-/// The entry's bytes for a request: its header (id and, with auth, who asks) and `raw`, the request in its canonical
-/// encoding. The fields stand in the order of their numbers, as Go writes them.
+/// Builds an entry's data from a header (the request ID and, with auth, the user) and `raw`, the request in its
+/// canonical encoding. The fields are in the order of their numbers, as etcd writes them.
 pub fn wrap(header: &RequestHeader, body: Body, raw: &[u8]) -> Bytes {
     let tag = body as u32;
     let header_len = header.encoded_len();

@@ -35,7 +35,7 @@ impl Replicator {
             if self.is_going() {
                 self.refuse_one(write.id(), Refusal::Stopped, effects);
             } else if write.deadline <= self.now {
-                // The caller's own timer reports it.
+                // Dropped: the caller's own timer reports the timeout.
             } else if write.is_exempt() {
                 exempt.push(self.track(write));
             } else if is_open && self.queue.bytes() == 0 && self.fits(write.cost()) {

@@ -17,7 +17,7 @@ use raft::Role;
 
 use super::{Effect, Effects, Replicator};
 
-/// Consecutive ranks campaign one part in so many of a heartbeat interval apart.
+/// Consecutive ranks campaign a heartbeat interval divided by this apart.
 const RANKS_PER_TICK: u32 = 4;
 
 /// Why a member needed a new leader, as that member saw it.
@@ -77,7 +77,7 @@ pub struct Election {
 #[derive(Debug)]
 pub(super) struct Elections {
     pre_vote: bool,
-    /// The newest leader that this member has known, or 0, and its term.
+    /// The newest leader that this member has known, or 0. `term` is that leader's term.
     leader: u64,
     term: u64,
     heard_at: Duration,
@@ -93,7 +93,8 @@ pub(super) struct Elections {
 struct Candidacy {
     next_campaign: Duration,
     round: Duration,
-    /// Once each, because a better candidate may be unable to win.
+    /// The candidates that this member has yielded to. It yields only once to each, because a better candidate may be
+    /// unable to win.
     yielded_to: Vec<u64>,
     /// The pre-votes for the latest campaign are not counted.
     has_yielded: bool,
@@ -120,7 +121,7 @@ impl Elections {
         self.candidacy.is_some()
     }
 
-    /// The leader of this term is alive.
+    /// Records that the leader of this term is alive.
     pub fn heard(&mut self, term: u64, now: Duration) {
         (self.heard_at, self.silent_ticks, self.candidacy) = (now, 0, None);
         if term == self.term {
@@ -207,7 +208,7 @@ impl Replicator {
         self.node.basic_status().soft_state.role == Role::PreCandidate
     }
 
-    /// Whether Raft gets this message of an election. Network delay may exceed the spacing of the ranks, so two
+    /// Whether to pass this election message to Raft. Network delay may exceed the spacing of the ranks, so two
     /// pre-candidates settle which of them continues: the one with the newer Raft log, else the one with the lower ID.
     pub(super) fn admits_vote(&mut self, message: &Message, kind: MessageType) -> bool {
         let is_transfer = kind == MessageType::MsgTimeoutNow || !message.context().is_empty();

@@ -1,4 +1,4 @@
-//! Entries of the log and what they are to this crate: proposals on their way in, committed ones on their way out.
+//! Conversions between Raft entries and this crate's proposals and committed entries.
 
 use api::pb::raftpb::{self, ConfChangeType, EntryType};
 use api::{RaftIndex, Term};
@@ -10,7 +10,7 @@ pub(super) fn entry_kind(entry: &raftpb::Entry) -> Option<EntryKind> {
     match EntryType::try_from(entry.r#type.unwrap_or(0)) {
         Ok(EntryType::EntryNormal) => Some(EntryKind::Normal),
         Ok(EntryType::EntryConfChange) => Some(EntryKind::ConfChange),
-        // No version of etcd proposes the second form of membership changes, and all of them die on one.
+        // No etcd version proposes a `ConfChangeV2`, and all of them crash on one.
         Ok(EntryType::EntryConfChangeV2) | Err(_) => None,
     }
 }
@@ -28,7 +28,7 @@ pub(super) fn entry_of(proposal: &Proposal) -> raftpb::Entry {
     }
 }
 
-/// The way back. What can't be read has no id, and nobody here waits for it.
+/// The inverse of [`entry_of`]. An entry that cannot be decoded gets ID 0, for which no caller waits.
 pub(super) fn proposal_of(entry: &raftpb::Entry, kind: EntryKind) -> Proposal {
     let data = entry.data.clone().unwrap_or_default();
     let id = match kind {
@@ -52,7 +52,7 @@ pub(super) fn committed(entry: &raftpb::Entry, kind: EntryKind) -> Committed {
     }
 }
 
-/// The entries that remove a member: their index, and whom.
+/// The index and the member ID of each entry that removes a member.
 pub(super) fn removals(entries: &[raftpb::Entry]) -> impl Iterator<Item = (u64, u64)> {
     entries
         .iter()
@@ -64,7 +64,7 @@ pub(super) fn removals(entries: &[raftpb::Entry]) -> impl Iterator<Item = (u64, 
         })
 }
 
-/// The members that a log removes up to this index.
+/// The members that the entries up to index `commit` remove.
 pub(super) fn removed(entries: &[raftpb::Entry], commit: u64) -> Vec<u64> {
     let committed = removals(entries).take_while(|(index, _)| *index <= commit);
     committed.map(|(_, member)| member).collect()

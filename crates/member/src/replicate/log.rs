@@ -1,8 +1,8 @@
-//! Batches on their way to the log, and what may be said once they are durable.
+//! WAL batches in flight, and the Raft messages that must wait until they are durable.
 //!
-//! Raft asks for writes and names the answers that depend on them. This keeps both in order, leaves out writes that
-//! nobody waits for (a commit index alone goes along with the next batch), and never reports a batch before the log has
-//! acknowledged it.
+//! Each of Raft's `MsgStorageAppend` requests carries the responses that depend on the write. This module keeps both in
+//! order, and releases a response only after the WAL has synced its batch. A change of only the commit index causes no
+//! write: it is included in the next batch.
 
 use std::collections::VecDeque;
 
@@ -10,22 +10,22 @@ use api::pb::raftpb::{self, Message, MessageType};
 
 use super::{LogAck, LogBatch};
 
-/// What was handed to the log and is not durable yet.
+/// A batch that was passed to the WAL, and is not durable yet.
 #[derive(Debug)]
 struct InFlight {
     ack: LogAck,
     snapshot: Option<raftpb::Snapshot>,
     responses: Vec<Message>,
-    /// Ticks since it was handed over.
+    /// The batch's age in ticks.
     ticks: u32,
 }
 
-/// What became durable.
+/// What a sync has released.
 #[derive(Debug, Default)]
 pub(super) struct Durable {
-    /// Messages that were waiting for it, to other members and to the machine itself.
+    /// The messages that waited for it, both to peers and to the local Raft node.
     pub responses: Vec<Message>,
-    /// A received snapshot that the log has now.
+    /// A received snapshot that the WAL has now recorded.
     pub snapshot: Option<raftpb::Snapshot>,
 }
 
@@ -33,15 +33,15 @@ pub(super) struct Durable {
 pub(super) struct LogWrites {
     in_flight: VecDeque<InFlight>,
     next_ack: u64,
-    /// The hard state as raft has it, and as the log was last told.
+    /// Raft's current hard state. `written` is the last one that was passed to the WAL.
     wanted: raftpb::HardState,
     told: raftpb::HardState,
-    /// The next request is about an append that needs no answer.
+    /// Drop the MsgAppResp from the next request.
     unanswered: bool,
 }
 
 impl LogWrites {
-    /// `told`: what was found in the log. More may be committed than that says.
+    /// `written` is the hard state found in the WAL. `commit` may be higher than its commit index.
     pub fn new(told: raftpb::HardState, commit: u64) -> LogWrites {
         let mut wanted = told;
         if commit > told.commit() {
@@ -56,13 +56,13 @@ impl LogWrites {
         }
     }
 
-    /// The append that raft has just taken is not answered.
+    /// Suppresses the response to the append that Raft has just stepped.
     pub fn spare_answer(&mut self) {
         self.unanswered = true;
     }
 
-    /// Takes raft's request for a write. Gives the batch to be written; or what it asked to be told, where there is
-    /// nothing to write and nothing to wait for.
+    /// Takes a `MsgStorageAppend`, and returns the batch to write. If there is nothing to write, `Err` holds the
+    /// responses to deliver now; it is empty if they must wait for a batch in flight.
     pub fn take(&mut self, mut request: Message) -> Result<LogBatch, Vec<Message>> {
         if std::mem::take(&mut self.unanswered) {
             request.responses.retain(|response| response.r#type() != MessageType::MsgAppResp);
@@ -77,10 +77,10 @@ impl LogWrites {
         let elects = self.wanted.term != self.told.term || self.wanted.vote != self.told.vote;
         if !elects && request.entries.is_empty() && request.snapshot.is_none() {
             return match self.in_flight.back_mut() {
-                // An answer must not overtake those to earlier requests.
+                // A response must not overtake the responses to earlier requests.
                 Some(last) => {
                     for response in request.responses {
-                        // With each change of the commit index raft asks again for what it has asked already.
+                        // Raft repeats its pending responses with each change of the commit index.
                         if !last.responses.contains(&response) {
                             last.responses.push(response);
                         }
@@ -106,7 +106,7 @@ impl LogWrites {
         })
     }
 
-    /// A batch of the hard state alone, if the log does not have it: nobody waits for it.
+    /// A batch with only the hard state, if that has changed since the last batch. It needs no sync.
     pub fn untold(&mut self) -> Option<LogBatch> {
         let hard_state = self.tell()?;
         Some(LogBatch {
@@ -118,19 +118,19 @@ impl LogWrites {
         })
     }
 
-    /// The log is durable up to `ack`.
+    /// Releases the batches up to `ack`, which the WAL has synced.
     pub fn synced(&mut self, ack: LogAck) -> Durable {
         assert!(ack.0 < self.next_ack, "the log acknowledges what it was never given");
         let mut durable = Durable::default();
         while let Some(batch) = self.in_flight.pop_front_if(|batch| batch.ack <= ack) {
-            // Of two snapshots the newer one counts: it takes the place of all before it.
+            // A newer snapshot supersedes an older one.
             durable.snapshot = batch.snapshot.or(durable.snapshot);
             durable.responses.extend(batch.responses);
         }
         durable
     }
 
-    /// Counts a tick; gives how many the oldest batch has waited.
+    /// Counts a tick. Returns the age of the oldest batch in ticks.
     pub fn tick(&mut self) -> u32 {
         for batch in &mut self.in_flight {
             batch.ticks += 1;

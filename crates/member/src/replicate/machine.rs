@@ -1,7 +1,7 @@
-//! The replicator: raft, with what the log, the applier, the peers and the readers have to do with it.
+//! The replicator's main loop: connects Raft to the WAL, the applier, the peers and linearizable reads.
 //!
-//! Raft asks for writes and applications by message (asynchronous storage writes); each becomes an effect, and the
-//! answer to it an input.
+//! Raft runs with asynchronous storage writes, so it requests WAL writes and applies by message. Each such message
+//! becomes an effect, and its completion returns as an input.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use crate::limits::{
 use crate::propose::RequestIds;
 use crate::stats::Progress;
 
-/// The machine. One thread owns it.
+/// The state machine that orders proposals through Raft. One thread drives it at a time.
 pub struct Replicator {
     pub(super) member: MemberId,
     pub(super) node: RawNode<LogStorage>,
@@ -46,37 +46,36 @@ pub struct Replicator {
     pub(super) now: Duration,
     /// The tick from which a stalled database may cause another leadership transfer.
     next_stall_transfer: u64,
-    /// Handed to the applier: the last index, and what raft wants to hear when it is applied.
+    /// For each batch at the applier: its last index, and the responses that Raft expects once it is applied.
     applying: VecDeque<(u64, Vec<Message>)>,
-    /// Proposals that came while no leader could take them, and the tick at which they came. They wait for one as long
-    /// as their clients do.
+    /// Proposals that no leader could accept yet, each with its arrival tick. They wait until the request timeout.
     pub(super) early: VecDeque<(u64, Proposal)>,
     pub(super) leader: u64,
     pub(super) role: Role,
-    /// The first committed entry of the term that this member leads: before it, a leader does not know what is
-    /// committed.
+    /// While this member leads: the index of the first committed entry of its term. Until it has one, a leader does not
+    /// know the cluster's commit index.
     pub(super) own_first: Option<u64>,
     /// While this is the only member: the last index that another member may have received.
     alone_after: Option<u64>,
     pub(super) commit: u64,
-    /// Index and term of the last entry given to the applier.
+    /// The index and term of the last entry passed to the applier.
     handed_over: (u64, u64),
     pub(super) applied: u64,
-    /// The newest snapshot received from a leader.
+    /// The index of the newest snapshot received from a leader.
     restored: u64,
-    /// The process is about to end.
+    /// The process is shutting down.
     leaving: bool,
     /// This member has applied its own removal.
     removed: bool,
-    /// Where the log holds it, or 0.
+    /// The index of the entry that removes this member, or 0.
     pub(super) own_removal: u64,
     pub(super) parting: Parting,
-    /// Members that the log had removed when this one started, as a forced cluster does with all others. Until that is
-    /// applied they count as members, but their history may be another one by now.
+    /// Members whose removal was already committed at startup, as after `--force-new-cluster`. Raft counts them until
+    /// that is applied, but their history may have diverged, so their messages are ignored.
     pub(super) forgotten: Vec<u64>,
-    /// What was wrong with other members' messages, as far as it was told.
+    /// The kinds of invalid peer messages that have been reported for logging.
     pub(super) told: Vec<&'static str>,
-    /// A peer was heard of, or the wait for an election was cut short otherwise.
+    /// The election timer has been fast-forwarded, which happens once per process.
     hurried: bool,
     pub(super) retention: Retention,
     pub(super) ticks: u64,
@@ -86,11 +85,11 @@ pub struct Replicator {
 }
 
 impl Replicator {
-    /// A machine that has not heard of anybody yet. Entries that the log already counts as committed are handed over
-    /// with the first step.
+    /// Builds a follower that knows no leader. The first step passes the entries that are already committed to the
+    /// applier.
     ///
     /// # Errors
-    /// `StartError` when the log's hard state, snapshot and entries do not belong together.
+    /// The WAL's hard state, snapshot and entries are inconsistent.
     pub fn new(start: Start, progress: Arc<Progress>) -> Result<Replicator, StartError> {
         check(&start)?;
         let every = Intervals::new(&start);
@@ -167,7 +166,7 @@ impl Replicator {
         self.progress.note_untracked_write(Duration::MAX);
     }
 
-    /// Takes in what happened and says what must be done. Effects are added behind those that `effects` already holds.
+    /// Processes one input, and appends the resulting effects to `effects`.
     pub fn step(&mut self, input: Input, effects: &mut Effects) {
         match input {
             Input::Tick => self.tick(effects),
@@ -201,7 +200,7 @@ impl Replicator {
         self.node.basic_status().hard_state.term()
     }
 
-    /// Where this member and, on a leader, the others stand.
+    /// This member's Raft status and, on a leader, the progress of its peers.
     pub fn status(&self) -> ReplicationStatus {
         ReplicationStatus::of(&self.node)
     }
@@ -218,7 +217,7 @@ impl Replicator {
         if self.role == Role::Leader && (stalled && try_again || self.removed && self.has_open_leader()) {
             self.give_leadership_away();
         }
-        // What could not be sent to the leader before: it may be back.
+        // Retry the proposals that could not be sent: the leader may be reachable again.
         self.propose_early(effects);
         self.give_up_early(effects);
         self.release_lost_writes();
@@ -227,22 +226,22 @@ impl Replicator {
         if !self.leaving {
             self.node.tick();
             if self.leader == 0 && self.role == Role::Follower && self.node.is_only_voter() {
-                // Nobody else could be asked: no need to wait for an election timeout.
+                // The only voter need not wait for an election timeout.
                 let _ = self.node.campaign();
             }
         }
-        // Nobody waits for it: a commit index that no later batch carried along is written here.
+        // Write a commit index that no batch has included. This needs no sync.
         effects.extend(self.log.untold().map(Effect::Append));
         self.tick_retention(effects);
     }
 
-    /// Whether this member is none any more, or will soon be gone: others have to answer.
+    /// Whether this member was removed or is shutting down, so that clients must use another one.
     pub(super) fn is_going(&self) -> bool {
         self.leaving || self.removed
     }
 
-    /// The log has not acknowledged anything for a whole election: a member with a disk that works leads better. Or
-    /// this one was removed, and only keeps the others from electing another.
+    /// Transfers leadership to the active voter with the longest Raft log. A leader does so when its disk stalls, or
+    /// after its removal, when it would only keep the others from electing a new one.
     fn give_leadership_away(&mut self) {
         let status = self.status();
         let healthy = status
@@ -273,8 +272,8 @@ impl Replicator {
         }
     }
 
-    /// At a start the wait for a leader's word may be cut short, once somebody who could be heard is there: only the
-    /// jitter remains.
+    /// At startup, advances the election timer once a peer is reachable, so that only about the random part of the
+    /// timeout remains. etcd's `--initial-election-tick-advance` does the same.
     fn hurry(&mut self) {
         if self.hurried || self.leader != 0 {
             return;
@@ -298,11 +297,11 @@ impl Replicator {
         self.deliver(durable.responses, effects);
     }
 
-    /// What was waiting for the log or the applier: to raft itself, or to other members.
+    /// Delivers the messages that waited for the WAL, to the local Raft node or to peers.
     fn deliver(&mut self, responses: Vec<Message>, effects: &mut Effects) {
         for response in responses {
             if response.to == Some(self.member.0) {
-                // The own answers are never refused; what they are about may be of the past.
+                // A local response is never invalid, but may be stale.
                 let _ = self.node.step(response);
             } else {
                 effects.send(response);
@@ -312,15 +311,15 @@ impl Replicator {
 
     fn applied(&mut self, index: RaftIndex, conf_changes: &[raftpb::ConfChangeV2], effects: &mut Effects) {
         assert!(index.0 <= self.commit, "applied {} of {} committed entries", index.0, self.commit);
-        // A snapshot that raft has taken over meanwhile has the membership of a later entry.
+        // If Raft has restored a snapshot meanwhile, it already has the membership of a later index.
         let changes = if index.0 > self.restored { conf_changes } else { &[] };
         let removes = |change: &raftpb::ConfChangeSingle| {
             change.node_id == Some(self.member.0) && change.r#type == Some(ConfChangeType::ConfChangeRemoveNode as i32)
         };
         let removed = conf_changes.iter().flat_map(|change| &change.changes).any(removes);
         for change in changes {
-            // The applier has checked each change against the same membership. Without any voter there is nothing
-            // left to agree on.
+            // The applier has validated each change against the same membership. Raft rejects the removal of the last
+            // voter, which does not matter because this member is then stopping.
             if let Err(error) = self.node.apply_conf_change(change)
                 && !removed
             {
@@ -347,7 +346,7 @@ impl Replicator {
         }
     }
 
-    /// Whoever waits here is to ask another member.
+    /// Rejects all queued proposals and reads, so that their clients retry on another member.
     fn turn_away(&mut self, effects: &mut Effects) {
         let early: Vec<Proposal> = self.early.drain(..).map(|(_, proposal)| proposal).collect();
         self.refuse(&early, Refusal::Stopped, effects);
@@ -366,7 +365,7 @@ impl Replicator {
         self.turn_away(effects);
     }
 
-    /// Turns all that raft wants into effects.
+    /// Processes Raft's `Ready`s until none is left, then publishes the new state.
     fn carry_on(&mut self, effects: &mut Effects) {
         loop {
             self.admit_queued(effects);
@@ -384,9 +383,9 @@ impl Replicator {
     }
 
     fn ask_for_reads(&mut self, effects: &mut Effects) {
-        // Without a leader there is nobody to ask; a new one is asked at once. A leader that has not committed in its
-        // term does not know what the terms before acknowledged: raft waits for that by itself, but not where one voter
-        // decides alone.
+        // Without a leader, reads wait; a new leader gets the request at once. A leader that has committed nothing in
+        // its term does not know what earlier terms acknowledged. Raft waits for that commit itself, except if there is
+        // only one voter.
         if self.leader == 0 || !self.knows_commits() {
             return;
         }
@@ -395,7 +394,7 @@ impl Replicator {
             let context = self.reads.ask(self.ids.next(), committed, self.now);
             self.node.read_index(context);
         } else if !self.elections.is_campaigning() {
-            // There is one timer, and an election needs it more.
+            // There is only one timer, and the election has priority.
             effects.extend(self.reads.timer(self.now).map(Effect::WakeAfter));
         }
     }
@@ -423,9 +422,9 @@ impl Replicator {
             }
         }
         if !ballots.is_empty() {
-            // Nobody is asked for a vote before the log has the new term. Else the others' votes could be enough to
-            // lead it; and after a power cut that takes the term, they would give them again, and two histories of one
-            // term would begin.
+            // Request votes only after the new term is durable. Otherwise the others' votes alone could elect this
+            // member. If a power loss then erased the term, they would vote for it again, and one term would have two
+            // histories.
             let when_durable = Message {
                 responses: ballots,
                 ..Message::default()
@@ -468,7 +467,7 @@ impl Replicator {
             if !(self.fast_failover && self.elections.knows(self.leader, self.term())) {
                 self.progress.saw_leader(self.now);
             }
-            // An answer from the leader before may be lost with it.
+            // A read index response from the previous leader may never arrive.
             self.reads.again();
             self.propose_early(effects);
         }
@@ -480,10 +479,10 @@ impl Replicator {
             self.forget_hidden_writes(snapshot.metadata.as_ref().map_or(u64::MAX, |m| m.term()));
             self.restored = snapshot.metadata.as_ref().and_then(|m| m.index).unwrap_or(0);
             self.backlog.truncate(0);
-            // An older one than what is there changes nothing.
+            // A snapshot older than the stored one is ignored.
             let _ = self.node.storage_mut().apply_snapshot(snapshot.clone());
         }
-        // Raft reads its entries from here only when it has heard that they are durable; until then it has its own.
+        // Raft reads these entries from storage only after they are durable. Until then it uses its unstable log.
         if let Err(error) = self.node.storage_mut().append(&request.entries) {
             effects.push(Effect::Stop(format!(
                 "Raft appended entries that do not continue the Raft log: {error}"
@@ -524,7 +523,7 @@ impl Replicator {
         }
     }
 
-    /// Lets the other threads see where this member stands.
+    /// Publishes this member's state to other threads through [`Progress`].
     fn publish(&mut self) {
         let hard_state = self.node.basic_status().hard_state;
         self.commit = self.commit.max(hard_state.commit());
@@ -534,7 +533,7 @@ impl Replicator {
         self.progress.set_write_window_bytes(self.backlog.window.size());
         // Before the leader, so that no thread sees neither.
         self.progress.set_failing_over(self.is_failing_over());
-        // Who was removed has no leader, and is none.
+        // A removed member reports no leader, even if it still leads.
         self.progress.set_leader(if self.removed { 0 } else { self.leader });
         // Another member may apply an entry first, and acknowledge it: a learner that applies its promotion, or a
         // voter that is being removed.

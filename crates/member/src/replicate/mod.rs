@@ -1,8 +1,7 @@
-//! Orders proposals and says what must be written, sent, applied and answered: the machine around consensus.
+//! The replicator: the state machine around Raft that orders proposals and linearizable reads.
 //!
-//! `raft` decides; this gives it the log's acknowledgements, the applier's reports, the peers' messages and the
-//! readers' questions, and turns what it wants into effects. Never writes the log, sends or applies: these are effects,
-//! and each answers with an input.
+//! It feeds Raft with peer messages, proposals, read requests and the progress of the WAL and the applier. It does no
+//! I/O: each WAL write, message and apply is an [`Effect`], and its completion returns as an [`Input`].
 
 mod admit;
 mod backlog;
@@ -38,35 +37,35 @@ use self::outgoing::Outgoing;
 use crate::admission::Submission;
 use crate::propose::RequestIds;
 
-/// The id of a request: in its entry's header, and under which its waiter is registered.
+/// A request ID. It is in the entry's header, and is the key of the request's waiter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProposalId(pub u64);
 
-/// One waiting linearizable read, or a batch of them under one number; the shell knows what it stands for.
+/// The driver's token for a waiting linearizable read, or for a batch of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ReadContext(pub u64);
 
-/// What an entry is to the log and to consensus.
+/// The type of a Raft entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryKind {
     /// A request, or a leader's empty entry.
     Normal,
-    /// A change of the membership.
+    /// A membership change.
     ConfChange,
 }
 
-/// Bytes to be put in order, as they will stand in the log.
+/// The data of a future Raft entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal {
     pub id: ProposalId,
     pub kind: EntryKind,
     pub data: Bytes,
-    /// What this member decided as the leader. It is never kept or sent on: the next leader may know better, as of a
-    /// lease that was renewed there since.
+    /// This member made the proposal as the leader. It is dropped rather than deferred or forwarded, because it may be
+    /// stale under the next leader, which may have renewed the lease that it revokes.
     pub of_leader: bool,
 }
 
-/// A committed entry on its way to the applier.
+/// A committed entry for the applier.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
     pub index: RaftIndex,
@@ -76,17 +75,17 @@ pub struct Committed {
 }
 
 impl Committed {
-    /// A committed entry of the log; `None` for a kind that no version of etcd writes.
+    /// Converts a Raft entry; `None` for a type that no etcd version writes.
     pub fn of(entry: &raftpb::Entry) -> Option<Committed> {
         Some(entries::committed(entry, entries::entry_kind(entry)?))
     }
 }
 
-/// What the log has to write. Batches are written in the order in which they were handed over.
+/// One write to the WAL. The driver must write batches in order.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogBatch {
-    /// A snapshot received from the leader, which takes the place of the whole log. [`crate::snapshot::Incoming::save`]
-    /// writes it, and the rest of the batch behind it.
+    /// A snapshot from the leader, which replaces the whole Raft log. [`crate::snapshot::Incoming::save`] writes it,
+    /// and then the rest of the batch.
     pub snapshot: Option<raftpb::Snapshot>,
     pub entries: Vec<raftpb::Entry>,
     pub hard_state: Option<raftpb::HardState>,
@@ -97,11 +96,11 @@ pub struct LogBatch {
     pub ack: LogAck,
 }
 
-/// Says up to which batch the log is durable.
+/// The sequence number of a [`LogBatch`]. Reporting it acknowledges all batches up to that one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogAck(pub u64);
 
-/// Why a proposal was not taken.
+/// Why a proposal was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// More than [`crate::limits::MAX_UNAPPLIED_URGENT`] entries wait to be applied, or the write queue is full.
@@ -110,7 +109,7 @@ pub enum Refusal {
     /// The member is stopping.
     #[error("etcdserver: server stopped")]
     Stopped,
-    /// Leadership moved while the proposal waited: it is in no log, and may be tried again.
+    /// Leadership changed while the proposal waited. It is in no Raft log, so a retry is safe.
     #[error("etcdserver: leader changed")]
     LeaderChanged,
 }
@@ -125,97 +124,96 @@ impl From<Refusal> for api::Status {
     }
 }
 
-/// What happened.
+/// An input to [`Replicator::step`].
 #[derive(Clone, Debug)]
 pub enum Input {
     /// One heartbeat interval has passed. A single voter without a leader campaigns at once.
     Tick,
-    /// A message of another member.
+    /// A Raft message from another member.
     FromPeer(Box<raftpb::Message>),
-    /// A peer can be reached for the first time since the start: the wait for an election may be cut short.
+    /// A peer is reachable for the first time since startup, so the first election may start early.
     PeerActive,
-    /// This member's streams ended in both directions, and a new connection to it was refused or closed at once.
+    /// The streams with this peer ended in both directions, and a new connection to it was refused or closed at once.
     PeerGone(MemberId),
     /// The time of an [`Effect::WakeAfter`] has passed.
     Wake,
-    /// A message to this member was dropped.
+    /// A message to this peer was dropped.
     PeerUnreachable(MemberId),
-    /// A proposal for the leader (a MsgProp) certainly did not leave this member: it is made again as soon as it can
-    /// be.
+    /// The transport certainly did not send this MsgProp. Its entries are proposed again as soon as possible.
     Unsent(Box<raftpb::Message>),
-    /// The snapshot for this member was received by it, or was not.
+    /// Sending a snapshot to this peer has finished; true if the peer received it.
     SnapshotSent(MemberId, bool),
-    /// Hand leadership over to this member.
+    /// Transfer leadership to this member.
     TransferLeader(MemberId),
     /// Proposals that skip admission, in order.
     Propose(Vec<Proposal>),
     /// Clients' writes, subject to [`crate::admission`].
     Submit(Vec<Submission>),
-    /// The caller of a submitted write has given up. An admitted write may still commit, but is not retried.
+    /// The caller of a submitted write has cancelled or timed out. An admitted write may still commit, but is not
+    /// retried.
     Cancel(ProposalId),
     /// A write to the database file is overdue. Repeated while that lasts.
     DatabaseStalled,
     /// Like `Read`, for a request that depends only on these leases: it does not wait for unrelated entries.
     Confirm(ReadContext, Vec<LeaseId>),
-    /// The log is durable up to here.
+    /// The WAL has synced all batches up to this one.
     LogSynced(LogAck),
-    /// The applier is done up to this index; the membership changes that took effect since its last report.
+    /// The applier has reached this index. The list holds the membership changes that it applied since its last report.
     Applied(RaftIndex, Vec<raftpb::ConfChangeV2>),
-    /// A linearizable read asks for its index.
+    /// A linearizable read needs a read index.
     Read(ReadContext),
     /// The result of an [`Effect::ReadWal`]; no entries if it failed.
     WalRead(WalRead, Vec<raftpb::Entry>),
-    /// A disk snapshot was written (database committed, `.snap` in place): the log has to record it.
+    /// The database has committed and the `.snap` file is written, so the WAL must now record this disk snapshot.
     SnapshotSaved(walpb::Snapshot),
-    /// The process is about to end: new proposals are refused.
+    /// The process is shutting down: reject waiting and new requests.
     Leave,
 }
 
-/// What must be done.
+/// An action that the driver must carry out.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Write to the log.
+    /// Write this batch to the WAL.
     Append(LogBatch),
-    /// Record a disk snapshot in the log (after the batches before it, always synced), then let go of older segments.
+    /// Record a disk snapshot in the WAL after the earlier batches, sync it, and then unlock older segments.
     RecordSnapshot(walpb::Snapshot),
     /// Read entries for a lagging follower with a [`WalReader`], and report them with [`Input::WalRead`].
     ReadWal(WalRead),
-    /// Hand over to the applier, in order.
+    /// Pass these entries to the applier, in order.
     Apply(Vec<Committed>),
-    /// These reads may be answered once this index is applied.
+    /// These reads may be served once this index is applied.
     ReadAt(RaftIndex, Vec<ReadContext>),
-    /// Answer this proposal with an error.
+    /// Fail this proposal with an error.
     Refuse(ProposalId, Refusal),
-    /// These reads will not be answered here: this member stops, or is none any more.
+    /// Fail these reads: this member is shutting down, or was removed.
     RefuseReads(Vec<ReadContext>),
-    /// The log has acknowledged nothing for a whole election, and may never do so again.
+    /// A WAL sync has been pending for a whole election timeout.
     LogStalled,
-    /// Reads wait since [`crate::limits::READ_RETRY`]: the request for an index with this id was not answered and is
-    /// made again, or there is nobody to be asked.
+    /// Reads have waited for [`crate::limits::READ_RETRY`]. The read index request with this ID got no response and is
+    /// retried; `None` if no request could be made.
     ReadLate(Option<u64>),
-    /// This member sent what no member can have meant: to be counted, and to be told where a text is given (the first
-    /// time).
+    /// This peer sent an invalid message. Count it, and log the reason, which is given only at its first occurrence.
     BadMessage(MemberId, Option<&'static str>),
     /// This member has become the leader of this term (its empty entry is committed).
     BecameLeader(Term),
-    /// Another leader is known, or none (0), in this term.
+    /// The leader has changed to this member in this term; 0 means that none is known.
     LeaderChanged(MemberId, Term),
     /// The leader of a new term is known.
     Elected(Election),
     /// Step with [`Input::Wake`] after this time. It may replace an earlier request.
     WakeAfter(std::time::Duration),
-    /// Delete old segments and snapshots ([`crate::snapshot::purge`]).
+    /// Delete old WAL segments and snapshots ([`crate::snapshot::purge`]).
     Purge,
-    /// Send to other members. A message that can't be sent is dropped and reported by `Input::PeerUnreachable`,
-    /// and a proposal that certainly did not leave comes back by `Input::Unsent`.
+    /// Send these messages to peers. Report a dropped message with `Input::PeerUnreachable`, and return a proposal that
+    /// was certainly not sent with `Input::Unsent`.
     Send(Vec<raftpb::Message>),
-    /// Send the state of the applier to a member that is too far behind for the log. The message's snapshot is only a
-    /// place-holder: [`crate::snapshot`] makes the real one. Its end is told by `Input::SnapshotSent`.
+    /// Send a snapshot to a peer that lags too far for the Raft log. The message holds only a placeholder:
+    /// [`crate::snapshot`] builds the real snapshot. Report the result with `Input::SnapshotSent`.
     SendSnapshot(raftpb::Message),
-    /// The log has this received snapshot: the applier has to change over to its database
-    /// (`snap/{index:016x}.snap.db`), before the entries that later effects hand over.
+    /// The WAL has recorded this received snapshot. The applier must install its database (`snap/{index:016x}.snap.db`)
+    /// before it applies the entries of later effects.
     InstallSnapshot(raftpb::Snapshot),
-    /// The member cannot go on; the text says why and what to do. The process has to end.
+    /// The process must exit. The text gives the reason and the next step.
     Stop(String),
 }
 
@@ -235,11 +233,11 @@ impl Effects {
         self.list.push(effect);
     }
 
-    /// Takes all effects; the buffer keeps its space. Messages come first: none waits for anything here, and they have
-    /// a way to go.
+    /// Takes all effects, and keeps the buffer's capacity. Messages come first, because they depend on no other effect
+    /// here and still have to cross the network.
     pub fn drain(&mut self) -> impl Iterator<Item = Effect> {
         let messages = self.outgoing.take();
-        // Whoever can't go on has no more to say.
+        // A member that must exit sends nothing more.
         let stops = self.list.iter().any(|effect| matches!(effect, Effect::Stop(_)));
         let send = (!messages.is_empty() && !stops).then_some(Effect::Send(messages));
         send.into_iter().chain(self.list.drain(..))
@@ -253,7 +251,7 @@ impl Effects {
         self.list.extend(effects);
     }
 
-    /// Reads at one index that follow each other become one effect.
+    /// Merges consecutive reads at the same index into one effect.
     fn read_at(&mut self, index: RaftIndex, contexts: Vec<ReadContext>) {
         match self.list.last_mut() {
             Some(Effect::ReadAt(at, list)) if *at == index => list.extend(contexts),
@@ -266,38 +264,38 @@ impl Effects {
     }
 }
 
-/// What a `Replicator` starts from.
+/// The initial state and settings of a [`Replicator`].
 #[derive(Clone)]
 pub struct Start {
     pub member: MemberId,
-    /// The hard state found in the log.
+    /// The hard state from the WAL.
     pub hard_state: raftpb::HardState,
-    /// The entries found in the log behind `applied_to`, oldest first, without a gap.
+    /// The WAL's entries after `snapshot`, in order and without a gap.
     pub entries: Vec<raftpb::Entry>,
-    /// The last entry that the database holds: so much is committed, even if the log was not told any more.
+    /// The database's consistent index. It is committed, even if the WAL's hard state lags.
     pub applied: RaftIndex,
-    /// Index and term before the first of `entries`: the disk snapshot, or 0.
+    /// The index and term of the disk snapshot that `entries` follow, or 0.
     pub snapshot: (RaftIndex, Term),
     pub conf_state: raftpb::ConfState,
-    /// How long a tick is.
+    /// The heartbeat interval.
     pub tick: std::time::Duration,
     /// Ticks without a leader after which a follower campaigns.
     pub election_ticks: u32,
-    /// Ask before campaigning (`--pre-vote`).
+    /// `--pre-vote`.
     pub pre_vote: bool,
     /// Entries before a disk snapshot that a lagging follower can still be sent (`--snapshot-catchup-entries`).
     pub catch_up_entries: u64,
     /// Applied entries stay in memory up to a share of this ([`crate::limits::MEMORY_SHARE`]).
     pub catch_up_bytes: u64,
-    /// Ids of read requests, unique in the cluster.
+    /// Generates the IDs of read index requests.
     pub ids: Arc<RequestIds>,
-    /// What the election jitter is drawn from.
+    /// Seeds the randomized election timeout.
     pub seed: u64,
-    /// Where consensus says what it does.
+    /// Receives Raft's diagnostic output.
     pub logger: Arc<dyn raft::Logger>,
 }
 
-/// Why a member cannot start to replicate.
+/// Why a [`Replicator`] cannot be built from a [`Start`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StartError {
     #[error("the WAL's hard state commits index {commit}, but the WAL ends at {last}")]

@@ -1,7 +1,7 @@
-//! Messages of one or more steps on their way out, as few as say the same.
+//! Coalesces the outgoing Raft messages of one or more steps.
 //!
-//! Each costs both members a step and an answer. Under load a leader has new entries with nearly every message that it
-//! gets; what is for one member then goes as one message, as if consensus had made it in one go.
+//! Each message costs both members a step and a response. Under load, a leader has new entries after nearly every
+//! input. Consecutive appends to one peer are therefore merged, as if Raft had produced a single message.
 
 use api::pb::raftpb::{Message, MessageType};
 
@@ -10,7 +10,7 @@ use crate::limits::MAX_MESSAGE_BYTES;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Outgoing {
     messages: Vec<Message>,
-    /// Bytes of the entries in each.
+    /// The bytes of entries in each message.
     sizes: Vec<u64>,
 }
 
@@ -27,7 +27,7 @@ impl Outgoing {
                 .rposition(|other| other.to == message.to && other.r#type == message.r#type)
         };
         match message.r#type() {
-            // The last answer to a leader says it all.
+            // The latest response to a leader supersedes the earlier ones.
             MessageType::MsgAppResp => {
                 if let Some(at) = before(&self.messages) {
                     self.messages[at] = message;

@@ -1,8 +1,9 @@
-//! How a member leaves the cluster without a request being lost at it.
+//! Graceful removal: a departing member learns the result of every proposal that it has forwarded.
 //!
-//! Nobody tells a removed member what is committed behind its removal, and what it had sent to the leader may stand
-//! there. So both sides do their part: it sends nothing more as soon as its log holds its removal, and the leader lets
-//! it go only when it has heard what became of all that it had sent before.
+//! The leader stops replicating to a member once it applies that member's removal, but the member's last proposals may
+//! commit after the removal. So both sides cooperate. The member forwards nothing more once its Raft log holds its
+//! removal. The leader delays applying the removal until those proposals are committed and the member has been sent
+//! that commit index.
 
 use api::pb::raftpb::{Entry, Message};
 use raft::Role;
@@ -10,23 +11,23 @@ use raft::Role;
 use super::entries::removals;
 use super::{Effects, Replicator};
 
-/// Most ticks for which a leader waits. Nothing is applied meanwhile.
+/// The maximum number of full ticks that the leader waits. It applies nothing meanwhile.
 const PATIENCE_TICKS: u64 = 1;
 
-/// A leader's part.
+/// The leader's state while it waits for a departing member.
 #[derive(Default)]
 pub(super) struct Parting {
-    /// Committed entries that wait, from the removal on.
+    /// Raft's apply requests that are held back, starting with the one that contains the removal.
     withheld: Vec<Message>,
     member: u64,
     removal: u64,
-    /// The last entry that may be the member's, once that is known.
+    /// The index of the last entry that the member may have proposed, once that is known.
     last: Option<u64>,
     until: u64,
 }
 
 impl Replicator {
-    /// Notes whether entries for the log remove this member. They may overwrite others, and be overwritten.
+    /// Tracks whether the Raft log holds this member's removal. New entries may add one, or overwrite it.
     pub(super) fn look_for_own_removal(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         if first.index() <= self.own_removal {
@@ -37,12 +38,13 @@ impl Replicator {
         }
     }
 
-    /// Whether what this member sends to its leader may come to stand behind its own removal.
+    /// Whether a proposal that this member forwards now could be appended after its own removal.
     pub(super) fn is_parting(&self) -> bool {
         self.role != Role::Leader && self.own_removal > self.applied
     }
 
-    /// Keeps committed entries from the applier while they would end the talk with a member too early.
+    /// Holds an apply request back if applying it would end replication to a departing member too early. Otherwise
+    /// returns it.
     pub(super) fn withhold(&mut self, request: Message) -> Option<Message> {
         if self.parting.withheld.is_empty() && !self.begins_parting(&request.entries) {
             return Some(request);
@@ -59,7 +61,7 @@ impl Replicator {
             return false;
         };
         let peers = self.status().peers;
-        // A learner takes no writes from clients.
+        // A learner accepts no writes from clients.
         if !peers.iter().any(|peer| peer.id.0 == member && peer.is_active && !peer.is_learner) {
             return false;
         }
@@ -73,7 +75,7 @@ impl Replicator {
         true
     }
 
-    /// Hands over what was withheld, once the member has heard all.
+    /// Passes the withheld entries to the applier once the member's proposals are committed, or the wait has timed out.
     pub(super) fn part(&mut self, effects: &mut Effects) {
         if !self.parting.withheld.is_empty() && self.has_told_all() {
             for request in std::mem::take(&mut self.parting.withheld) {
@@ -88,7 +90,7 @@ impl Replicator {
         let Some(member) = status.peers.iter().find(|peer| peer.id.0 == self.parting.member) else {
             return true;
         };
-        // It acknowledges its removal behind all that it has sent.
+        // The member's acknowledgement of its removal arrives after all of its proposals.
         if self.parting.last.is_none() && member.matched >= self.parting.removal {
             self.parting.last = Some(status.last.0);
         }

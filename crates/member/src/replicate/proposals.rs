@@ -1,7 +1,6 @@
-//! Proposals on their way to raft: those of this member's clients, and those that other members sent on to their
-//! leader.
+//! Passes proposals to Raft: those of this member's clients, and those that followers have forwarded.
 //!
-//! While no leader can take them they wait here, as long as their clients do.
+//! While no leader can accept them, they are deferred here until the request timeout.
 
 use api::pb::raftpb::{self, Message, MessageType};
 use raft::Role;
@@ -43,26 +42,26 @@ impl Replicator {
         }
     }
 
-    /// Whether there is a leader who takes proposals: one who hands over leadership does not.
+    /// Whether there is a leader that accepts proposals. One that is transferring leadership does not.
     pub(super) fn has_open_leader(&self) -> bool {
         let status = self.node.basic_status();
-        // Within a step, Raft may have lost its leader before `roles` hears of it.
+        // Within a step, Raft may have lost its leader before `update_soft_state` has run.
         self.leader != 0 && status.soft_state.lead == self.leader && status.lead_transferee == 0
     }
 
-    /// Whether the leader can take these now, and this member is there to hear what becomes of them.
+    /// Whether the leader can accept these proposals now, and this member will stay to learn their results.
     pub(super) fn may_go(&self, kinds: impl Iterator<Item = EntryKind>) -> bool {
         self.has_open_leader() && !self.is_parting() && !self.is_too_early(kinds)
     }
 
-    /// Whether a change of members is among them that raft would make nothing of, without a word: a new leader takes
-    /// none before it has applied what it found in its log.
+    /// Whether these include a membership change that Raft would silently drop. A new leader accepts none until it has
+    /// applied the entries that it inherited.
     pub(super) fn is_too_early(&self, mut kinds: impl Iterator<Item = EntryKind>) -> bool {
         let is_settled = self.role != Role::Leader || self.own_first.is_some_and(|first| first <= self.applied);
         !is_settled && kinds.any(|kind| kind == EntryKind::ConfChange)
     }
 
-    /// A forwarded proposal never left this member.
+    /// Defers a forwarded proposal that the transport has returned as never sent.
     pub(super) fn unsent(&mut self, mut message: Message) {
         if let fence @ 1.. = message.term() {
             message.entries.retain(|entry| self.attempts.unsent(entry, fence));
@@ -80,7 +79,7 @@ impl Replicator {
         }
     }
 
-    /// Keeps proposals that no leader has seen.
+    /// Defers proposals that no leader has appended, as far as the limits allow.
     pub(super) fn keep(&mut self, entries: &[raftpb::Entry]) {
         let kept: u64 = self.early.iter().map(|(_, proposal)| proposal.data.len() as u64).sum();
         let room = if kept < self.write_budget / 2 {
@@ -92,7 +91,7 @@ impl Replicator {
             .iter()
             .filter_map(|entry| Some((self.ticks, proposal_of(entry, entry_kind(entry)?))));
         self.early.extend(proposals.take(room));
-        // Their clients wait at the member that sent them on, and try again.
+        // The excess is dropped. Its clients time out at the member that forwarded it, and retry.
         let lost = entries.len().saturating_sub(room) as u64;
         self.progress.set_proposals_failed(self.progress.proposals_failed() + lost);
     }
@@ -105,8 +104,8 @@ impl Replicator {
         }
     }
 
-    /// Whoever was told that the time is over must not see the request take effect under a leader that comes much
-    /// later.
+    /// Rejects deferred proposals after the request timeout. A client that has timed out must not see its request take
+    /// effect under a much later leader.
     pub(super) fn give_up_early(&mut self, effects: &mut Effects) {
         let is_late = |(since, _): &(u64, Proposal)| self.ticks - since > self.every.request;
         let late = self.early.iter().take_while(|proposal| is_late(proposal)).count();

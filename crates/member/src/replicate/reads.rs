@@ -1,24 +1,25 @@
-//! Linearizable reads on their way to a read index.
+//! Batches linearizable reads into read index requests.
 //!
-//! A request serves only reads that came before it was made. Reads that come while requests are in flight share the next
-//! one, which follows after a fraction of the round trip; between close members, batching is cheaper, and it follows the
-//! response. A request that is not answered (its message was lost, its leader has gone) is covered by the response to a
-//! later one, or made again under a new id.
+//! A request serves only the reads that arrived before it was sent. Reads that arrive while requests are in flight
+//! share the next one, which is sent after a fraction of the round trip. Between nearby members batching is cheaper, so
+//! it is sent after the response. If a request gets no response, because its message was lost or its leader failed, a
+//! later response covers it, or it is retried under a new ID.
 //!
-//! Who may take itself for the leader, or for a member, and why no linearizable read sees the past through it:
+//! A member can be wrong about being the leader, or about being a member. No such case returns stale data:
 //!
-//! - A leader that was paused or cut off, or that handed over, and has not heard of the next one: it asks a quorum each
-//!   time, and that follows the next one. A follower that completes the quorum drops its response instead.
-//! - A member that was removed: it turns all reads away. Before it has heard of it, a leader that still answers names
-//!   the index of now. A leader that was removed counts itself in no quorum: if one voter is left, it has to ask that
-//!   one.
-//! - The only member: it answers at once, when it has applied every entry that another member may have received, and
-//!   one of its own term. It stops with the entry that adds a member, even a learner.
-//! - A leader whose disk was put back to an older state, and whoever it leads: it names an index below what a member
-//!   knows to be committed, or one at which other entries stand here. Neither is believed.
-//! - A member with a history that the others have lost, also beside a forced new cluster: the same, until the first
-//!   entries from its leader show the contradiction and end it.
-//! - One that leads the same term as another: who has heard of one leader of a term refuses the other.
+//! - A deposed leader that does not know its successor, after a pause, a partition or a transfer: each request needs a
+//!   quorum, and every quorum has a member in the later term. A follower that completes the quorum itself drops the
+//!   response instead.
+//! - A removed member: it rejects all reads. Until it learns of its removal, any leader that still responds returns the
+//!   current commit index. A removed leader counts itself in no quorum: if one voter is left, it needs that voter's
+//!   confirmation.
+//! - The only member: it skips the read index once it has applied an entry of its own term, and every entry that
+//!   another member may have received. That ends with the entry that adds a member, even a learner.
+//! - A leader whose disk was rolled back, and its followers: its read index is below the commit index that the reading
+//!   member knows, or refers to entries that differ from that member's. Neither is accepted.
+//! - A member with entries that the others have lost, also after a forced new cluster: the same applies, until the
+//!   leader's first append reveals the conflict and the member exits.
+//! - Two leaders of one term: a member that has heard from one rejects the other's messages.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -30,24 +31,24 @@ use crate::limits::{READ_PIPELINE_MIN_GAP, READ_PIPELINE_MIN_ROUND_TRIP, READS_P
 
 /// Leaves room for round trips that take longer than the minimum.
 const MAX_IN_FLIGHT: usize = 2 * READS_PER_ROUND_TRIP as usize;
-/// The estimate of the round trip grows by one part in this many per response, so that queueing hardly raises it.
+/// The round trip estimate grows by at most 1/`ROUND_TRIP_INERTIA` per response, so that queueing hardly raises it.
 const ROUND_TRIP_INERTIA: u32 = 256;
 
 #[derive(Debug)]
 struct Asked {
     id: u64,
     contexts: Vec<ReadContext>,
-    /// What this member knew to be committed: a leader knows no less.
+    /// This member's commit index when it sent the request. A valid read index is at least this.
     committed: u64,
     at: Duration,
 }
 
-/// A request that was answered.
+/// Reads that have their read index, and wait for it to be committed here.
 #[derive(Debug)]
 struct Known {
     index: u64,
-    /// Of the leader that answered. It had committed an entry of its term by then, so one of that term is among those
-    /// up to `index`.
+    /// The term of the leader that responded. It had committed an entry of its term by then, so the entries up to
+    /// `index` include one of that term.
     term: u64,
     contexts: Vec<ReadContext>,
 }
@@ -55,12 +56,12 @@ struct Known {
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     waiting: Vec<ReadContext>,
-    /// In flight, oldest first.
+    /// Oldest first.
     asked: VecDeque<Asked>,
-    /// Close to the minimum of the recent ones.
+    /// The estimated round trip, close to the minimum of the recent ones.
     round_trip: Option<Duration>,
     timer: Duration,
-    /// For how long reads have waited without any response.
+    /// How many ticks reads have waited without any response.
     ticks: u32,
     known: VecDeque<Known>,
     /// Contexts that only need leadership confirmed.
@@ -107,8 +108,8 @@ impl Reads {
         self.timer.checked_sub(now)
     }
 
-    /// Begins a request for all that wait, when the entries up to `committed` are known to be so; gives its context
-    /// for raft: the id, big endian.
+    /// Starts a request for all waiting reads. `committed` is this member's commit index. Returns the request's context
+    /// for Raft: its ID, big-endian.
     pub fn ask(&mut self, id: u64, committed: u64, now: Duration) -> Bytes {
         if self.asked.is_empty() {
             self.ticks = 0;
@@ -122,9 +123,9 @@ impl Reads {
         Bytes::copy_from_slice(&id.to_be_bytes())
     }
 
-    /// Takes the answer of a term's leader to a request: its reads may see what is applied at `index` or later. One
-    /// that nobody waits for any more is dropped, and so is one of a leader that has lost what it had committed.
-    /// Returns the reads that need not wait for the apply.
+    /// Takes the read index from the leader of `term`, for this request and all earlier ones. Ignores a response to an
+    /// abandoned request, and one from a leader that has lost committed entries. Returns the reads that need not wait
+    /// for the apply.
     pub fn answered(&mut self, context: &[u8], index: u64, term: u64, now: Duration) -> Vec<ReadContext> {
         let fits = |asked: &Asked| asked.id.to_be_bytes() == context && asked.committed <= index;
         let Some(position) = self.asked.iter().position(fits) else {
@@ -142,29 +143,29 @@ impl Reads {
         confirmed
     }
 
-    /// The reads whose index the applier was given, in the history of the leader that named it: `index` and `term`
-    /// are those of the last entry.
+    /// Takes the reads whose read index the applier has received, in the history of the leader that returned it.
+    /// `index` and `term` are those of the last entry passed to the applier.
     pub fn reached(&mut self, index: u64, term: u64) -> impl Iterator<Item = (u64, Vec<ReadContext>)> {
         let is_there = move |known: &mut Known| known.index <= index && known.term <= term;
         std::iter::from_fn(move || self.known.pop_front_if(is_there).map(|known| (known.index, known.contexts)))
     }
 
-    /// All reads that are not answered yet; none of them will be.
+    /// Removes and returns all pending reads, for the caller to reject.
     pub fn give_up(&mut self) -> Vec<ReadContext> {
         let known = self.known.drain(..).flat_map(|known| known.contexts);
         let asked = self.asked.drain(..).flat_map(|asked| asked.contexts);
         known.chain(asked).chain(self.waiting.drain(..)).collect()
     }
 
-    /// Gives up the requests in flight: their reads wait for the next.
+    /// Abandons the requests in flight, and queues their reads for the next one.
     pub fn again(&mut self) {
-        // Those who came first stay first.
+        // Keep the order of arrival.
         self.waiting.splice(..0, self.asked.drain(..).flat_map(|asked| asked.contexts));
         self.round_trip = None;
     }
 
-    /// Counts a tick while somebody waits. `Some` after each `limit` of them: the request is given up; its id, if there
-    /// was one.
+    /// Counts a tick while reads wait. Every `limit` ticks, abandons the requests in flight and returns `Some`, with
+    /// the oldest request's ID if there was one.
     pub fn tick(&mut self, limit: u32) -> Option<Option<u64>> {
         if self.asked.is_empty() && self.waiting.is_empty() {
             return None;
@@ -245,13 +246,13 @@ mod tests {
         assert!(!reads.is_due(NOW));
         assert_eq!(reads.tick(2), Some(Some(7)));
         assert!(reads.is_due(NOW));
-        // Nobody is there to be asked.
+        // There is no leader to send a request to.
         assert_eq!([reads.tick(2), reads.tick(2)], [None, Some(None)]);
         reads.give_up();
         assert_eq!([reads.tick(1), reads.tick(1)], [None, None]);
     }
 
-    /// Reads whose last request was answered after this many microseconds, and which have made the next one at 100 ms.
+    /// Reads whose first request took this many microseconds, and whose second one was sent at 100 ms.
     fn with_round_trip(micros: u64) -> (Reads, Bytes) {
         let mut reads = Reads::default();
         reads.push(ReadContext(0));

@@ -1,10 +1,10 @@
-//! Messages of other members on their way to raft, and what becomes of those that can't be taken.
+//! Validates Raft messages from peers, and passes them to Raft. A message that cannot be accepted is handled by kind:
 //!
-//! - Of the past (an answer of one who has left, a question that nobody here may answer any more): nothing, whoever
-//!   still waits asks again.
-//! - What no member of this cluster can have meant: counted, and told the first time.
-//! - In contradiction to what is committed here: the member stops, with advice. A disk has lost something that others
-//!   count on, and going on would make two histories of one.
+//! - A stale message, such as a response from a removed member or a request that this member may no longer serve, is
+//!   dropped. A sender that still waits retries.
+//! - An invalid message is counted, and logged the first time.
+//! - A message that contradicts this member's committed entries makes it exit with advice. A disk has lost data that
+//!   others rely on, and continuing would fork the history.
 
 use api::MemberId;
 use api::pb::raftpb::{Message, MessageType};
@@ -34,7 +34,7 @@ impl Replicator {
             return;
         }
         let kind = message.r#type.and_then(|kind| MessageType::try_from(kind).ok());
-        // Whoever does not lead any more sends a question on, which may come back to who asked.
+        // A former leader forwards these requests, so they can return to their sender.
         let is_question = matches!(
             kind,
             Some(MessageType::MsgProp | MessageType::MsgReadIndex | MessageType::MsgTransferLeader)
@@ -45,7 +45,7 @@ impl Replicator {
         match kind {
             Some(MessageType::MsgProp) => {
                 if message.entries.iter().any(|entry| entry_kind(entry).is_none()) {
-                    // They would be committed, and every member of the cluster would die on them.
+                    // The entry would be committed, and then crash every member.
                     return self.bad_message(from, UNKNOWN_ENTRY, effects);
                 }
                 if message.term() != 0 {
@@ -54,7 +54,7 @@ impl Replicator {
                         return;
                     }
                 } else if !self.has_open_leader() || self.is_too_early(message.entries.iter().filter_map(entry_kind)) {
-                    // Raft would drop them, and whoever sent them on would not hear of it.
+                    // Raft would drop them without notifying the member that forwarded them.
                     return self.keep(&message.entries);
                 }
                 let proposed = message.entries.len();
@@ -66,7 +66,7 @@ impl Replicator {
             Some(MessageType::MsgApp | MessageType::MsgHeartbeat | MessageType::MsgSnap)
                 if self.follows_another(&message) =>
             {
-                // Who heard of a term's leader stays with it, so that the other one finds no quorum.
+                // A member stays with the first leader that it knows in a term, so the other one finds no quorum.
                 return self.bad_message(from, SECOND_LEADER, effects);
             }
             Some(MessageType::MsgApp) if self.is_backlog_full() => return,
@@ -99,9 +99,9 @@ impl Replicator {
         }
     }
 
-    /// Whether an append has no more to say than a commit index, behind entries that came from this very leader. Its
-    /// answer would repeat the one to those. If that was lost, the leader asks again behind its next heartbeat: then
-    /// with entries, or with a commit index that is no news.
+    /// Whether an append carries only a commit index, and follows entries from the same leader. Its response would
+    /// repeat the previous one. If that was lost, the leader sends another append after its next heartbeat, with
+    /// entries or with an unchanged commit index, and that one gets a response.
     fn only_commits(&self, append: &Message) -> bool {
         append.entries.is_empty() && append.log_term == append.term && append.index() == self.node.last_index()
     }
@@ -113,8 +113,8 @@ impl Replicator {
         message.term.unwrap_or(0) == term && leader != 0 && message.from != Some(leader)
     }
 
-    /// Whether others may be told where to read. A leader that is the only voter does not ask anybody, and raft has
-    /// it answer at once: before its first commit it may not know of all that it has acknowledged in an earlier life.
+    /// Whether this member may serve peers' read index requests. Raft responds at once if the leader is the only voter.
+    /// Before its first commit, such a leader may not know all the writes that it acknowledged before a restart.
     fn may_answer_reads(&self) -> bool {
         !self.is_going() && (self.knows_commits() || !self.node.is_only_voter())
     }
@@ -141,7 +141,7 @@ impl Replicator {
         }
     }
 
-    /// Whether, if this member leads, it knows all that the terms before have committed.
+    /// False for a leader that has not committed an entry of its term, whose commit index may be stale.
     pub(super) fn knows_commits(&self) -> bool {
         self.role != Role::Leader || self.own_first.is_some()
     }
@@ -167,7 +167,7 @@ impl Replicator {
     }
 }
 
-/// Which of the two histories counts, nobody here can know; so nothing may be deleted.
+/// This member cannot tell which of the two histories is valid, so the advice is to delete nothing.
 fn advice(error: StepError, member: MemberId) -> String {
     format!(
         "{error}. This member and its leader do not agree on what the cluster has committed: a disk has lost data or \

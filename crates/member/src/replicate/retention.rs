@@ -95,7 +95,8 @@ impl Replicator {
         self.node.report_snapshot(member.0, received);
     }
 
-    /// The log's record counts only if its hard state commits the index (`docs/data-directory.md#reading-the-wal`).
+    /// Replay uses a snapshot record only if the WAL's hard state commits its index
+    /// (`docs/data-directory.md#reading-the-wal`), so the hard state is written first.
     pub(super) fn snapshot_saved(&mut self, record: api::pb::walpb::Snapshot, effects: &mut Effects) {
         let index = record.index();
         assert!(
@@ -103,8 +104,8 @@ impl Replicator {
             "a snapshot of entries that are not committed"
         );
         if !self.node.storage_mut().note_snapshot(index, record.term()) {
-            // Overtaken by one from the leader. Its record is in the log already, and Go starts from the last record
-            // that it finds; between this index and that one, the log has no entries.
+            // A newer snapshot from the leader is already recorded in the WAL. etcd starts from the last record that it
+            // finds, and the WAL has no entries between this index and that one.
             return;
         }
         if !self.keeps_log() {

@@ -48,7 +48,7 @@ impl Attempts {
         self.writes.retain(|_, write| write.deadline > now);
     }
 
-    /// A proposal leaves with this fence. Returns whether it can be retried.
+    /// Records that a proposal is sent with this fence. Returns whether it can be retried.
     pub fn sent(&mut self, id: ProposalId, fence: Option<u64>) -> bool {
         if fence.is_none() {
             self.forget(id);
@@ -131,7 +131,7 @@ impl Replicator {
         }
     }
 
-    /// A snapshot that ends in this term replaces entries that were never examined.
+    /// Stops tracking the writes that a snapshot ending in this term may contain: its entries are never examined here.
     pub(super) fn forget_hidden_writes(&mut self, term: u64) {
         self.attempts.writes.retain(|_, write| write.fence.is_none_or(|fence| fence > term));
         self.progress.note_untracked_write(self.now);

@@ -1,4 +1,4 @@
-//! What a replicator starts from, and whether its parts belong together.
+//! Validates a replicator's initial state, and builds Raft's storage from it.
 
 use api::pb::raftpb;
 
@@ -13,7 +13,7 @@ impl Start {
     }
 }
 
-/// Spans of time, in ticks.
+/// The length of a tick, and the replicator's timeouts in ticks.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Intervals {
     pub(super) tick: std::time::Duration,
@@ -57,8 +57,8 @@ pub(super) fn check(start: &Start) -> Result<(), StartError> {
     Ok(())
 }
 
-/// What raft finds as its log: the disk snapshot's place, with the membership as the database has it, and the entries
-/// behind it.
+/// Raft's initial storage: the disk snapshot's index and term, the database's membership, and the entries after the
+/// snapshot.
 pub(super) fn stored(start: &Start, hard_state: raftpb::HardState) -> Result<LogStorage, StartError> {
     let mut storage = LogStorage::new(hard_state);
     let (index, term) = start.snapshot;

@@ -1,4 +1,4 @@
-//! Where a member and its peers stand in the log.
+//! The Raft status of a member, and the replication progress of its peers.
 
 use api::{MemberId, RaftIndex, Term};
 use raft::RawNode;
@@ -9,10 +9,10 @@ use super::storage::LogStorage;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
     pub id: MemberId,
-    /// The last entry that it is known to hold.
+    /// The index of the last entry that it is known to hold.
     pub matched: u64,
     pub is_learner: bool,
-    /// Heard of since the last check of the quorum.
+    /// The leader has heard from it since the last quorum check.
     pub is_active: bool,
 }
 
@@ -23,7 +23,7 @@ pub struct ReplicationStatus {
     pub leader: MemberId,
     pub last: RaftIndex,
     pub committed: RaftIndex,
-    /// All members, this one included, by id; empty on a member that does not lead.
+    /// All members including this one, sorted by ID; empty unless this member leads.
     pub peers: Vec<PeerStatus>,
 }
 

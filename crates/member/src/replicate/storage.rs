@@ -104,11 +104,11 @@ impl LogStorage {
                 self.terms.push_back((last, entry.term()));
             }
         }
-        // Nothing to evict is no error.
+        // This fails only if nothing was evicted.
         let _ = self.memory.compact(last);
     }
 
-    /// Ends the Raft log at this applied entry: a peer that lacks it needs a snapshot.
+    /// Discards the Raft log up to this applied entry: a peer that lacks it needs a snapshot.
     pub fn compact(&mut self, index: u64) {
         let Ok(term) = self.term(index) else { return };
         self.evict(index, 0);

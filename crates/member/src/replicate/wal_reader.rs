@@ -10,7 +10,7 @@ use world::DynDisk;
 
 use crate::limits::MAX_MESSAGE_BYTES;
 
-/// More followers than this are seldom behind at once.
+/// More followers than this seldom lag at once.
 const MAX_POSITIONS: usize = 8;
 
 /// A request for entries. [`super::Input::WalRead`] returns it with the result.

@@ -70,7 +70,7 @@ fn the_deepest_transaction_is_checked_and_encoded() {
     assert_eq!(admitted(Body::Txn, [&raw[..], b"\x78\x00"].concat().into()), raw);
 }
 
-/// Fields with the numbers that requests use, in any order and with any of their wire types.
+/// Generates protobuf fields with the numbers that requests use, in any order and with any of their wire types.
 fn fields() -> impl Strategy<Value = Vec<u8>> {
     fn field(number: u32, wire_type: u32, padding: u8, value: u64, content: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();

@@ -1,5 +1,5 @@
-//! The one table of what an entry may ask for. All that tells a kind of request from others stands in its line, and is derived
-//! from it.
+//! The table of all request kinds in a Raft entry. Each row holds everything that is specific to one kind, and the
+//! types and their methods are generated from it.
 
 use std::sync::LazyLock;
 
@@ -22,7 +22,7 @@ macro_rules! kinds {
         auth:
         $($auth_field:literal $auth:ident($auth_message:ty) $auth_metric:literal $auth_may:expr;)*
     ) => {
-        /// What a proposal carries: the field numbers of `InternalRaftRequest`.
+        /// The kind of request in an entry. Its value is the field number in `InternalRaftRequest`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[repr(u32)]
         pub enum Body {
@@ -33,7 +33,7 @@ macro_rules! kinds {
         /// A request as the applier dispatches it.
         #[derive(Clone, Debug, PartialEq)]
         pub enum Request {
-            /// An entry without a request: no effect but the index.
+            /// An entry without a request, which only advances the consistent index.
             Nothing,
             $($kind($message),)*
             Auth(AuthRequest),
@@ -46,10 +46,10 @@ macro_rules! kinds {
         }
 
         impl Body {
-            /// All kinds, in the order in which Go looks for them in an entry.
+            /// All kinds, in the order in which etcd looks for them in an entry.
             pub const ALL: &[Body] = &[$(Body::$kind,)* $(Body::$auth,)*];
 
-            /// The kind that stands in a field of an entry, if this version knows it.
+            /// The kind with this field number, if this version knows it.
             pub fn of_field(field: u32) -> Option<Body> {
                 match field {
                     $($field => Some(Body::$kind),)*
@@ -58,7 +58,7 @@ macro_rules! kinds {
                 }
             }
 
-            /// Its place in [`Body::ALL`].
+            /// Its index in [`Body::ALL`].
             pub fn place(self) -> usize {
                 enum Place {
                     $($kind,)*
@@ -92,7 +92,7 @@ macro_rules! kinds {
                 }
             }
 
-            /// As etcd's metrics name it once it is applied.
+            /// The `op` label in etcd's apply metrics.
             pub fn metric(self) -> &'static str {
                 match self {
                     $(Body::$kind => $metric,)*
@@ -102,10 +102,10 @@ macro_rules! kinds {
         }
 
         impl Request {
-            /// Reads the value of a field.
+            /// Decodes a request of this kind from the value of its field.
             ///
             /// # Errors
-            /// What is malformed.
+            /// The value is malformed.
             pub fn read(body: Body, value: Bytes) -> Result<Request, DecodeError> {
                 Ok(match body {
                     $(Body::$kind => Request::$kind(decode(value)?),)*
@@ -121,7 +121,7 @@ macro_rules! kinds {
                 }
             }
 
-            /// Whether a `CORRUPT` alarm closes it.
+            /// Whether a `CORRUPT` alarm blocks it.
             pub fn is_data(&self) -> bool {
                 match self {
                     $(Request::$kind(_) => Reach::$reach == Reach::Data,)*
@@ -129,7 +129,7 @@ macro_rules! kinds {
                 }
             }
 
-            /// What it takes of the quota; what takes something is closed by a `NOSPACE` alarm.
+            /// Its cost against the backend quota. A `NOSPACE` alarm blocks every request with a nonzero cost.
             pub fn cost(&self) -> u64 {
                 match self {
                     $(Request::$kind(request) => $cost(request),)*
@@ -137,7 +137,7 @@ macro_rules! kinds {
                 }
             }
 
-            /// Whether applying it costs no more than a few keys do.
+            /// Whether it touches only a few keys, and so is cheap to apply.
             pub fn is_short(&self) -> bool {
                 match self {
                     $(Request::$kind(request) => $short(request),)*
@@ -145,7 +145,7 @@ macro_rules! kinds {
                 }
             }
 
-            /// Whether it may have its effect, as of its entry.
+            /// Checks the caller's permissions at apply.
             pub(crate) fn permitted(&self, permit: &Permit<'_>, leases: &Lessor) -> Result<(), Error> {
                 match self {
                     Request::Nothing => Ok(()),
@@ -157,16 +157,16 @@ macro_rules! kinds {
     };
 }
 
-/// What a request is about.
+/// Whether a request affects keys and leases, or the cluster's own state.
 #[derive(PartialEq)]
 enum Reach {
     Data,
     Cluster,
 }
 
-// Whoever `anybody` lets pass was checked before the request was proposed, or is a member.
+// `Permit::anybody` marks requests that are authorized before they are proposed, or that only members propose.
 kinds! {
-    // field, kind and message; metric; what it is about; cost; whether it is short; who may
+    // field, kind and message; metric; what it affects; cost; whether it is short; permission
     1300 ClusterVersionSet(ClusterVersionSetRequest)           "ClusterVersionSet"    Cluster free       never     Permit::anybody;
     1301 ClusterMemberAttrSet(ClusterMemberAttrSetRequest)     "ClusterMemberAttrSet" Cluster free       never     Permit::anybody;
     1302 DowngradeInfoSet(DowngradeInfoSetRequest)             "DowngradeInfoSet"     Cluster free       never     Permit::anybody;
@@ -181,7 +181,7 @@ kinds! {
       11 LeaseCheckpoint(pb::LeaseCheckpointRequest)           "LeaseCheckpoint"      Cluster free       never     Permit::anybody;
       10 Alarm(pb::AlarmRequest)                               "Alarm"                Cluster free       never     Permit::anybody;
     auth:
-    // field, kind and message; metric; who may
+    // field, kind and message; metric; permission
     1012 Authenticate(pb::InternalAuthenticateRequest)                 "Authenticate"             Permit::anybody;
     1000 AuthEnable(pb::AuthEnableRequest)                             "AuthEnable"               Permit::root;
     1011 AuthDisable(pb::AuthDisableRequest)                           "AuthDisable"              Permit::root;

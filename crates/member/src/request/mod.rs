@@ -1,7 +1,7 @@
-//! Reads an entry's bytes: which request it is, with whose id, for whom.
+//! Decodes an entry's data into its request, request ID and caller.
 //!
-//! Goes through the top-level fields itself and decodes only the one that matters, so that a put costs no more than its
-//! own fields; keys and values stay slices of the entry. Knows the raw requests of 3.5 as well.
+//! It scans the top-level fields of `InternalRaftRequest` by hand and decodes only the request's own, so a put pays for
+//! no other field. Keys and values remain slices of the entry. It also reads the v2 requests of etcd 3.5.
 
 mod kinds;
 mod operations;
@@ -20,20 +20,20 @@ pub use operations::Operation;
 /// An entry's content.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Decoded {
-    /// The id in the header (or field 1 of old logs); 0 if there is none.
+    /// The request ID from the header, or from field 1 in old entries; 0 if there is none.
     pub id: u64,
-    /// Whose request it is, as far as its proposer knew.
+    /// The caller, as the proposing member authenticated it.
     pub asker: Asker,
     pub request: Request,
 }
 
-/// Why an entry cannot be read. The log's checksums have passed, so this is a request from a version that this one does
-/// not know, or damage before it was written.
+/// Why an entry cannot be decoded. The WAL's checksums have passed, so the request is from an unknown version, or was
+/// corrupt before it was written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     #[error("entry is not a request: {0}")]
     Malformed(String),
-    /// Ignoring it would let this member drift from those that know it.
+    /// Ignoring such a request would make this member diverge from those that apply it.
     #[error(
         "entry holds a request of field {0}, which version {v} does not know: nothing is lost; start the newer \
          version that the other members run",
@@ -53,14 +53,15 @@ impl From<prost::DecodeError> for DecodeError {
 const ID_TAG: u32 = 1;
 const V2_TAG: u32 = 2;
 
-/// Reads the data of a normal entry.
+/// Decodes the data of a normal entry.
 ///
 /// # Errors
-/// `DecodeError` as above.
+/// See [`DecodeError`].
 pub fn decode(data: Bytes) -> Result<Decoded, DecodeError> {
     let fields = Fields::read(data.clone())?;
     if let Some(v2) = fields.v2 {
-        // By content, not by failure: a raw v2 request has its method here, a wrapped one begins with its own field 1.
+        // Field 2 of a raw v2 request is its method name. In a wrapped one it is the request, which begins with the tag
+        // of field 1.
         let raw = if v2.first() == Some(&0x08) { v2 } else { data };
         return v2::decode(raw);
     }
@@ -145,7 +146,7 @@ impl Fields {
     }
 }
 
-/// A field that occurs twice is merged, and merging is what decoding both encodings one after the other does.
+/// Protobuf merges a message field that occurs twice, which is the same as decoding the concatenated values.
 fn join(before: Option<Bytes>, more: Bytes) -> Bytes {
     match before {
         None => more,
@@ -153,7 +154,7 @@ fn join(before: Option<Bytes>, more: Bytes) -> Bytes {
     }
 }
 
-/// Of two bodies in one entry, the first in this order counts; what this version does not know comes last.
+/// If an entry holds two requests, the one with the lower rank is used. Unknown kinds rank last.
 fn rank(field: u32) -> usize {
     Body::of_field(field).map_or(usize::MAX, Body::place)
 }

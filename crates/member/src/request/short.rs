@@ -1,4 +1,4 @@
-//! Which requests are applied in no time: those that name each of their keys.
+//! Predicates for requests that are cheap to apply, because they name single keys instead of ranges.
 
 use api::pb::etcdserverpb::{RequestOp, TxnRequest, request_op};
 

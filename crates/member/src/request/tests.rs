@@ -1,3 +1,5 @@
+//! Decoding of entries: current, legacy and malformed ones.
+
 use super::*;
 use crate::propose::wrap;
 use api::pb::etcdserverpb::{InternalRaftRequest, PutRequest, RequestHeader};
@@ -26,7 +28,7 @@ fn a_put_stays_in_its_buffer() {
     assert!(area.contains(&put.value.as_ptr()), "the value was copied");
 }
 
-/// The table against `InternalRaftRequest`: every field has its line, with its name and its message.
+/// Every field of `InternalRaftRequest` has a row with the same name and message type.
 #[test]
 fn the_table_is_the_protocols() {
     let proto = include_str!("../../../../proto/raft_internal.proto");
@@ -106,7 +108,7 @@ fn raw_requests_of_3_5() {
 }
 
 proptest::proptest! {
-    /// Damage before the checksum was made must not take the process down.
+    /// Corruption from before the checksum was computed must not cause a panic.
     #[test]
     fn any_bytes_are_read_or_refused(bytes in proptest::collection::vec(0u8.., 0..200)) {
         let _ = decode(bytes.into());
@@ -123,7 +125,7 @@ proptest::proptest! {
     }
 }
 
-/// What a newer member has added to a request that this version knows is passed over, as Go does it.
+/// As in etcd, a field that a newer member has added next to a known request is ignored.
 #[test]
 fn a_known_request_counts_beside_an_unknown_one() {
     let mut data = b"\x62\x00".to_vec();

@@ -1,6 +1,7 @@
-//! The two requests of etcd 3.5's v2 store that still matter: a member's attributes and the cluster version.
+//! Translates the two v2 store requests of etcd 3.5 that still matter: a member's attributes and the cluster version.
 //!
-//! 3.5 proposes them unwrapped; a log of 3.5 holds them. Everything else of the v2 store has no successor.
+//! etcd 3.5 proposes them without an `InternalRaftRequest`, so its WALs contain them. Other v2 writes have no v3
+//! equivalent.
 
 use api::pb::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
 use bytes::Bytes;
@@ -41,7 +42,7 @@ pub(super) fn decode(raw: Bytes) -> Result<Decoded, DecodeError> {
             Some(member_id) => attributes(member_id, &value)?,
             None => return Err(DecodeError::UnknownV2 { method, path }),
         },
-        // A sweep of the v2 store's own expired keys, and a read: with `--enable-v2`, `/health` proposes one.
+        // SYNC expires keys of the v2 store. QGET is a quorum read, which `/health` proposes with `--enable-v2`.
         ("SYNC" | "QGET", _) => Request::Nothing,
         _ => return Err(DecodeError::UnknownV2 { method, path }),
     };

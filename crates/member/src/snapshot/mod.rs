@@ -1,9 +1,9 @@
-//! Snapshots: the points from which the log need not be read again, what may be deleted behind them, and the state of
-//! one member for another that is too far behind for the log.
+//! Disk snapshots, which bound WAL replay and allow purging, and snapshots for members that lag too far for the Raft
+//! log.
 //!
-//! The order of a disk snapshot is what makes it safe (`docs/data-directory.md#disk-snapshots`): the database commits
-//! (its consistent index at or above the snapshot's), the `.snap` file is written and synced, the log records it, and
-//! only then older segments are let go.
+//! A disk snapshot is safe because of its order (`docs/data-directory.md#disk-snapshots`). First the database commits,
+//! with a consistent index at or above the snapshot's. Then the `.snap` file is written and synced, and the WAL records
+//! it. Only then are older segments unlocked.
 
 mod receive;
 mod send;
@@ -22,11 +22,11 @@ pub use wal::snap::Saved;
 pub use receive::{Incoming, ReceiveError};
 pub use send::{Outgoing, SendError};
 
-/// A disk snapshot that is due. The shell carries it out in this order: commit the database,
-/// [`DiskSnapshot::write_file`], then `Input::SnapshotSaved(record())`.
+/// A disk snapshot that is due. The driver commits the database, calls [`DiskSnapshot::write_file`], and then reports
+/// `Input::SnapshotSaved(record())`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DiskSnapshot {
-    /// With the v2 store's JSON as data: 3.5 and 3.6 need it to come back.
+    /// Its data is the v2 store's JSON, which etcd 3.5 and 3.6 need to start after a rollback.
     pub snapshot: raftpb::Snapshot,
 }
 
@@ -47,12 +47,12 @@ impl DiskSnapshot {
         }
     }
 
-    /// The index that it stands for.
+    /// The index of the last entry that it covers.
     pub fn index(&self) -> RaftIndex {
         RaftIndex(self.snapshot.metadata.as_ref().and_then(|m| m.index).unwrap_or(0))
     }
 
-    /// What the log has to record.
+    /// The snapshot's WAL record.
     pub fn record(&self) -> walpb::Snapshot {
         let metadata = self.snapshot.metadata.clone().unwrap_or_default();
         walpb::Snapshot {
@@ -62,11 +62,12 @@ impl DiskSnapshot {
         }
     }
 
-    /// Writes and syncs the `.snap` file, and removes received databases that it has overtaken. The database must have
-    /// committed an index at or above [`DiskSnapshot::index`] before. `done` hears what is done of it.
+    /// Writes and syncs the `.snap` file, and deletes received databases with a lower index. The database must already
+    /// have committed an index at or above [`DiskSnapshot::index`]. `on_progress` is called after each stage of the
+    /// write.
     ///
     /// # Errors
-    /// From the disk; the process has to end then.
+    /// A disk operation failed. The process must exit.
     pub fn write_file(&self, disk: &DynDisk, snap_dir: &Path, done: &mut dyn FnMut(Saved)) -> Result<(), SnapError> {
         snap::save_telling(disk, snap_dir, &self.snapshot, done)?;
         snap::remove_databases_below(disk, snap_dir, self.index().0)?;
@@ -89,7 +90,7 @@ fn membership(state: &State) -> v2store::Membership {
     }
 }
 
-/// A failure while deleting what is no longer needed. Nothing is lost by it: the next round tries again.
+/// A failure to delete old files. No data is lost, and the next purge tries again.
 #[derive(Debug, thiserror::Error)]
 pub enum PurgeError {
     #[error(transparent)]
@@ -98,11 +99,11 @@ pub enum PurgeError {
     Snap(#[from] SnapError),
 }
 
-/// Deletes old segments, `.snap` and `.snap.db` files, as many as are beyond the limits (0 keeps all), and gives their
-/// names. A segment that is locked stays: the log holds those that a start from the newest disk snapshot needs.
+/// Deletes the WAL segments, `.snap` and `.snap.db` files beyond the limits (0 keeps all), and returns their names.
+/// Locked segments are kept: the WAL locks those that a startup from the newest disk snapshot needs.
 ///
 /// # Errors
-/// `PurgeError` from the disk.
+/// A disk operation failed.
 pub fn purge(
     disk: &DynDisk,
     wal_dir: &Path,

@@ -1,10 +1,13 @@
-//! A leader's snapshot on its way into this member (`docs/data-directory.md#disk-snapshots`).
+//! Receives a snapshot from the leader (`docs/data-directory.md#disk-snapshots`).
 //!
-//! Four steps, by four threads: whoever receives it writes the image to `snap/tmp*`, syncs it, renames it to
-//! `snap/{index:016x}.snap.db`, syncs the folder, [`Incoming::check`]s it and gives the message to raft. The log's
-//! thread saves it ([`Incoming::save`]): only then may raft answer the leader. The applier changes over
-//! ([`crate::apply::Applier::install`]). A power cut anywhere in between leaves a directory that opens: with the old
-//! state, or with the new one once the log has both the record and a hard state that commits it.
+//! 1. The transport writes the image to `snap/tmp*`, syncs it, renames it to `snap/{index:016x}.snap.db`, and syncs the
+//!    directory.
+//! 2. It verifies the image with [`Incoming::check`], and passes the message to Raft.
+//! 3. The WAL's thread calls [`Incoming::save`]. Only then may Raft respond to the leader.
+//! 4. The applier installs it ([`crate::apply::Applier::install`]).
+//!
+//! After a power loss at any step, the member still starts: with its old state, or with the new one if the WAL has both
+//! the record and a hard state that commits it.
 
 use std::path::{Path, PathBuf};
 
@@ -37,6 +40,7 @@ pub enum ReceiveError {
         "the received database has applied entries only up to index {held}, not up to the snapshot's index {index}"
     )]
     Behind { index: u64, held: u64 },
+    /// This version does not support the received database.
     #[error("{0}")]
     Unfit(String),
 }
@@ -50,7 +54,7 @@ impl From<Unfit> for ReceiveError {
     }
 }
 
-/// A snapshot whose database image lies beside the database.
+/// A received snapshot, whose database image is stored in the `snap` directory.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Incoming {
     snapshot: raftpb::Snapshot,
@@ -61,7 +65,7 @@ impl Incoming {
         Incoming { snapshot }
     }
 
-    /// The index that it stands for.
+    /// The index of the last entry that it covers.
     pub fn index(&self) -> RaftIndex {
         RaftIndex(self.snapshot.metadata.as_ref().and_then(|metadata| metadata.index).unwrap_or(0))
     }
@@ -70,12 +74,11 @@ impl Incoming {
         Term(self.snapshot.metadata.as_ref().and_then(|metadata| metadata.term).unwrap_or(0))
     }
 
-    /// Reads the received image through, before raft hears of it: what is wrong with it is the sender's or the
-    /// network's fault, and must not cost this member the state that it has. On an error the file is to be deleted and
-    /// the message to be refused.
+    /// Verifies the whole image before Raft sees the message. A fault of the sender or the network must not cost this
+    /// member its current state.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The image is missing, corrupt, stale or unsupported. The caller deletes the file and rejects the message.
     pub fn check(&self, file: &DatabaseFile) -> Result<(), ReceiveError> {
         let index = self.index().0;
         let path = snap::find_database(&file.disk, &file.snap_dir, index)?;
@@ -88,7 +91,8 @@ impl Incoming {
         self.fits(&received, &path).map(|_| ())
     }
 
-    /// Whether this is the database of this snapshot, and one that this version may work on. Gives its membership.
+    /// Checks that the database has reached this snapshot's index, and that this version supports it. Returns its
+    /// membership.
     pub(crate) fn fits(&self, received: &Backend, path: &Path) -> Result<cluster::State, ReceiveError> {
         let (index, held) = (self.index().0, received.consistent_index().0);
         if held < index {
@@ -100,7 +104,7 @@ impl Incoming {
         Ok(state)
     }
 
-    /// What the log has to record.
+    /// The snapshot's WAL record.
     pub fn record(&self) -> walpb::Snapshot {
         let metadata = self.snapshot.metadata.clone().unwrap_or_default();
         walpb::Snapshot {
@@ -110,12 +114,12 @@ impl Incoming {
         }
     }
 
-    /// Makes it this member's: the `.snap` file, the log's record of it, then the batch that raft asked for with it
-    /// (whose hard state commits its index), synced. The other way round a power cut would leave a log that commits
-    /// what it does not have. `done` hears what is done of the file.
+    /// Makes the snapshot durable: writes the `.snap` file, its WAL record, and then Raft's batch, whose hard state
+    /// commits its index. In the opposite order, a power loss could leave a WAL that commits entries that it lacks.
+    /// `on_progress` is called after each stage of writing the file.
     ///
     /// # Errors
-    /// From the disk; the process has to end then.
+    /// A disk operation failed. The process must exit.
     pub fn save(
         &self,
         disk: &DynDisk,

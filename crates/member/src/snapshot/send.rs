@@ -1,9 +1,8 @@
-//! The state of this member for another one: what goes into a MsgSnap, and the database image behind it
+//! Builds a snapshot for a lagging member: the content of the MsgSnap, and the database image that follows it
 //! (`docs/peer-protocol.md#snapshots-between-members`).
 //!
-//! Go stops its apply for as long as it takes to begin one. Here every commit of the database is a boundary between two
-//! entries, with all effects up to that index and none behind it: the membership, index and term that go with the image
-//! are read from that very commit, and nobody waits.
+//! etcd pauses apply while it starts a snapshot. Here every database commit holds exactly the effects of the entries up
+//! to one index. The membership, index and term are read from the same commit as the image, so apply continues.
 
 use std::io;
 
@@ -14,7 +13,7 @@ use backend::{Backend, BackendError, ReadView};
 use super::DiskSnapshot;
 use crate::cluster::{self, LoadError};
 
-/// Why no snapshot can be made.
+/// Why a snapshot cannot be built.
 #[derive(Debug, thiserror::Error)]
 pub enum SendError {
     #[error(transparent)]
@@ -23,19 +22,17 @@ pub enum SendError {
     Empty,
 }
 
-/// A snapshot to be sent. It holds on to the pages of its commit, so it should not be kept longer than the sending
-/// takes.
+/// A snapshot to send. It pins the pages of its commit, so drop it as soon as it is sent.
 pub struct Outgoing {
     snapshot: raftpb::Snapshot,
     image: ReadView,
 }
 
 impl Outgoing {
-    /// Takes the newest commit. Called by whoever owns the committer, right after a commit, it lacks nothing that was
-    /// applied before that.
+    /// Takes a snapshot of the newest commit. To include everything applied so far, commit right before the call.
     ///
     /// # Errors
-    /// `SendError`: this member goes on; the other one is told that sending has failed, and asks again.
+    /// Not fatal: the driver reports the send as failed, and Raft retries.
     pub fn take(backend: &Backend) -> Result<Outgoing, SendError> {
         let image = backend.view().committed();
         let (index, term) = image
@@ -49,19 +46,19 @@ impl Outgoing {
         })
     }
 
-    /// What takes the place of the message's snapshot: metadata, and the v2 store's JSON, without which 3.5 and 3.6
-    /// panic.
+    /// The snapshot that replaces the MsgSnap's placeholder: the metadata, and the v2 store's JSON, without which etcd
+    /// 3.5 and 3.6 panic.
     pub fn snapshot(&self) -> &raftpb::Snapshot {
         &self.snapshot
     }
 
-    /// The index that it stands for, which is the image's consistent index.
+    /// The snapshot's index, which is the image's consistent index.
     pub fn index(&self) -> RaftIndex {
         RaftIndex(self.snapshot.metadata.as_ref().and_then(|metadata| metadata.index).unwrap_or(0))
     }
 
-    /// Whether this member is in its membership: raft drops a snapshot without itself. A member that is not may have
-    /// been removed, or the entry that adds it is not applied yet.
+    /// Whether the snapshot's membership includes `member`. Raft ignores a snapshot that lacks its receiver, which
+    /// happens if the receiver was removed, or its addition is not applied yet.
     pub fn is_for(&self, member: MemberId) -> bool {
         let conf_state = self.snapshot.metadata.as_ref().and_then(|metadata| metadata.conf_state.as_ref());
         conf_state.is_some_and(|state| state.voters.contains(&member.0) || state.learners.contains(&member.0))
@@ -72,7 +69,7 @@ impl Outgoing {
         self.image.image_size()
     }
 
-    /// Gives the database image, piece by piece. Any thread; it may take its time.
+    /// Streams the database image in chunks. It may run on any thread, and blocks no writer.
     ///
     /// # Errors
     /// `BackendError::Image` with the error of `chunk`.

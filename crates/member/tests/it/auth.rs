@@ -1,4 +1,4 @@
-//! Authentication where time passes: what the member does by itself goes on.
+//! The member's own proposals still apply when authentication is enabled.
 
 use std::path::PathBuf;
 use std::time::Duration;

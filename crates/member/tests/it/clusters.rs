@@ -1,4 +1,4 @@
-//! The first start of members of a cluster: one that begins, and one that runs already.
+//! A member's first startup: bootstrapping a new cluster, or joining a running one.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use world::sim::{Fault, SimDisk};
 
 use crate::data_dirs::{self, unpack};
 
-/// The members of the recorded clusters.
+/// The settings of a member of the clusters in the golden files.
 fn config(name: &str) -> Config {
     let url = |number: u16, last: u16| format!("http://127.0.0.1:{}", 14290 + 10 * number + last);
     let number: u16 = name[1..].parse().expect("m1 to m4");
@@ -22,7 +22,7 @@ fn config(name: &str) -> Config {
     config
 }
 
-/// What a fourth member, added to them, is started with.
+/// The settings of a fourth member that was added to that cluster.
 fn joiner() -> (Config, ExistingCluster) {
     let mut config = config("m4");
     config.initial_cluster.push(("m4".into(), config.peer_urls[0].clone()));
@@ -57,7 +57,7 @@ fn refusal(config: &Config) -> String {
     }
 }
 
-/// The first entries of a log that Go began.
+/// The first entries of a WAL that etcd bootstrapped.
 fn begun_by_go() -> Vec<raftpb::Entry> {
     let dir = tempfile::tempdir().expect("a folder");
     let wal = unpack("3.7.1-set-plain", dir.path()).join("m1/member/wal");
@@ -91,7 +91,7 @@ fn first_members_begin_with_the_same_log_as_gos() {
     }
 }
 
-/// A power cut at any call of the disk leaves a directory that begins as if nothing had happened.
+/// After a power loss at any disk call, the next startup bootstraps the same state.
 #[test]
 fn beginnings_survive_power_cuts() {
     let (joiner, _) = joiner();
@@ -128,13 +128,13 @@ fn a_member_that_runs_already_does_not_begin_again() {
         "{refused}"
     );
     assert!(refused.contains("etcdctl member remove 62b63c6d19d2cc5f"), "{refused}");
-    // The others may have begun before this member's first start.
+    // The others may have started before this member's first startup.
     config.existing = Some(running(&[]));
     assert!(open(&SimDisk::new(), &config).is_ok());
 }
 
-/// The log of a leader knows late what is committed: what stands before its removal may have been acknowledged, what
-/// stands behind it not.
+/// A leader's WAL records the commit index late. The entries before its removal may have been acknowledged, but not
+/// those after it.
 #[test]
 fn a_removal_that_nobody_agreed_to_takes_no_write_with_it() {
     let disk = SimDisk::new();

@@ -1,8 +1,8 @@
-//! Power cuts at random calls of the disk during a random history: whatever was acknowledged is there after the
-//! restart, and nothing that was never asked for.
+//! Power losses at random disk calls during random requests. Every acknowledged write survives the restart, and nothing
+//! else appears.
 //!
-//! A second member on a disk of its own, which is never cut off, gets the same requests. After a restart the first one
-//! must equal it, or it with the one request that was under way. A failing run prints its seed.
+//! A twin member, whose disk never fails, gets the same requests. After a restart, the first member must equal the
+//! twin, with or without the one request that was in flight. A failing run prints its seed.
 
 use std::path::PathBuf;
 
@@ -30,7 +30,7 @@ fn config() -> Config {
     config
 }
 
-/// Requests that succeed or fail alike on both members.
+/// A random request, which has the same result on both members.
 pub fn random_request(rng: &mut SplitMix, revision: i64) -> (Body, Vec<u8>) {
     let mut below = |n: u64| rng.next_u64() % n;
     let key = Bytes::from(format!("key{:02}", below(30)));
@@ -106,7 +106,7 @@ pub fn random_request(rng: &mut SplitMix, revision: i64) -> (Body, Vec<u8>) {
     }
 }
 
-/// A change of three users and three roles; many fail, as they should.
+/// A random change to one of three users or three roles. Many are invalid by design.
 fn random_auth_request(below: &mut impl FnMut(u64) -> u64) -> (Body, Vec<u8>) {
     let (user, role) = (format!("user{}", below(3)), format!("role{}", below(3)));
     match below(6) {
@@ -137,7 +137,7 @@ fn random_auth_request(below: &mut impl FnMut(u64) -> u64) -> (Body, Vec<u8>) {
     }
 }
 
-/// All that requests can change.
+/// All the state that requests can change.
 #[derive(Debug, PartialEq)]
 pub struct Picture {
     revision: i64,
@@ -145,7 +145,7 @@ pub struct Picture {
     compact_revision: i64,
     leases: Vec<(i64, Vec<Bytes>)>,
     alarms: Vec<pb::AlarmMember>,
-    /// As the database has it, and at which revision the member is that answers by it.
+    /// The auth store in the database, and the auth revision in memory.
     auth: (StoredAuth, u64),
 }
 
@@ -188,7 +188,7 @@ impl Run {
         }
     }
 
-    /// Restarts until the member is up; the power may go during that, too.
+    /// Restarts until the member is up. The power may fail during startup too.
     fn restart(&mut self) -> Node {
         for attempt in 0..40 {
             self.disk = self.disk.crash(self.rng.next_u64());
@@ -217,7 +217,7 @@ impl Run {
         self.disk.fault_at(at, Fault::PowerCut);
     }
 
-    /// One life: requests until the power goes. Gives the request that was under way.
+    /// Sends requests until the power fails. Returns the request that was in flight.
     fn live(&mut self, node: &mut Node) -> Option<(Body, Vec<u8>)> {
         self.cut_within(400);
         loop {
@@ -255,7 +255,7 @@ impl Run {
             let Some((body, raw)) = under_way else {
                 panic!("seed {}: found {found:?}, expected {expected:?}", self.seed)
             };
-            // Not acknowledged, but written: it may be there, and then has to stay.
+            // Written but not acknowledged: it may have been applied, and must then persist.
             let _ = self.twin.try_request(body, &raw).expect("the twin goes on");
             assert_eq!(
                 found,

@@ -1,6 +1,6 @@
-//! Data directories that real etcd left (3.5.33, 3.6.14, 3.7.1; stopped, killed, damaged): opened and compared with
-//! what Go showed on them, or refused. A selection lies in tests/data; all that were recorded are in the shared folder,
-//! and are taken from there when it is at hand.
+//! Opens data directories that etcd 3.5.33, 3.6.14 and 3.7.1 wrote: after a clean stop, a kill or corruption. Each must
+//! match what etcd served from it, or be refused. tests/data holds a selection; the full set is used if
+//! `QUORATE_SHARED` is set.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -22,7 +22,8 @@ use world::os::OsDisk;
 use crate::json::{data, value};
 use crate::node::Node;
 
-/// What is refused, and a part of the text. Go starts on some of these and then hangs or has lost acknowledged writes.
+/// The fixtures that startup refuses, each with a part of its error. etcd starts on some of them, and then hangs or has
+/// lost acknowledged writes.
 const REFUSED: &[(&str, &str)] = &[
     ("db-both-metas-bad", "checksum"),
     ("db-truncated", "file size too small"),
@@ -44,7 +45,7 @@ pub fn disk() -> DynDisk {
     Arc::new(OsDisk::without_sync())
 }
 
-/// The full set of recorded directories, if `QUORATE_SHARED` asks for it. The repository holds a selection.
+/// The directory with the full set of fixtures, if `QUORATE_SHARED` is set.
 fn shared() -> Option<PathBuf> {
     let folder = PathBuf::from(std::env::var_os("QUORATE_SHARED")?).join("fixtures/data-dirs");
     assert!(folder.is_dir(), "QUORATE_SHARED is set, and {} is missing", folder.display());
@@ -63,7 +64,7 @@ pub fn is_at_hand(name: &str) -> bool {
     fixture(name, "tar.gz").exists()
 }
 
-/// Unpacks a directory. The zeros at the end of a log stay holes.
+/// Unpacks a fixture. Zero blocks, such as the preallocated end of a WAL segment, become holes.
 pub fn unpack(name: &str, to: &Path) -> PathBuf {
     let packed = File::open(fixture(name, "tar.gz")).expect("a fixture");
     let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(packed));
@@ -148,7 +149,7 @@ fn check(name: &str) {
     let mut node = started.unwrap_or_else(|error| panic!("{name}: {error}"));
     let go = expect["go_start"].get("3.7.1").unwrap_or(&expect["go_start"][version]);
     assert_eq!(go["starts"], true, "{name}: does Go start on it?");
-    // The storage version is looked at every 4 s.
+    // The storage version is checked every 4 s.
     for _ in 0..50 {
         node.tick().expect("goes on");
     }
@@ -175,7 +176,7 @@ fn check(name: &str) {
     check_hash(name, &again, go);
 }
 
-/// 3.5 does not say at which revision it hashed.
+/// etcd 3.5 does not report the revision of its hash.
 fn check_hash(name: &str, node: &Node, go: &Value) {
     let mut hash = hash(node);
     if go["hashkv"].get("hash_revision").is_none() {
@@ -209,7 +210,7 @@ fn compare(name: &str, node: &Node, go: &Value) {
     assert_eq!(json!(alarms), go["alarms"], "{name}");
     let mut expected = go["leases"].clone();
     for lease in expected.as_array_mut().into_iter().flatten() {
-        // Go hands them out in the order of a map: both are sorted as text.
+        // etcd returns the keys in map order, so both lists are sorted.
         if let Some(keys) = lease.get_mut("keys").and_then(Value::as_array_mut) {
             keys.sort_by_key(Value::to_string);
         }
@@ -239,7 +240,7 @@ fn compare(name: &str, node: &Node, go: &Value) {
     }
 }
 
-/// Users with their roles, roles with their permissions, as root is told of them.
+/// Compares the users and roles, as root reads them.
 fn compare_auth(name: &str, node: &mut Node, go: &Value) {
     let enabled = go["auth_status"]["enabled"] == true;
     assert_eq!(node.parts.auth.is_enabled(), enabled, "{name}");
@@ -255,7 +256,7 @@ fn compare_auth(name: &str, node: &mut Node, go: &Value) {
         };
         assert_eq!(&json!(found), roles, "{name}: user {user}");
     }
-    // 3.5 does not tell what root may.
+    // etcd 3.5 does not list the root role's permissions.
     let told = |(role, permissions): &(&String, &Value)| {
         *role != "root" || permissions.as_array().is_some_and(|all| !all.is_empty())
     };
@@ -296,7 +297,7 @@ fn leases(node: &Node) -> Value {
     json!(all.collect::<Vec<_>>())
 }
 
-/// The names of all directories of single members that are at hand.
+/// The names of all available single-member fixtures.
 fn names() -> BTreeSet<String> {
     std::iter::once(data("data-dirs"))
         .chain(shared())

@@ -1,4 +1,4 @@
-//! Where the log may lie: a folder that is there already, with what is in it, and never one that holds a member's data.
+//! `--wal-dir`: it may be an existing directory with unrelated files, but never one that holds a member's data.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ use world::{Disk, DynDisk};
 
 use crate::node::Node;
 
-/// A member on a machine that others may share.
+/// A member on a host that other members may share.
 fn member(name: &str, wal_dir: Option<&str>) -> Config {
     let url = format!("http://{name}:2380");
     let mut config = Config::single(name, PathBuf::from("/").join(name), &url, "http://127.0.0.1:2379");
@@ -58,7 +58,7 @@ fn a_log_is_made_among_the_files_of_others() {
     let mut node = Node::start(&disk.dyn_disk(), &config, 1).expect("starts");
     put(&mut node, "k");
     node.stop().expect("stops");
-    // Whatever a power cut undoes.
+    // Also after a power loss that discards all unsynced changes.
     for disk in [disk.clone(), disk.crash_losing_all()] {
         for path in theirs {
             assert_eq!(disk.read_file(path).expect("still there"), b"theirs", "{}", path.display());
@@ -67,7 +67,7 @@ fn a_log_is_made_among_the_files_of_others() {
     }
 }
 
-/// The log's next segments would take these names.
+/// The WAL uses such names for its next segments.
 #[test]
 fn a_file_with_a_name_of_the_log_is_not_overwritten() {
     let disk = SimDisk::new();
@@ -76,7 +76,7 @@ fn a_file_with_a_name_of_the_log_is_not_overwritten() {
     let text = refusal(&disk.dyn_disk(), &config);
     assert!(text.contains("/mount/1.tmp") && text.contains("move it"), "{text}");
     assert_eq!(disk.read_file(Path::new("/mount/1.tmp")).expect("still there"), b"theirs");
-    // What a log leaves there that is gone.
+    // A zero-filled file is a leftover of an earlier WAL, and is accepted.
     disk.install_file(Path::new("/other/1.tmp"), &[0; 5000]).expect("a file");
     Node::start(&disk.dyn_disk(), &member("m1", Some("/other")), 1).expect("starts");
 }
@@ -112,7 +112,7 @@ fn two_members_never_share_a_log() {
     assert!(holds(&Node::start(&disk, &first, 2).expect("starts again"), "k"));
 }
 
-/// Somebody who has lost the database goes on with the log alone, wherever it is.
+/// A member that has lost its database recovers from the WAL alone, even outside the data directory.
 #[test]
 fn a_log_alone_is_enough_for_its_own_member() {
     let disk = SimDisk::new().dyn_disk();

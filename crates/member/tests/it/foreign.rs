@@ -1,5 +1,4 @@
-//! Entries that a member of etcd 3.7 lets into the log, and this implementation would not write: applied all the same,
-//! also when they are replayed.
+//! Entries that etcd 3.7 accepts into the Raft log, but Quorate would not propose. They must apply, also during replay.
 
 use std::path::PathBuf;
 
@@ -21,7 +20,7 @@ fn put(key: &str) -> PutRequest {
     }
 }
 
-/// The deepest that protobuf-go reads.
+/// The most deeply nested transaction that protobuf-go decodes.
 fn deepest(key: &str) -> TxnRequest {
     let around = |request| TxnRequest {
         success: vec![RequestOp { request: Some(request) }],
@@ -48,7 +47,7 @@ fn what_others_let_in_is_applied() {
         let answer = node.try_request(*body, raw).expect("the member goes on").expect("applied");
         assert!(matches!(answer, Response::Txn(_) | Response::Put(_)), "{body:?}");
     }
-    // What the database had not taken in is applied anew.
+    // Nothing was committed to the database, so the restart replays the entries.
     drop(node);
     let node = Node::start(&disk.dyn_disk(), &config, 2).expect("starts again");
     for key in ["deep", "groups", "text"] {

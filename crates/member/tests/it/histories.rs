@@ -1,5 +1,5 @@
-//! What Go etcd 3.7.1 answered, request by request: every answer and every error has to be equal, with revisions, terms
-//! and hashes.
+//! Replays requests that were recorded with etcd 3.7.1. Every response and error must be equal, including revisions,
+//! terms and hashes.
 
 use std::path::PathBuf;
 
@@ -38,7 +38,7 @@ fn header(node: &Node, revision: i64) -> Option<pb::ResponseHeader> {
     })
 }
 
-/// What a server does around the machines: checks, the way of reads, headers.
+/// Stands in for the gRPC handlers: validates the request, serves reads, and fills in the header.
 fn serve(node: &mut Node, method: &str, request: &Value) -> Result<Value, Status> {
     match method {
         "KV/Put" => {
@@ -196,7 +196,7 @@ fn propose(node: &mut Node, body: Body, request: &impl Message) -> Result<Value,
     })
 }
 
-/// Keys alone name their leases here, as up to etcd 3.6; 3.7 leaves those out.
+/// Removes the lease IDs. Quorate returns them with `keys_only`, as etcd does up to 3.6, but 3.7 omits them.
 fn without_leases(answer: &mut Value) {
     match answer {
         Value::Object(fields) => {
@@ -219,7 +219,7 @@ fn run(name: &str) {
         let mut got = match serve(&mut node, method, &line["request"]) {
             Ok(mut answer) => {
                 if let Some(keys) = answer.get_mut("keys").and_then(Value::as_array_mut) {
-                    // As the recording has them; Go's own order is that of a map.
+                    // The golden file has them sorted, because etcd returns them in map order.
                     keys.sort_by_key(Value::to_string);
                 }
                 if line["response"]["TTL"] == "#remaining" {

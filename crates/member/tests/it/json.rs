@@ -1,4 +1,4 @@
-//! JSON of requests and answers as the recordings have it, and the recordings themselves.
+//! Reads golden files, and converts between their JSON and protobuf messages.
 
 use std::io::Read;
 use std::path::PathBuf;
@@ -34,7 +34,7 @@ pub fn message<M: Message + Default>(name: &str, json: &Value) -> M {
     M::decode(&bytes[..]).expect("its own encoding")
 }
 
-/// An answer as JSON; the package is `etcdserverpb` where none is given.
+/// A message as JSON. The default package is `etcdserverpb`.
 pub fn value(name: &str, message: &impl Message) -> Value {
     let name = if name.contains('.') {
         name.to_owned()

@@ -1,5 +1,4 @@
-//! The course of a member's life: what its log holds, its snapshots, its leases' end, a full database, and what is
-//! refused.
+//! A single member over time: its WAL, disk snapshots, lease expiry, the NOSPACE alarm and startup failures.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -83,7 +82,7 @@ fn a_new_member_writes_what_go_writes() {
 fn a_log_without_its_first_entry_is_begun_again() {
     let disk = SimDisk::new();
     let config = config();
-    // Cut the power at each of the first calls: the next start goes on from wherever that was.
+    // Cut the power at each of the first disk calls. The next startup must complete the bootstrap.
     for call in 1..60 {
         disk.fault_at(call, world::sim::Fault::PowerCut);
         let cut = SimDisk::new();
@@ -98,7 +97,7 @@ fn a_log_without_its_first_entry_is_begun_again() {
     }
 }
 
-/// A member that holds ten thousand requests of a megabyte each in memory does not live long.
+/// By the count alone, ten thousand entries of a megabyte each would lie between two snapshots.
 #[test]
 fn large_requests_come_to_a_disk_snapshot_sooner() {
     let disk = SimDisk::new();

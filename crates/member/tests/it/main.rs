@@ -1,4 +1,5 @@
-//! A member driven in one thread: recorded histories, recorded data directories, power cuts.
+//! Integration tests of one member, driven in a single thread: etcd's recorded responses and data directories, and
+//! power losses.
 
 mod auth;
 mod clusters;

@@ -1,4 +1,4 @@
-//! Drives the machines of one member in one thread, as the shell's threads do in several.
+//! A test driver that runs one member's state machines in a single thread.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -17,11 +17,11 @@ use world::DynDisk;
 /// A step of the simulated clock.
 pub const TICK: Duration = Duration::from_millis(100);
 
-/// Why the member has stopped: what would end the process.
+/// An error on which the real process would exit.
 #[derive(Debug)]
 pub struct Stopped(#[allow(dead_code)] pub String);
 
-/// One life of a member.
+/// One incarnation of a member.
 pub struct Node {
     disk: DynDisk,
     config: Config,
@@ -35,7 +35,7 @@ pub struct Node {
     compactions: Vec<mvcc::CompactJob>,
     pub term: Option<Term>,
     pub removed_self: bool,
-    /// What this member sent to others, who do not hear it.
+    /// The messages that this member has sent. They are not delivered.
     pub sent: Vec<raftpb::Message>,
 }
 
@@ -80,7 +80,7 @@ impl Node {
         Err(Stopped("never became ready".into()))
     }
 
-    /// A heartbeat interval passes.
+    /// Advances the clock by one heartbeat interval, and runs the periodic work.
     pub fn tick(&mut self) -> Result<(), Stopped> {
         self.now += TICK;
         self.step(Input::Tick)?;
@@ -105,7 +105,7 @@ impl Node {
         }
     }
 
-    /// Hands an input to the replicator and carries out all that follows from it.
+    /// Steps the replicator, and carries out all resulting effects.
     pub fn step(&mut self, input: Input) -> Result<(), Stopped> {
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
@@ -228,17 +228,17 @@ impl Node {
         }
     }
 
-    /// What the committer's thread does every 100 ms.
+    /// Commits the database, as the commit thread does periodically.
     pub fn commit(&mut self) -> Result<(), Stopped> {
         self.parts.committer.commit().map(|_| ()).map_err(stopped)
     }
 
-    /// Proposes a request and waits for its answer.
+    /// Proposes a request, and waits for its result.
     pub fn request(&mut self, body: Body, message: &impl Message) -> Result<Response, Status> {
         self.try_request(body, &message.encode_to_vec()).expect("the member goes on")
     }
 
-    /// The same for root.
+    /// As `request`, authenticated as root.
     pub fn request_as_root(&mut self, body: Body, message: &impl Message) -> Result<Response, Status> {
         let header = RequestHeader {
             id: self.parts.ids.next(),
@@ -249,7 +249,7 @@ impl Node {
         self.propose(header.id, EntryKind::Normal, data).expect("the member goes on")
     }
 
-    /// The same; the outer error is the end of the member.
+    /// As `request`, with an encoded message. The outer error is fatal to the member.
     pub fn try_request(&mut self, body: Body, raw: &[u8]) -> Result<Result<Response, Status>, Stopped> {
         let id = self.parts.ids.next();
         let header = RequestHeader {
@@ -284,14 +284,14 @@ impl Node {
         Err(Stopped(format!("request {id:x} was never answered")))
     }
 
-    /// Runs compactions to their end.
+    /// Runs all pending compactions to completion.
     pub fn finish_compactions(&mut self) {
         while !self.compactions.is_empty() {
             self.tick().expect("the member goes on");
         }
     }
 
-    /// A clean stop.
+    /// Shuts down cleanly.
     pub fn stop(mut self) -> Result<(), Stopped> {
         self.step(Input::Leave)?;
         self.commit()?;

@@ -53,7 +53,7 @@ fn a_clean_stop_is_trusted_once() {
     assert!(!start(&disk.kill(), 3).parts.notes.contains(&Note::CleanStop));
 }
 
-/// As when etcd or a tool, which leave the record where it is, run in between.
+/// As when etcd or a tool runs in between, neither of which removes the clean-stop record.
 #[test]
 fn a_failed_sync_of_another_process_voids_a_clean_stop() {
     for is_database in [true, false] {

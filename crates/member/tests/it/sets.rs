@@ -1,5 +1,5 @@
-//! Data directories of whole clusters that real etcd left (3.5.33, 3.6.14, 3.7.1): what each member starts from, who
-//! may not start any more, and `--force-new-cluster`.
+//! Data directories of whole clusters that etcd 3.5.33, 3.6.14 and 3.7.1 wrote: each member's initial state, removed
+//! members, and `--force-new-cluster`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::data_dirs::{disk, expectation, is_at_hand, unpack};
 use crate::json::lines;
 use crate::node::Node;
 
-/// The recordings of a kind that are at hand, by the version that made them.
+/// The etcd versions for which a fixture of this kind is available.
 fn versions(kind: &str) -> impl Iterator<Item = &'static str> {
     let all = ["3.5.33", "3.6.14", "3.7.1"].into_iter();
     let found: Vec<_> = all.filter(|version| is_at_hand(&format!("{version}-set-{kind}"))).collect();
@@ -69,7 +69,7 @@ fn members_of(db: &Value) -> Vec<Member> {
     members
 }
 
-/// What a member starts from is what its files say at rest.
+/// Checks that a member's initial state matches the recorded description of its files.
 fn compare(name: &str, opened: &Opened, rest: &Value) {
     let (wal, db) = (&rest["wal"], &rest["db"]);
     assert_eq!(opened.member_id.0, id(&wal["metadata"]["node_id"]), "{name}");
@@ -159,7 +159,7 @@ fn members_of_a_cluster_that_removed_one() {
     check("removed");
 }
 
-/// The membership changes behind the commit index that Go's forced start wrote, as text.
+/// The index, term and content of the membership changes that etcd's `--force-new-cluster` wrote after index `after`.
 fn forced_by_go(version: &str, after: u64) -> Vec<(u64, u64, raftpb::ConfChange)> {
     let records = lines(&format!("wal/{version}-forced.jsonl.gz"));
     let changes = records
@@ -179,7 +179,7 @@ fn forced_by_go(version: &str, after: u64) -> Vec<(u64, u64, raftpb::ConfChange)
     changes.map(read).collect()
 }
 
-/// The committed entries as the replicator hands them over.
+/// The committed entries, as the replicator passes them to the applier.
 fn committed(opened: &Opened) -> Vec<Committed> {
     let commit = opened.start.hard_state.commit.unwrap_or(0);
     let entries = opened.start.entries.iter().filter(|entry| entry.index.unwrap_or(0) <= commit);
@@ -216,7 +216,7 @@ fn a_forced_new_cluster_is_the_one_that_go_makes_with_all_that_is_in_the_log() {
         );
         let read = |entry: &raftpb::Entry| {
             let change = raftpb::ConfChange::decode(entry.data.clone().unwrap_or_default()).expect("a change");
-            // Go has dropped the entry that nobody knows to be committed.
+            // etcd drops the one entry that is not known to be committed, so its indexes are one lower.
             (entry.index.unwrap_or(0) - 1, entry.term.unwrap_or(0), change)
         };
         let written: Vec<_> = opened
@@ -232,7 +232,7 @@ fn a_forced_new_cluster_is_the_one_that_go_makes_with_all_that_is_in_the_log() {
 
         drop(opened);
 
-        // Asked for again, nothing is left to do; without the flag, it stays a cluster of one.
+        // Forcing again changes nothing. Without the flag, it remains a cluster of one.
         let again = open(&config).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert!(
             again.notes.contains(&Note::ForcedNewCluster { kept: 0, changed: 0 }),
@@ -294,7 +294,7 @@ fn who_was_removed_cannot_force_a_cluster() {
     assert!(error.to_string().contains("permanently removed"), "{error}");
 }
 
-/// Changes the database of a directory of 3.5 as its faults have done, and starts on it.
+/// Corrupts the membership in a database of etcd 3.5, as that release's bugs did, and starts on it.
 fn start_on_changed(change: impl Fn(&mut Batch, Member)) -> Result<Vec<Note>, OpenError> {
     let dir = tempfile::tempdir().expect("a folder");
     let config = config(unpack("3.5.33-set-plain", dir.path()).join("m1"), "m1");

@@ -1,5 +1,4 @@
-//! A leader's snapshot from one member to another: what it holds, what it changes in the receiver, and power cuts at
-//! every step of it.
+//! Snapshots from a leader to another member: their content, their install, and a power loss at each step.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -32,7 +31,7 @@ fn config(name: &str, port: u16) -> Config {
     config
 }
 
-/// A member alone, with a learner that it has added.
+/// A single voter that has added a learner.
 fn leader() -> Node {
     let mut node = Node::start(&SimDisk::new().dyn_disk(), &config("m0", 1000), 1_000_000).expect("starts");
     let learner = Member {
@@ -47,7 +46,7 @@ fn leader() -> Node {
     node
 }
 
-/// How the learner is started, for the first time and later.
+/// The learner's settings, for its first and later startups.
 fn learner_config(leader: &Node) -> Config {
     let mut config = config("m1", 2000);
     config.initial_cluster.push(("m0".into(), "http://127.0.0.1:1000".into()));
@@ -71,7 +70,7 @@ fn work(leader: &mut Node, rng: &mut SplitMix, requests: usize) {
     for _ in 0..requests {
         let (body, raw) = random_request(rng, leader.parts.store.revision());
         if matches!(body, Body::Alarm) {
-            // Would close the store to what the tests write later.
+            // A NOSPACE alarm would block the tests' later writes.
             continue;
         }
         let _ = leader.try_request(body, &raw).expect("the leader goes on");
@@ -88,13 +87,13 @@ fn put(node: &mut Node, key: &str) {
     node.request(Body::Put, &put).expect("is put");
 }
 
-/// What the leader's shell does: a commit, and the snapshot of it.
+/// As the leader's driver does: commits, and takes a snapshot of that commit.
 fn take(leader: &mut Node) -> Outgoing {
     leader.commit().expect("commits");
     Outgoing::take(&leader.parts.backend).expect("a snapshot")
 }
 
-/// What the receiver's shell does with the image.
+/// Stores the image as the receiver's transport does.
 fn write_image(disk: &DynDisk, outgoing: &Outgoing, config: &Config) -> std::io::Result<()> {
     let (tmp, index) = (config.snap_dir().join("tmp1"), outgoing.index().0);
     let image = disk.open(&tmp, OpenMode::CreateIfMissing(0o600))?;
@@ -153,7 +152,7 @@ fn a_snapshot_is_of_one_commit() {
     assert!(outgoing.is_for(api::MemberId(LEARNER)) && !outgoing.is_for(api::MemberId(7)));
     let v2 = wal::v2store::decode(&outgoing.snapshot().data.clone().expect("data")).expect("a v2 store");
     assert_eq!(v2.members.len(), 2);
-    // What is applied meanwhile is not in it, committed or not.
+    // The snapshot excludes later entries, whether or not the database has committed them.
     put(&mut leader, "later");
     leader.commit().expect("commits");
     put(&mut leader, "later still");
@@ -168,7 +167,7 @@ fn a_snapshot_is_of_one_commit() {
     let (backend, _committer) =
         backend::Backend::open(&disk.dyn_disk(), Path::new("/db"), backend::Options::default()).expect("opens");
     assert_eq!(backend.consistent_index(), applied);
-    // And before the next commit a snapshot lacks what is not in the file.
+    // A new snapshot also excludes the entries that the database has not committed yet.
     let behind = Outgoing::take(&leader.parts.backend).expect("a snapshot");
     assert_eq!(behind.index(), RaftIndex(applied.0 + 1));
 }
@@ -227,7 +226,7 @@ fn every_handle_shows_the_new_state() {
     let revision = node.parts.store.revision();
     assert_eq!(seen.last(), Some(&revision), "the watcher has seen what it missed");
 
-    // Entries go on behind the snapshot, into the new file.
+    // Entries after the snapshot are written to the new file.
     let entry = member::replicate::Committed {
         index: RaftIndex(second.index().0 + 1),
         term: node.parts.progress.applied_term(),
@@ -257,8 +256,8 @@ fn wrapped_put(leader: &Node, key: &str) -> Bytes {
     member::propose::wrap(&header, Body::Put, &put.encode_to_vec())
 }
 
-/// A power cut at any call of the disk: the member comes up with what it had or with the snapshot, with the snapshot if
-/// it has told the leader of it, and can receive it again.
+/// After a power loss at any disk call, the member starts with its old state or with the snapshot. It has the snapshot
+/// if it acknowledged it, and can otherwise receive it again.
 #[test]
 fn receiving_survives_power_cuts() {
     let (mut leader, mut rng) = (leader(), SplitMix(11));
@@ -328,7 +327,7 @@ fn a_bad_image_costs_nothing() {
     file.disk.rename(&file.received(newer.index().0), &path).expect("renames");
     let incoming = Incoming::new(outgoing.snapshot().clone());
     assert!(incoming.check(&file).is_ok());
-    // The pages of the trees, torn.
+    // Corrupt every page after the two meta pages.
     for page in 2..outgoing.image_size() / 4096 {
         disk.rot(&path, page * 4096 + 8, 0xff);
     }

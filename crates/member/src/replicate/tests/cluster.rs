@@ -1,4 +1,4 @@
-//! Several replicators that hear each other: agreement, reads and handing over, without a log, a network or a clock.
+//! Clusters of replicators with a fake WAL, network and clock: agreement, reads and leadership transfers.
 
 use prost::Message as _;
 use raft::Storage;
@@ -12,13 +12,13 @@ mod parting;
 
 struct Machines {
     list: Vec<Replicator>,
-    /// What each one applied.
+    /// The requests that each member has applied.
     applied: Vec<Vec<Bytes>>,
     reads: Vec<Vec<(RaftIndex, u64)>>,
     refused: Vec<Vec<u64>>,
-    /// Members whose messages are lost, in and out.
+    /// Partitioned members, which neither send nor receive.
     cut: Vec<bool>,
-    /// Members whose log acknowledges nothing.
+    /// Members whose WAL never acknowledges a sync.
     stalled: Vec<bool>,
     /// Members whose applier reports nothing.
     not_applying: Vec<bool>,
@@ -36,7 +36,7 @@ struct Machines {
     elections: Vec<crate::replicate::Election>,
 }
 
-/// Member `id` of `count`, with nothing in its log.
+/// Member `id` of `count`, with an empty Raft log.
 fn new_member(id: u64, count: u64) -> Start {
     Start {
         member: MemberId(id),
@@ -77,7 +77,7 @@ impl Machines {
         }
     }
 
-    /// What a member finds that starts with the log as it is now.
+    /// The state from which this member would restart now.
     fn disk(&self, at: usize) -> Start {
         let node = &self.list[at].node;
         Start {
@@ -92,12 +92,12 @@ impl Machines {
         self.applied[at].clear();
     }
 
-    /// Gives an input to one and carries out what follows, everywhere.
+    /// Steps one member, and carries out the resulting effects in the whole cluster.
     fn step(&mut self, at: usize, input: Input) {
         self.step_at_once([(at, input)]);
     }
 
-    /// The same with inputs that come before anybody has heard of the others'.
+    /// As `step`, with inputs that arrive before any member has seen the effects of the others.
     fn step_at_once(&mut self, inputs: impl Into<VecDeque<(usize, Input)>>) {
         let mut inputs = inputs.into();
         while let Some((at, input)) = inputs.pop_front() {
@@ -169,7 +169,7 @@ impl Machines {
         }
     }
 
-    /// Ticks until the members that are not cut off have one leader; gives it.
+    /// Ticks until all connected members agree on a leader, and returns its position.
     fn elect(&mut self) -> usize {
         for _ in 0..200 {
             self.tick();
@@ -188,7 +188,7 @@ impl Machines {
     }
 }
 
-/// A proposal that removes the member at this place.
+/// A proposal that removes the member at this position.
 fn removal(at: usize) -> Input {
     let change = raftpb::ConfChange {
         id: Some(1),
@@ -291,7 +291,8 @@ fn a_follower_in_a_later_term_ignores_the_read_index_of_a_deposed_leader() {
     assert!(machines.reads[follower].is_empty());
 }
 
-/// Two of three disks are put back, and the third member has entries that nobody else knows any more.
+/// Rolls back two of three disks, so that the third member has entries that the others have lost. The new leader then
+/// commits `new_writes` proposals.
 fn put_two_back(after: u64) -> (Machines, usize) {
     let mut machines = Machines::new(3);
     machines.elect();
@@ -330,7 +331,7 @@ fn who_has_what_the_others_lost_stops_with_advice() {
     }
 }
 
-/// The leader's answer to a read may overtake its entries: they come on another connection.
+/// A read index response can overtake the leader's entries, because they use different connections.
 #[test]
 fn a_lost_history_is_never_read() {
     for after in [1, 50] {
@@ -372,7 +373,7 @@ fn a_term_has_one_leader() {
     }
 }
 
-/// Two members took each other for the leader, and the one that asked has become it.
+/// Two members each believed that the other led, and the one that forwarded the proposal has been elected.
 #[test]
 fn a_proposal_that_comes_back_is_taken() {
     let mut machines = Machines::new(3);
@@ -390,7 +391,7 @@ fn a_proposal_that_comes_back_is_taken() {
     assert_eq!(machines.applied[leader], [Bytes::from("p1")]);
 }
 
-/// After `--force-new-cluster` on one member, another one of the old cluster is still there and leads.
+/// One member is restarted with `--force-new-cluster`, while the rest of the old cluster still has a leader.
 #[test]
 fn a_forced_cluster_and_its_old_members_do_not_become_one() {
     let mut machines = Machines::new(3);
@@ -398,7 +399,7 @@ fn a_forced_cluster_and_its_old_members_do_not_become_one() {
     machines.step(0, propose(0..3));
     machines.tick();
     let mut forced = machines.disk(2);
-    // As the bootstrap writes it: the removal of the others, committed.
+    // As bootstrap writes it: the removals of the others, committed.
     let (last, term) = (forced.entries.len() as u64, forced.hard_state.term());
     for (index, gone) in (last + 1..).zip([0, 1]) {
         let Input::Propose(removal) = removal(gone) else { unreachable!() };
@@ -448,7 +449,7 @@ fn what_comes_to_a_leader_that_hands_over_goes_to_the_next_one() {
     let mut machines = Machines::new(3);
     let old = machines.elect();
     let (follower, next) = ((old + 1) % 3, (old + 2) % 3);
-    // The one it is handed to can't hear of it, so that it is under way when the proposal comes.
+    // The transferee is partitioned, so the transfer is still pending when the proposal arrives.
     machines.cut[next] = true;
     machines.step(old, Input::TransferLeader(MemberId(next as u64 + 1)));
     machines.step(follower, propose(7..8));
@@ -461,7 +462,7 @@ fn what_comes_to_a_leader_that_hands_over_goes_to_the_next_one() {
     assert_eq!(machines.applied[follower], [Bytes::from("p7")]);
 }
 
-/// The next leader may have renewed the lease that the old one found at its end.
+/// The next leader may have renewed the lease that the old one found expired.
 #[test]
 fn what_a_leader_decided_is_not_for_the_next_one() {
     let mut machines = Machines::new(3);

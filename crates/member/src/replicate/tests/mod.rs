@@ -1,4 +1,4 @@
-//! The course of a term, record by record.
+//! A single replicator: the order of its WAL writes, applies and messages.
 
 use std::time::Duration;
 
@@ -84,7 +84,7 @@ fn applied(effects: &[Effect]) -> Vec<u64> {
     indexes
 }
 
-/// Takes a machine to leadership; gives the effects of its first commit.
+/// Elects a single voter, and returns the effects of its first commit.
 fn lead(machine: &mut Replicator) -> Vec<Effect> {
     let effects = step(machine, Input::Tick);
     let vote = appended(&effects).ack;
@@ -119,8 +119,8 @@ fn a_term_begins_as_in_go() {
     assert!(progress.reads_are_local());
 }
 
-/// Found by seed 3089 of `sim`: elected by the others before its own log had the term, a member lost power, and led the
-/// same term again with other entries.
+/// Otherwise the others could elect a member before its WAL has the term. After a power loss it would lead the same
+/// term again, with different entries.
 #[test]
 fn a_vote_is_asked_for_when_the_log_has_the_term() {
     let mut start = start(vec![entry(1, 1)], 1, 1);
@@ -204,7 +204,7 @@ fn reads_are_batched_and_wait_for_the_first_commit() {
     );
 }
 
-/// Beside living members a cluster of its own was forced: these go on with entries that are others here.
+/// A new cluster was forced while other members still run. Their entries conflict with this member's.
 #[test]
 fn whom_the_log_removes_has_no_say_before_that_is_applied() {
     let change = raftpb::ConfChange {
@@ -236,7 +236,8 @@ fn whom_the_log_removes_has_no_say_before_that_is_applied() {
     assert_eq!(machine.term(), 1);
 }
 
-/// The others' disks were put back, and they went on from there. The log hears late what is committed; the database knows.
+/// The others' disks were rolled back, and they continued from there. The WAL's commit index lags, but the database's
+/// consistent index proves that the entries are committed.
 #[test]
 fn what_the_database_holds_is_not_overwritten() {
     let mut begin = start(vec![entry(1, 1), entry(2, 1), entry(3, 1)], 1, 1);
@@ -258,7 +259,7 @@ fn what_the_database_holds_is_not_overwritten() {
     assert!(effects.iter().any(|effect| matches!(effect, Effect::Stop(_))), "{effects:?}");
 }
 
-/// Else the record of a snapshot that is taken right after a start would not count.
+/// Otherwise replay would ignore the record of a snapshot that is taken right after startup.
 #[test]
 fn what_the_database_holds_is_told_to_the_log() {
     let mut begin = start(vec![entry(1, 1), entry(2, 1), entry(3, 1)], 1, 1);

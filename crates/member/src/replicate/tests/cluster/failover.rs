@@ -26,7 +26,7 @@ fn request(id: u64, body: Body) -> Input {
     }])
 }
 
-/// Members whose leader is the last one, so that the others have the ranks 0, 1 and so on.
+/// A cluster whose last member leads, so that the others have the ranks 0, 1 and so on.
 fn cluster(count: u64, prepare: impl FnOnce(&mut [Replicator])) -> Machines {
     let mut machines = Machines::new(count);
     prepare(&mut machines.list);
@@ -39,7 +39,7 @@ fn cluster(count: u64, prepare: impl FnOnce(&mut [Replicator])) -> Machines {
 }
 
 impl Machines {
-    /// Lets time pass, with each member's ticks at another offset.
+    /// Advances the time. Each member ticks at a different offset.
     fn pass(&mut self, time: Duration) {
         for _ in 0..time.as_millis() {
             let now = self.list[0].now + MS;

@@ -1,4 +1,4 @@
-//! Entries leave the memory by bytes, and a follower that lacks them is served from the WAL.
+//! Applied entries are evicted from memory by size, and a follower that lacks them is served from the WAL.
 
 use super::*;
 use crate::limits::{MAX_SKIPPED_PURGES, MEMORY_SHARE};
@@ -6,7 +6,8 @@ use crate::limits::{MAX_SKIPPED_PURGES, MEMORY_SHARE};
 const WRITES: u64 = 40;
 const VALUE_BYTES: usize = 10_000;
 
-/// A cluster whose one follower has missed large writes and is back. Returns the leader, that follower and the WAL.
+/// A cluster in which one follower has missed large writes and reconnected. Also returns the leader, that follower and
+/// the leader's WAL.
 fn with_lagging_follower() -> (Machines, usize, usize, Vec<raftpb::Entry>) {
     let mut machines = Machines::new(3);
     let leader = machines.elect();

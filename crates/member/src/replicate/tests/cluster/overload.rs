@@ -26,7 +26,7 @@ fn large(id: u64) -> Submission {
     request(id, Body::Put, vec![0; 100_000])
 }
 
-/// Returns the leader and a follower too.
+/// A cluster of three with a small write budget. Also returns the leader and a follower.
 fn cluster() -> (Machines, usize, usize) {
     let mut machines = Machines::new(3);
     machines.list.iter_mut().for_each(|machine| machine.set_write_budget(BUDGET));

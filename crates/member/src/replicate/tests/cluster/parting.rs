@@ -1,4 +1,4 @@
-//! Members that are removed, and what was under way there.
+//! Graceful removal: the requests in flight at a member that is removed.
 
 use super::*;
 
@@ -35,7 +35,7 @@ fn who_is_removed_answers_no_read_and_leads_nobody() {
     }
 }
 
-/// Its proposal crosses the removal, and stands behind it in the log.
+/// Its proposal is sent concurrently with the removal, and is appended after it.
 #[test]
 fn who_is_removed_hears_what_became_of_its_proposals() {
     for members in [2, 3, 5] {
@@ -49,7 +49,7 @@ fn who_is_removed_hears_what_became_of_its_proposals() {
     }
 }
 
-/// The leader can't wait for ever: nothing is applied meanwhile.
+/// The leader's wait is bounded, because it applies nothing meanwhile.
 #[test]
 fn who_is_removed_and_says_nothing_is_not_waited_for() {
     let mut machines = Machines::new(3);
@@ -67,7 +67,7 @@ fn who_is_removed_and_says_nothing_is_not_waited_for() {
     assert_eq!(machines.reads[leader].len(), 1);
 }
 
-/// Raft makes an empty entry of a change that comes before a new leader has applied what it found in its log.
+/// Raft replaces a membership change with an empty entry until a new leader has applied the entries that it inherited.
 #[test]
 fn a_new_leader_loses_no_change_of_members() {
     let mut machines = Machines::new(3);
