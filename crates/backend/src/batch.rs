@@ -1,11 +1,11 @@
-//! What one log entry changes in the database: built by apply, handed over whole, never changed afterwards.
+//! A batch of database changes. The applier builds it and appends it as a unit, after which it is immutable.
 
 use api::{RaftIndex, Revision, Term};
 use bytes::Bytes;
 
 use crate::Bucket;
 
-/// The key of an entry of bucket `key`: a revision, and whether it is a tombstone.
+/// A key in the `key` bucket: a revision and a tombstone flag.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RevisionKey {
     pub revision: Revision,
@@ -25,12 +25,12 @@ impl RevisionKey {
         RevisionKey { revision, tombstone: true }
     }
 
-    /// Reads a key of bucket `key`; `None` if it has neither of the two forms.
+    /// Parses a key of the `key` bucket. `None` unless it is a revision (17 bytes) or a tombstone (18 bytes).
     pub fn parse(key: &[u8]) -> Option<RevisionKey> {
         Revision::from_key(key).map(|(revision, tombstone)| RevisionKey { revision, tombstone })
     }
 
-    /// Calls `with` with the bytes of this key as they stand in the file.
+    /// Calls `with` with the key's on-disk encoding.
     pub fn with_bytes<R>(self, with: impl FnOnce(&[u8]) -> R) -> R {
         if self.tombstone {
             with(&self.revision.to_tombstone_key())
@@ -40,14 +40,14 @@ impl RevisionKey {
     }
 }
 
-/// A new entry of bucket `key`.
+/// A new record of the `key` bucket.
 #[derive(Clone, Debug)]
 pub(crate) struct RevisionPut {
     pub key: RevisionKey,
     pub value: Bytes,
 }
 
-/// A change in one of the small buckets: `None` deletes.
+/// A change in a small bucket, which is any bucket except `key`. A value of `None` deletes.
 #[derive(Clone, Debug)]
 pub(crate) struct SmallOp {
     pub bucket: Bucket,
@@ -55,7 +55,7 @@ pub(crate) struct SmallOp {
     pub value: Option<Bytes>,
 }
 
-/// The changes of consecutive entries of the Raft log (or of one slice of a compaction). They reach the file in one transaction.
+/// The changes of consecutive Raft entries, or of one slice of a compaction. They are committed atomically.
 #[derive(Debug, Default)]
 pub struct Batch {
     pub(crate) puts: Vec<RevisionPut>,
@@ -69,7 +69,7 @@ impl Batch {
         Batch::default()
     }
 
-    /// Adds an entry to bucket `key`. Revisions must grow, within the batch and from batch to batch.
+    /// Adds a record to the `key` bucket. Revisions must increase, within a batch and across batches.
     pub fn put_revision(&mut self, key: RevisionKey, value: Bytes) {
         if let Some(last) = self.puts.last() {
             assert!(last.key < key, "revisions of a batch do not grow");
@@ -77,14 +77,15 @@ impl Batch {
         self.puts.push(RevisionPut { key, value });
     }
 
-    /// Removes entries of bucket `key` (compaction). They never come back.
+    /// Deletes records from the `key` bucket, for a compaction. Call it at most once per batch, with sorted keys. A
+    /// deleted revision is never put again.
     pub fn delete_revisions(&mut self, keys: Vec<RevisionKey>) {
         assert!(self.deletes.is_empty(), "one slice of deletes a batch");
         assert!(keys.is_sorted(), "deletes of a slice in key order");
         self.deletes = keys;
     }
 
-    /// Sets a key of a small bucket.
+    /// Sets a key in a small bucket, which is any bucket except `key`.
     ///
     /// # Panics
     /// For [`Bucket::Key`]: see [`Batch::put_revision`].
@@ -97,7 +98,7 @@ impl Batch {
         });
     }
 
-    /// Removes a key of a small bucket; a missing key is no error.
+    /// Deletes a key from a small bucket. A missing key is not an error.
     ///
     /// # Panics
     /// For [`Bucket::Key`]: see [`Batch::delete_revisions`].
@@ -110,18 +111,20 @@ impl Batch {
         });
     }
 
-    /// The log entry whose effects these are: goes into the same transaction as they. Must never go down.
+    /// Sets the last Raft entry that this batch covers. It is committed in the same transaction as the changes, and
+    /// must never decrease.
     pub fn set_consistent_index(&mut self, index: RaftIndex, term: Term) {
         assert!(index.0 > 0, "index 0 is never written");
         self.applied = Some((index, term));
     }
 
-    /// The raft configuration as JSON (`meta/confState`): written for tools and the hash, never read by the server.
+    /// Sets the Raft configuration as JSON (`meta/confState`). It is written for tools and the database hash; the
+    /// server never reads it.
     pub fn set_conf_state(&mut self, json: impl Into<Bytes>) {
         self.put(Bucket::Meta, crate::schema::CONF_STATE, json);
     }
 
-    /// Changes of data, not counting the consistent index.
+    /// The number of changes, not counting the consistent index.
     pub fn operations(&self) -> usize {
         self.puts.len() + self.deletes.len() + self.small.len()
     }
@@ -137,7 +140,7 @@ impl Batch {
         self.operations() == 0 && self.applied.is_none()
     }
 
-    /// The value put under a revision in this very batch (a transaction reads its own writes).
+    /// The value that this batch puts under a revision, so that a transaction can read its own writes.
     pub fn get_revision(&self, key: RevisionKey) -> Option<&Bytes> {
         let at = self.puts.binary_search_by(|p| p.key.cmp(&key)).ok()?;
         Some(&self.puts[at].value)

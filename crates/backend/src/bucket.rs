@@ -1,6 +1,6 @@
 //! The buckets of etcd's database, by name.
 
-/// A bucket of the root. All of them exist in every database from the first start on.
+/// A top-level bucket. Opening a database for writing creates any that are missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Bucket {
     // In the byte order of their names: the order in which the whole-database hash visits them.
@@ -52,7 +52,7 @@ impl Bucket {
         }
     }
 
-    /// The bucket of a name, if it is one of ours.
+    /// The bucket with this name, if it is a known one.
     pub fn from_name(name: &[u8]) -> Option<Bucket> {
         Bucket::ALL.into_iter().find(|b| b.name() == name)
     }

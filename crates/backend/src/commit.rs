@@ -1,4 +1,5 @@
-//! The committer: whole batches into one transaction of the file, and a new base for the views.
+//! The committer, which writes the pending batches to the file in one transaction, and publishes the result to new
+//! views.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,27 +12,27 @@ use world::fail;
 use crate::pending::{Epoch, Prefix};
 use crate::{BackendError, Bucket, Shared, Slot, Stage, schema};
 
-/// How full the pages of bucket `key` are made: its keys only grow, so little room is kept.
+/// The page fill factor of the `key` bucket. It is high because new keys are always appended.
 const KEY_FILL: f32 = 0.9;
 
-/// What a commit did.
+/// The result of a commit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Committed {
-    /// Operations written; 0 if there was nothing.
+    /// The number of operations written.
     pub operations: usize,
-    /// The consistent index in the file after it.
+    /// The consistent index in the file after the commit.
     pub consistent_index: RaftIndex,
 }
 
-/// Writes what was handed over. One exists; the shell gives it a thread and calls [`Committer::commit`] each 100 ms if
-/// [`crate::Backend::pending_ops`] is not 0, when [`crate::Backend::should_commit`] says so, and when somebody needs
-/// everything in the file.
+/// Writes appended batches to the file. Each backend has one, which the server runs on its own thread. The server calls
+/// [`Committer::commit`] every 100 ms while [`crate::Backend::pending_ops`] is not 0, when
+/// [`crate::Backend::should_commit`] is true, and when it needs everything to be durable.
 pub struct Committer {
-    /// Looked at anew for each commit: a database from a leader may have taken the place of the one before.
+    /// Loaded again for each commit, because a snapshot from the leader may have replaced the database.
     slot: Slot,
     failed: bool,
-    /// Epochs that are in the file. Held until no view has them any more, so that it is this thread that frees their
-    /// thousands of values, and never a reader or apply when it lets go of its view.
+    /// Committed epochs, kept until no view refers to them. This thread then frees their thousands of values, instead
+    /// of a reader or the applier that drops the last view.
     written: Vec<Arc<Epoch>>,
 }
 
@@ -44,16 +45,16 @@ impl Committer {
         }
     }
 
-    /// Writes all batches handed over so far in one transaction. After `Ok` they survive a power cut. Writes nothing if
-    /// there are none.
+    /// Writes all appended batches in one transaction. After `Ok`, they survive a power loss. Writes nothing if there
+    /// are none.
     ///
     /// # Errors
-    /// Every error is final: what the file holds is known only after it is opened again, so the process must end.
+    /// Every error is fatal. The file's content is unknown until it is opened again, so the process must exit.
     pub fn commit(&mut self) -> Result<Committed, BackendError> {
         self.commit_telling(&mut |_| {})
     }
 
-    /// The same, telling at each change what the file's transaction is at.
+    /// As [`Committer::commit`], and calls `on_stage` as each stage of the transaction begins.
     ///
     /// # Errors
     /// As [`Committer::commit`].
@@ -65,7 +66,7 @@ impl Committer {
         let operations = match shared.seal() {
             None => 0,
             Some(sealed) => {
-                // Taken back only when everything went well.
+                // Cleared only if the commit succeeds.
                 self.failed = true;
                 write(&shared, &sealed, at)?;
                 shared.publish(sealed.end.applied);
@@ -81,16 +82,16 @@ impl Committer {
         })
     }
 
-    /// Bytes of free pages in the file, those included that the last commit has freed.
+    /// Bytes of free pages in the file, including those that the last commit freed.
     pub fn free_bytes(&self) -> u64 {
         let shared = self.slot.load();
-        // The next transaction finds out what nobody reads any more.
+        // Beginning a write transaction releases the pages that no reader can reach any more.
         shared.db.begin_write().rollback();
         shared.db.free_bytes()
     }
 
-    /// One small step of giving space back: moves at most `max_pages` pages from the file's end into free ones and cuts
-    /// the file. To be called between commits until it says `done`.
+    /// Runs one step of online defragmentation: moves up to `max_pages` pages from the end of the file into free ones,
+    /// and truncates the file. Call it between commits until the result is `done`.
     ///
     /// # Errors
     /// As [`Committer::commit`].
@@ -101,7 +102,7 @@ impl Committer {
         self.failed = true;
         let shared = self.slot.load_full();
         let reclaimed = shared.db.reclaim(max_pages)?;
-        // A new base at once: the old one holds on to the very pages that were moved.
+        // Replace the base at once, because the old one pins the pages that were moved.
         shared.rebase();
         self.failed = false;
         Ok(reclaimed)
@@ -128,7 +129,7 @@ fn bucket_of(tx: &mut WriteTx<'_>, bucket: Bucket) -> Result<bolt::BucketId, Bac
     id.ok_or(BackendError::MissingBucket(bucket.title()))
 }
 
-/// The changes of the small buckets, of each key only the newest.
+/// Writes the changes to the small buckets, only the newest for each key.
 fn write_small(tx: &mut WriteTx<'_>, sealed: &Prefix) -> Result<(), BackendError> {
     let mut newest: BTreeMap<(Bucket, &Bytes), Option<&Bytes>> = BTreeMap::new();
     for op in sealed.small() {
@@ -160,7 +161,7 @@ fn write_revisions(tx: &mut WriteTx<'_>, sealed: &Prefix) -> Result<(), BackendE
     for put in sealed.puts() {
         put.key.with_bytes(|key| tx.put(id, key, &put.value))?;
     }
-    // After the puts: a revision deleted in the same epoch was put before, never after.
+    // Deletes come last, because a revision can be put and then deleted in one epoch, but never the reverse.
     for key in sealed.deletes().flatten() {
         key.with_bytes(|key| tx.delete(id, key))?;
     }

@@ -1,15 +1,15 @@
-//! What can go wrong with the database.
+//! The errors of the backend.
 
-/// Errors of the backend. Those of a commit are fatal: the content of the file is unknown and the process must end.
+/// An error of the backend. An error from a commit is fatal: the file's content is unknown, and the process must exit.
 #[derive(Debug, thiserror::Error)]
 pub enum BackendError {
-    /// The file cannot be opened; `Locked` means that another process holds it, and the caller may try again.
+    /// The file cannot be opened. `Locked` means that another process holds it, and the caller may retry.
     #[error(transparent)]
     Open(#[from] bolt::OpenError),
-    /// A page of the file is damaged.
+    /// A page of the file is corrupt.
     #[error(transparent)]
     Page(#[from] bolt::PageError),
-    /// A change was refused by the storage engine: what was handed over does not fit its limits.
+    /// The storage engine rejected a change that exceeds its limits.
     #[error("the database rejected a change: {0}")]
     Refused(#[from] bolt::TxError),
     /// A write or a sync failed.
@@ -18,26 +18,26 @@ pub enum BackendError {
     /// An earlier commit failed.
     #[error("the database accepts no more commits after a failed one")]
     Poisoned,
-    /// Whoever received the database image failed.
+    /// Copying the database image to its receiver failed.
     #[error("cannot send the database snapshot: {0}")]
     Image(#[source] std::io::Error),
     /// The file lacks a bucket that every database of etcd has.
     #[error("bucket {0} is missing")]
     MissingBucket(&'static str),
-    /// A value that the schema gives a form has another one.
+    /// A key or value does not have the format that the schema requires.
     #[error("bucket {bucket}, key {key}: {problem}")]
     Schema {
         bucket: &'static str,
         key: String,
         problem: String,
     },
-    /// The file was written by a version that this one must not touch.
+    /// The database's storage version is not supported.
     #[error("cannot use the database: {0}")]
     Version(#[from] crate::schema::VersionError),
 }
 
 impl BackendError {
-    /// Whether another process has the file open: the caller may try again.
+    /// Whether another process holds the file lock. The caller may retry.
     pub fn is_locked(&self) -> bool {
         matches!(self, BackendError::Open(bolt::OpenError::Locked))
     }

@@ -1,18 +1,20 @@
-//! etcd's buckets on bolt: batched commits, lock-free read views, the consistent index, hashes.
+//! etcd's buckets on `bolt`: batched commits, lock-free read views, the consistent index and the database hash.
 //!
-//! Apply hands over a [`Batch`] of whole log entries with [`Backend::append`], which never touches the disk; a
-//! [`Committer`], on a thread of its own, writes whole batches to the file in one transaction. A [`ReadView`] shows the
-//! file as of the last commit plus the batches not yet in it, so a reader never waits for either. Never decides when to
-//! commit (the shell does), never interprets a key-value pair (mvcc does), and never goes on after a failed commit.
+//! The applier passes a [`Batch`] of complete Raft entries to [`Backend::append`], which does no I/O. A [`Committer`]
+//! on its own thread writes the pending batches to the file in one transaction. A [`ReadView`] shows the last commit
+//! plus the pending batches, so a reader waits for neither thread.
 //!
-//! | module | its one job |
+//! The server decides when to commit, and `mvcc` interprets the key-value pairs. After a failed commit, all later ones
+//! fail.
+//!
+//! | Module | Responsibility |
 //! | --- | --- |
-//! | `batch` | what one log entry changes |
-//! | `pending` | the append-only log of batches not in the file yet |
-//! | `view` | reading: the file and the pending batches as one |
-//! | `commit` | writing: the pending batches into the file |
-//! | `open` | opening and creating, the buckets |
-//! | `schema` | names, encodings and checks of what stands in the small buckets |
+//! | `batch` | a set of changes that commits atomically |
+//! | `pending` | the append-only buffer of uncommitted batches |
+//! | `view` | reading the file and the pending batches as one database |
+//! | `commit` | writing the pending batches to the file |
+//! | `open` | opening the file and creating the buckets |
+//! | `schema` | the keys and encodings of the small buckets (all except `key`) |
 
 mod batch;
 mod bucket;
@@ -44,28 +46,27 @@ use pending::{Epoch, Prefix};
 use view::State;
 use world::recovery::{Way, takes};
 
-/// Bytes of values after which a commit is due whatever their number.
+/// A commit is due once the pending values reach this size, however few they are.
 const MOST_PENDING_BYTES: usize = 16 << 20;
 
-/// What may wait, in commits that are due for it.
+/// The backlog at which [`Backend::is_behind`] becomes true, as a multiple of the commit thresholds.
 const MOST_COMMITS_BEHIND: usize = 8;
 
-/// The database, shared by everybody; a cheap handle. All clones of a handle follow when [`Backend::replace`] puts
-/// another database in the place of the first.
+/// A cheap, shared handle to the database. All clones of a handle follow a [`Backend::replace`].
 #[derive(Clone)]
 pub struct Backend {
     slot: Slot,
 }
 
-/// Where the handles and the committer find the database of the moment.
+/// The current database of a backend's handles and its committer.
 pub(crate) type Slot = Arc<ArcSwap<Shared>>;
 
 /// What the handles and the committer share.
 pub(crate) struct Shared {
     pub db: bolt::Db,
-    /// Replaced by the committer alone.
+    /// Only the committer replaces it.
     state: ArcSwap<State>,
-    /// Held for the moment of an append or of a seal, never across I/O.
+    /// Held only to append or to seal, never across I/O.
     appender: Mutex<Appender>,
     consistent_index: AtomicU64,
     term: AtomicU64,
@@ -74,7 +75,7 @@ pub(crate) struct Shared {
     batch_limit: usize,
 }
 
-/// How much is not in the file.
+/// The size of the uncommitted batches.
 #[derive(Default)]
 struct Pending {
     operations: AtomicUsize,
@@ -84,23 +85,24 @@ struct Pending {
 
 struct Appender {
     epoch: Arc<Epoch>,
-    /// The newest revision handed over or in the file.
+    /// The newest revision, whether pending or committed.
     newest: Option<RevisionKey>,
 }
 
 impl Backend {
-    /// Opens (or creates) the database file and its buckets.
+    /// Opens the database file, and creates it and its buckets if necessary.
     ///
     /// # Errors
-    /// `Open(Locked)` at once if another process has the file; the others tell what is wrong with it.
+    /// `Open(Locked)`, without waiting, if another process holds the file. Other errors describe a problem with the
+    /// file.
     pub fn open(disk: &world::DynDisk, path: &Path, options: Options) -> Result<(Backend, Committer), BackendError> {
         let slot = Arc::new(ArcSwap::from_pointee(open::open(disk, path, options)?));
         let committer = Committer::new(slot.clone());
         Ok((Backend { slot }, committer))
     }
 
-    /// A handle to the database that this one shows now, which stays with it: for whoever keeps in memory what stands
-    /// in the file.
+    /// A handle to the current database that does not follow [`Backend::replace`]. It is for callers that keep
+    /// in-memory state derived from this file.
     #[must_use]
     pub fn pinned(&self) -> Backend {
         Backend {
@@ -108,18 +110,18 @@ impl Backend {
         }
     }
 
-    /// From now on all clones of this handle show the other database, and their committer writes to it. A commit under
-    /// way still goes to the old one. What was handed over to the old one and is not in its file is dropped.
+    /// Switches all clones of this handle, and their committer, to the other database. A commit in progress still goes
+    /// to the old one, whose remaining pending batches are never committed.
     pub fn replace(&self, other: &Backend) {
         takes(Way::DatabaseReplaced);
         self.slot.store(other.slot.load_full());
     }
 
-    /// Hands over a batch: visible to every view taken from now on, in the file with the next commit. Never blocks on
-    /// I/O.
+    /// Appends a batch. It is visible to all later views, and durable after the next commit. Never blocks on I/O.
     ///
     /// # Panics
-    /// If a revision or the consistent index does not grow: going on would corrupt the database.
+    /// If a revision does not increase or the consistent index decreases, because continuing would corrupt the
+    /// database.
     pub fn append(&self, batch: Batch) {
         if batch.is_empty() {
             return;
@@ -134,7 +136,7 @@ impl Backend {
         }
     }
 
-    /// What the database holds now. Free of locks.
+    /// A view of the current content. It takes no lock.
     pub fn view(&self) -> ReadView {
         ReadView::new(self.slot.load().state.load_full())
     }
@@ -166,7 +168,7 @@ impl Backend {
         self.slot.load().db.size()
     }
 
-    /// The same without free pages.
+    /// [`Backend::size`] without the free pages.
     pub fn size_in_use(&self) -> u64 {
         let shared = self.slot.load();
         shared.db.size().saturating_sub(shared.db.free_bytes())
@@ -177,12 +179,12 @@ impl Backend {
         self.slot.load().db.live_bytes()
     }
 
-    /// Committed states of the file that somebody reads, the newest one included.
+    /// The number of committed states that are open for reading, including the newest one.
     pub fn open_reads(&self) -> usize {
         self.slot.load().db.open_reads()
     }
 
-    /// The newest log entry whose effects were handed over (in the file or on their way to it). 0 in a new database.
+    /// The last Raft entry whose changes were appended, whether committed or not. 0 in a new database.
     pub fn consistent_index(&self) -> RaftIndex {
         RaftIndex(self.slot.load().consistent_index.load(Ordering::Acquire))
     }
@@ -192,36 +194,36 @@ impl Backend {
         Term(self.slot.load().term.load(Ordering::Acquire))
     }
 
-    /// The newest log entry whose effects are in the file.
+    /// The consistent index in the file, as of the last commit. This is not Raft's commit index.
     pub fn committed_index(&self) -> RaftIndex {
         self.slot.load().committed_index()
     }
 
-    /// Operations handed over and not in the file yet. Entries that only moved the consistent index do not count.
+    /// The number of uncommitted operations. Updates of the consistent index do not count.
     pub fn pending_ops(&self) -> usize {
         self.slot.load().pending.operations.load(Ordering::Relaxed)
     }
 
-    /// Bytes of values handed over and not in the file yet.
+    /// Bytes of uncommitted values.
     pub fn pending_bytes(&self) -> usize {
         self.slot.load().pending.bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether so much waits that a commit should not wait for its interval.
+    /// Whether enough is pending to commit without waiting for the interval.
     pub fn should_commit(&self) -> bool {
         self.pending_reach(1)
     }
 
-    /// Whether so much waits that the committer must be let catch up before more is handed over: behind a disk that
-    /// stalls, memory would grow for ever.
+    /// Whether the caller must let the committer catch up before it appends more. Otherwise a stalled disk would make
+    /// memory grow without bound.
     pub fn is_behind(&self) -> bool {
         self.pending_reach(MOST_COMMITS_BEHIND)
     }
 
-    /// Whether as much waits as is due for so many commits.
+    /// Whether the pending changes reach `commits` times any threshold for a commit.
     fn pending_reach(&self, commits: usize) -> bool {
-        // Bytes count, because large values fill memory long before they are many, and batches, because a long run of
-        // entries without effect must not pile up for ever.
+        // Bytes count because a few large values can fill memory. Batches count because entries without changes must
+        // not accumulate either.
         let shared = self.slot.load();
         let operations = shared.batch_limit.saturating_mul(commits);
         shared.pending.operations.load(Ordering::Relaxed) >= operations
@@ -274,14 +276,15 @@ impl Shared {
             self.term.store(term.0, Ordering::Release);
             self.consistent_index.store(index.0, Ordering::Release);
         }
-        // Counted before it can be seen, so that the committer never takes away more than was added.
+        // Count before publishing, so that the committer never subtracts more than was added.
         self.pending.operations.fetch_add(batch.operations(), Ordering::Relaxed);
         self.pending.batches.fetch_add(1, Ordering::Relaxed);
         self.pending.bytes.fetch_add(batch.bytes(), Ordering::Relaxed);
         appender.epoch.append(batch);
     }
 
-    /// Ends the current epoch and shows it to new views as the one being written. `None` if it is empty.
+    /// Starts a new epoch, and returns the previous one for the committer to write. Returns `None` if the current epoch
+    /// is empty.
     pub(crate) fn seal(&self) -> Option<Prefix> {
         let mut appender = self.appender.lock();
         if appender.epoch.batches() == 0 {
@@ -291,7 +294,7 @@ impl Shared {
         let sealed = Prefix { end: epoch.end(), epoch };
         let before = self.state.load();
         assert!(before.sealed.is_none(), "one epoch is written at a time");
-        // Still under the lock: a batch in the new epoch must not be appended before views can find that epoch.
+        // Still under the lock: no batch may be appended to the new epoch before views can find it.
         self.state.store(Arc::new(State {
             base: before.base.clone(),
             base_applied: before.base_applied,
@@ -301,7 +304,7 @@ impl Shared {
         Some(sealed)
     }
 
-    /// The sealed epoch is in the file: views start from there.
+    /// Replaces the base and the sealed epoch with the new commit, for all later views.
     pub(crate) fn publish(&self, applied: Option<(RaftIndex, Term)>) {
         let before = self.state.load();
         let sealed = before.sealed.as_ref().expect("published without a sealed epoch");
@@ -320,7 +323,7 @@ impl Shared {
         self.pending.bytes.fetch_sub(sealed.end.bytes, Ordering::Relaxed);
     }
 
-    /// The file was rewritten without a change of content.
+    /// Replaces the base after a defragmentation step, which changes no content.
     pub(crate) fn rebase(&self) {
         let before = self.state.load();
         assert!(before.sealed.is_none(), "reclaimed during a commit");

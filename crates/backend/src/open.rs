@@ -1,4 +1,4 @@
-//! Opening the database: the lock, the buckets, where it stands.
+//! Opens the database: locks the file, creates missing buckets, and reads the newest revision and the consistent index.
 
 use std::path::Path;
 
@@ -6,22 +6,24 @@ use bolt::{Db, Verify};
 
 use crate::{BackendError, Bucket, RevisionKey, Shared, schema};
 
-/// How a database is opened.
+/// The options of [`crate::Backend::open`].
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// For tools: takes a shared lock and never writes; a missing bucket is an error when it is read.
+    /// For tools: takes a shared lock and never writes. Reading a missing bucket is then an error.
     pub read_only: bool,
-    /// Bytes of address space reserved for the map (etcd: 10 GiB, or the quota and a tenth).
+    /// Bytes of address space to reserve for the memory map. etcd reserves 10 GiB, or the quota plus 10%.
     pub initial_map: usize,
-    /// Operations after which [`crate::Backend::should_commit`] says yes (`--backend-batch-limit`).
+    /// The number of pending operations at which [`crate::Backend::should_commit`] becomes true
+    /// (`--backend-batch-limit`).
     pub batch_limit: usize,
-    /// Page size of a new file; `None` takes that of the disk.
+    /// The page size of a new file. `None` uses the disk's.
     pub page_size: Option<usize>,
-    /// Walks the whole file at open even where it is not needed.
+    /// Verifies the whole file on open, even if no walk is needed otherwise.
     pub verify: bool,
     /// See [`bolt::Options::settled`].
     pub settled: bool,
-    /// The caller runs [`crate::Backend::read_keys`] before the first commit, which then also finds the free pages.
+    /// The caller promises to run [`crate::Backend::read_keys`] before the first commit. That walk then also finds the
+    /// free pages.
     pub reads_keys: bool,
 }
 
@@ -43,7 +45,7 @@ pub(crate) fn open(disk: &world::DynDisk, path: &Path, options: Options) -> Resu
     let bolt_options = bolt::Options {
         read_only: options.read_only,
         page_size: options.page_size,
-        // Go etcd writes its files without the list of free pages, and so do we: it is found again at open.
+        // Like etcd, do not store the freelist. It is rebuilt on open.
         freelist_sync: false,
         initial_map: options.initial_map,
         verify: match (options.verify, options.reads_keys) {
@@ -60,7 +62,7 @@ pub(crate) fn open(disk: &world::DynDisk, path: &Path, options: Options) -> Resu
     let base = db.begin_read();
     let newest = newest_revision(&base);
     if newest.is_err() {
-        // Its report of the corruption is the more complete one.
+        // The walk describes the corruption in more detail, so prefer its error.
         db.finish_walk(&base, &mut |_, _| {})?;
     }
     let newest = newest?;
@@ -69,7 +71,7 @@ pub(crate) fn open(disk: &world::DynDisk, path: &Path, options: Options) -> Resu
     Ok(Shared::new(db, newest, applied, options.batch_limit.max(1)))
 }
 
-/// Makes the buckets that are not there yet, all in one commit.
+/// Creates all missing buckets in one commit.
 fn create_buckets(db: &Db) -> Result<(), BackendError> {
     let base = db.begin_read();
     let mut missing = Vec::new();
@@ -91,7 +93,7 @@ fn create_buckets(db: &Db) -> Result<(), BackendError> {
     Ok(())
 }
 
-/// The newest key of bucket `key`. Keys of another form (a damaged or foreign file) are left for mvcc to report.
+/// The last key of the `key` bucket. An invalid one, from a corrupt or foreign file, is left for `mvcc` to report.
 fn newest_revision(base: &bolt::ReadTx) -> Result<Option<RevisionKey>, BackendError> {
     let Some(bucket) = base.bucket(Bucket::Key.name())? else {
         return Ok(None);

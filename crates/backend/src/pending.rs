@@ -1,9 +1,8 @@
-//! The changes that are not in the file yet: an append-only log that readers walk without a lock.
+//! The uncommitted changes: an append-only buffer that readers access without a lock.
 //!
-//! One [`Epoch`] collects batches until the committer seals it; the next batches go to a new one. The appender
-//! publishes a batch by storing the lengths that the epoch's vectors have after it ([`End`]); a reader copies the
-//! newest `End` and never looks beyond it. Nothing is ever changed or removed, so a prefix stays what it was for as
-//! long as somebody holds it.
+//! An [`Epoch`] collects batches until the committer seals it, and later batches go to a new one. The appender
+//! publishes a batch by storing the lengths of the epoch's vectors after it ([`Watermark`]). A reader copies the newest
+//! watermark, and never reads beyond it. Nothing is changed or removed, so an [`EpochView`] is immutable.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,22 +13,22 @@ use bytes::Bytes;
 use crate::batch::{Batch, RevisionPut, SmallOp};
 use crate::{Bucket, RevisionKey};
 
-/// How long the vectors of an epoch are after one of its batches.
+/// The lengths of an epoch's vectors after one of its batches.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct End {
     pub puts: usize,
-    /// Slices of deletes, not single ones.
+    /// Counts slices of deletes, not single deletes.
     pub deletes: usize,
     pub small: usize,
-    /// Changes of data so far.
+    /// The number of changes so far.
     pub operations: usize,
     /// Bytes of values so far.
     pub bytes: usize,
-    /// The newest consistent index handed over in this epoch, and its term.
+    /// The newest consistent index appended in this epoch, and its term.
     pub applied: Option<(RaftIndex, Term)>,
 }
 
-/// The batches handed over between two commits.
+/// The batches appended between two commits.
 #[derive(Default)]
 pub(crate) struct Epoch {
     /// In the order of their revisions.
@@ -42,7 +41,7 @@ pub(crate) struct Epoch {
 }
 
 impl Epoch {
-    /// Appends a batch and publishes it. The caller is the only appender at this moment (it holds the appender's lock).
+    /// Appends a batch and publishes it. The caller must hold the appender's lock.
     pub fn append(&self, batch: Batch) -> End {
         let mut end = self.end();
         end.operations += batch.operations();
@@ -61,7 +60,7 @@ impl Epoch {
         }
         end.applied = batch.applied.or(end.applied);
         self.ends.push(end);
-        // Pairs with the acquire in `end`: whoever sees the number sees the batch.
+        // Pairs with the acquire load in `end`: a reader that sees the count also sees the batch.
         self.published.fetch_add(1, Ordering::Release);
         end
     }
@@ -74,7 +73,7 @@ impl Epoch {
         }
     }
 
-    /// Batches so far, those without changes of data included.
+    /// The number of batches, including those without changes.
     pub fn batches(&self) -> usize {
         self.published.load(Ordering::Acquire)
     }
@@ -93,7 +92,7 @@ impl Prefix {
         self.epoch.puts.get(at).expect("published puts are there")
     }
 
-    /// All puts of bucket `key` from the first with a key not below `from`.
+    /// The puts to the `key` bucket whose key is at least `from`.
     pub fn puts_from(&self, from: RevisionKey) -> impl Iterator<Item = &RevisionPut> {
         let (mut low, mut high) = (0, self.end.puts);
         while low < high {
@@ -111,7 +110,7 @@ impl Prefix {
         (0..self.end.puts).map(|at| self.put(at))
     }
 
-    /// A value put under a revision, whether deleted since or not.
+    /// The value put under a revision, even if it was deleted since.
     pub fn find(&self, key: RevisionKey) -> Option<&Bytes> {
         if self.end.puts == 0 || key < self.put(0).key {
             return None;
@@ -119,15 +118,15 @@ impl Prefix {
         self.puts_from(key).next().filter(|p| p.key == key).map(|p| &p.value)
     }
 
-    /// Slices of deletes of bucket `key`, in the order they came.
+    /// The slices of deletes from the `key` bucket, oldest first.
     pub fn deletes(&self) -> impl Iterator<Item = &[RevisionKey]> {
         (0..self.end.deletes).map(|at| self.epoch.deletes.get(at).expect("published deletes are there").as_slice())
     }
 
-    /// Whether a revision was deleted in this prefix.
+    /// Whether one of these batches deletes the revision.
     pub fn deleted(&self, key: RevisionKey) -> bool {
         self.deletes().any(|slice| {
-            // A look at both ends first: most questions are about revisions that no compaction is near.
+            // Check the bounds first: most lookups are for revisions far from any compaction.
             slice.first().is_some_and(|f| *f <= key)
                 && slice.last().is_some_and(|l| *l >= key)
                 && slice.binary_search(&key).is_ok()
@@ -139,8 +138,8 @@ impl Prefix {
         (0..self.end.small).map(|at| self.epoch.small.get(at).expect("published changes are there"))
     }
 
-    /// The newest change of a key: `Some(None)` if it was deleted. The consistent index and its term are not among the
-    /// changes; they stand in [`End::applied`].
+    /// The newest change of a key, which is `Some(None)` for a delete. The consistent index and its term are not among
+    /// the changes, but in [`Watermark::applied`].
     pub fn find_small(&self, bucket: Bucket, key: &[u8]) -> Option<Option<&Bytes>> {
         let op = self.small().rev().find(|op| op.bucket == bucket && op.key == key)?;
         Some(op.value.as_ref())

@@ -1,4 +1,4 @@
-//! The database at one moment: the file as of a commit, and what was handed over since.
+//! Read views: consistent snapshots that combine the last commit with the batches appended since.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -14,25 +14,26 @@ use crate::{BackendError, Bucket, RevisionKey};
 /// Called with a key and its value; `Break` ends the scan.
 pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
-/// What the committer publishes: replaced as a whole when an epoch is sealed and when it is in the file.
+/// The state that the committer publishes. It is replaced atomically when an epoch is sealed, and again when that is
+/// committed.
 pub(crate) struct State {
     pub base: bolt::ReadTx,
-    /// What stands in `base` as consistent index and term.
+    /// The consistent index and term in `base`.
     pub base_applied: Option<(RaftIndex, Term)>,
-    /// The epoch that a commit is writing at this moment.
+    /// The epoch that is being committed.
     pub sealed: Option<Prefix>,
     pub active: Arc<Epoch>,
 }
 
-/// The database at one moment. Cheap to take and to clone, needs no lock. It keeps the pages it reaches from being used
-/// again, so it should not live longer than the answer it is for.
+/// A consistent snapshot of the database. Taking and cloning one is cheap and lock-free. It prevents the reuse of the
+/// pages that it can reach, so it should not outlive its request.
 #[derive(Clone)]
 pub struct ReadView {
     state: Arc<State>,
     active: Prefix,
 }
 
-/// A value as it is found: in the map of the file, or in a batch.
+/// A borrowed value: `Stored` in the memory-mapped file, or `Pending` in an uncommitted batch.
 #[derive(Clone, Copy, Debug)]
 pub enum Value<'v> {
     Stored(&'v [u8]),
@@ -47,7 +48,7 @@ impl Value<'_> {
         }
     }
 
-    /// Bytes that outlive the view: a batch's are shared, the file's are copied.
+    /// Bytes that outlive the view. A pending value is shared, and a stored one is copied.
     pub fn to_bytes(self) -> Bytes {
         match self {
             Value::Stored(bytes) => Bytes::copy_from_slice(bytes),
@@ -58,7 +59,7 @@ impl Value<'_> {
 
 impl ReadView {
     pub(crate) fn new(state: Arc<State>) -> ReadView {
-        // The state first, its length after: appends to a newer epoch that happen in between are simply not seen.
+        // The watermark is read after the state. Batches that go to a newer epoch in between are not part of this view.
         let epoch = state.active.clone();
         let end = epoch.end();
         ReadView {
@@ -67,7 +68,7 @@ impl ReadView {
         }
     }
 
-    /// The batches not in the file, newest first.
+    /// The uncommitted epochs, newest first.
     fn pending(&self) -> impl DoubleEndedIterator<Item = &Prefix> {
         self.state.sealed.iter().chain(std::iter::once(&self.active)).rev()
     }
@@ -77,14 +78,15 @@ impl ReadView {
         found.ok_or(BackendError::MissingBucket(bucket.title()))
     }
 
-    /// The newest log entry whose effects this view shows, and its term; `None` in a new database.
+    /// The consistent index of this view and its term. `None` in a new database.
     pub fn applied(&self) -> Option<(RaftIndex, Term)> {
         self.pending().find_map(|p: &Prefix| p.end.applied).or(self.state.base_applied)
     }
 
-    /// A value of a small bucket or, by its 17 or 18 bytes, of bucket `key`.
+    /// Gets a value. In the `key` bucket, `key` is an encoded revision of 17 or 18 bytes.
     ///
-    /// Small buckets are looked through from the newest change back: meant for start-up, tools and rare requests.
+    /// For a small bucket, this scans the pending changes linearly, so it is meant for startup, tools and rare
+    /// requests.
     pub fn get(&self, bucket: Bucket, key: &[u8]) -> Result<Option<Bytes>, BackendError> {
         match bucket {
             Bucket::Key => match RevisionKey::parse(key) {
@@ -121,7 +123,7 @@ impl ReadView {
         Ok(self.keys()?.get(key)?.map(Value::to_bytes))
     }
 
-    /// For many reads of bucket `key`: finds the bucket once.
+    /// A reader for many lookups in the `key` bucket, which resolves the bucket only once.
     pub fn keys(&self) -> Result<KeyReader<'_>, BackendError> {
         Ok(KeyReader {
             view: self,
@@ -152,8 +154,8 @@ impl ReadView {
             }
             element = cursor.next()?;
         }
-        // Every pending revision is newer than all in the file: that is asserted when a batch is appended.
-        // A key that is no revision (an empty one, most often) may come before all of them.
+        // Every pending revision is newer than all in the file, as `append` asserts. If `from` is not a revision
+        // (usually it is empty), start at the first one.
         let first = RevisionKey::parse(from).unwrap_or_default();
         for put in self.pending().rev().flat_map(|p| p.puts_from(first)) {
             let flow = put.key.with_bytes(|key| {
@@ -183,7 +185,7 @@ impl ReadView {
         let mut cursor = self.bucket(bucket)?.cursor();
         let mut element = cursor.seek(from)?.filter(|(key, _)| inside(key));
         loop {
-            // The smaller key goes first; on equal ones the change hides what the file has.
+            // The smaller key comes first. For equal keys, the pending change hides the stored value.
             let newer = match (&element, overlay.peek()) {
                 (None, None) => return Ok(()),
                 (Some((stored, _)), Some((changed, _))) => changed.as_ref() <= *stored,
@@ -209,7 +211,7 @@ impl ReadView {
         }
     }
 
-    /// What the batches say about a small bucket, the newest change of each key.
+    /// The newest pending change of each key in a small bucket.
     fn overlay(&self, bucket: Bucket) -> BTreeMap<Bytes, Option<Bytes>> {
         let mut overlay = BTreeMap::new();
         for prefix in self.pending().rev() {
@@ -227,8 +229,8 @@ impl ReadView {
         overlay
     }
 
-    /// The hash of `Maintenance.Hash` (CRC-32C over all buckets but what differs from member to member). Go takes it
-    /// after a commit; here the batches not in the file count as if they were.
+    /// The hash of `Maintenance.Hash`: CRC-32C over all buckets, except the keys that differ between members. etcd
+    /// commits first; this includes the pending batches instead.
     pub fn hash(&self) -> Result<u32, BackendError> {
         let mut hash = 0;
         for name in self.state.base.buckets()? {
@@ -241,7 +243,7 @@ impl ReadView {
             };
             match Bucket::from_name(name) {
                 Some(bucket) => self.scan(bucket, &[], &[], &mut add)?,
-                // `test`, and whatever else somebody put there: never changed by us.
+                // An unknown bucket, such as `test`, has no pending changes.
                 None => {
                     let mut cursor = match self.state.base.bucket(name)? {
                         Some(bucket) => bucket.cursor(),
@@ -263,17 +265,17 @@ impl ReadView {
         self.state.base.size()
     }
 
-    /// Writes the database file as of the commit below this view. Batches not in the file are left out: commit first.
+    /// Writes the database file as of this view's base commit. Pending batches are omitted, so commit first.
     pub fn write_image(&self, chunk: &mut dyn FnMut(&[u8]) -> std::io::Result<()>) -> Result<(), BackendError> {
         self.state.base.write_image(chunk).map_err(BackendError::Image)
     }
 
-    /// The same image from byte `at` on, for those who take it at their own pace.
+    /// Reads the same image from byte offset `at`, for callers that consume it at their own pace.
     pub fn read_image(&self, at: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.state.base.read_image(at, out).map_err(BackendError::Image)
     }
 
-    /// The same without the batches that are not in the file: what [`ReadView::write_image`] writes.
+    /// This view without its pending batches, which is what [`ReadView::write_image`] writes.
     #[must_use]
     pub fn committed(&self) -> ReadView {
         ReadView::new(Arc::new(State {
@@ -284,7 +286,7 @@ impl ReadView {
         }))
     }
 
-    /// The committed state below this view, for tools that walk it.
+    /// The read transaction of the base commit, for tools that walk the file.
     pub fn base(&self) -> &bolt::ReadTx {
         &self.state.base
     }
@@ -306,7 +308,8 @@ impl<'v> KeyReader<'v> {
         Ok(value.map(Value::Stored))
     }
 
-    /// What the batches say of a revision: nothing, that it is gone, or its value.
+    /// Looks a revision up in the pending batches. `Some(None)` means that they delete it, and `None` that they do not
+    /// change it.
     fn find_pending(&self, key: RevisionKey) -> Option<Option<Value<'v>>> {
         let view = self.view;
         for prefix in view.pending() {
@@ -317,7 +320,7 @@ impl<'v> KeyReader<'v> {
         view.deleted(key).then_some(None)
     }
 
-    /// For many reads in ascending order.
+    /// A reader for many lookups in ascending order.
     pub fn ascending(self) -> AscendingReader<'v> {
         AscendingReader {
             keys: self,
@@ -326,10 +329,10 @@ impl<'v> KeyReader<'v> {
         }
     }
 
-    /// All entries, for a start.
+    /// Iterates over all records, for startup.
     ///
     /// # Panics
-    /// If there are batches that are not in the file.
+    /// If the view has uncommitted changes.
     pub fn entries(self) -> Result<Entries<'v>, BackendError> {
         let pending = self.view.pending().any(|p| p.end.operations > 0);
         assert!(!pending, "reads a database for a start while it is written to");
@@ -340,14 +343,15 @@ impl<'v> KeyReader<'v> {
     }
 }
 
-/// How far ahead a revision is looked for step by step before the way from the root is the shorter one.
+/// Within this distance, stepping the cursor forward is cheaper than a seek from the root.
 const NEAR: i64 = 8;
 
-/// Reads bucket `key` of one view, best in ascending order: what lies near the last answer is found from there.
+/// Reads the `key` bucket of one view. It is fastest in ascending order, because it finds a nearby revision from the
+/// previous one.
 pub struct AscendingReader<'v> {
     keys: KeyReader<'v>,
     cursor: bolt::Cursor<'v>,
-    /// Where the cursor stands.
+    /// The cursor's position.
     last: Option<RevisionKey>,
 }
 
@@ -376,14 +380,15 @@ impl<'v> AscendingReader<'v> {
         })
     }
 
-    /// The cursor has come to the first key that is not below the one asked for.
+    /// Records the cursor's position, which is the first stored key at or after `key`. Returns the value if the keys
+    /// are equal.
     fn answer(&mut self, key: &[u8], stored: &[u8], value: &'v [u8]) -> Option<Value<'v>> {
         self.last = RevisionKey::parse(stored);
         (stored == key).then_some(Value::Stored(value))
     }
 }
 
-/// The entries of bucket `key` in order, where they lie in the file.
+/// The records of the `key` bucket in order, borrowed from the file.
 pub struct Entries<'v> {
     cursor: bolt::Cursor<'v>,
     started: bool,

@@ -1,6 +1,6 @@
-//! The checks of a request that need no state: done by the server's handlers before anything is proposed.
+//! Stateless request validation, which the gRPC handlers run before they propose or read anything.
 //!
-//! The order of the checks is Go's, because it decides which of several errors the client sees.
+//! The checks run in etcd's order, because it determines which of several errors the client sees.
 
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Bound;
@@ -10,7 +10,7 @@ use api::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use api::pb::etcdserverpb::request_op::Request;
 use api::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
-/// Checks a Range.
+/// Validates a Range request.
 pub fn range(request: &RangeRequest) -> Result<(), Error> {
     if request.key.is_empty() {
         return Err(Error::EmptyKey);
@@ -23,7 +23,8 @@ pub fn range(request: &RangeRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// Why a RangeStream is refused, beyond what [`range`] finds: `Unimplemented`, with these texts.
+/// Rejects the options that RangeStream does not support, with etcd's `Unimplemented` messages. The caller also runs
+/// [`range`].
 pub fn range_stream(request: &RangeRequest) -> Result<(), api::Status> {
     let ascending = request.sort_target == SortTarget::Key as i32 && request.sort_order == SortOrder::Ascend as i32;
     if request.sort_order != SortOrder::None as i32 && !ascending {
@@ -37,7 +38,7 @@ pub fn range_stream(request: &RangeRequest) -> Result<(), api::Status> {
     Ok(())
 }
 
-/// Checks a Put.
+/// Validates a Put request.
 pub fn put(request: &PutRequest) -> Result<(), Error> {
     if request.key.is_empty() {
         return Err(Error::EmptyKey);
@@ -51,7 +52,7 @@ pub fn put(request: &PutRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks a DeleteRange.
+/// Validates a DeleteRange request.
 pub fn delete(request: &DeleteRangeRequest) -> Result<(), Error> {
     if request.key.is_empty() {
         return Err(Error::EmptyKey);
@@ -59,7 +60,7 @@ pub fn delete(request: &DeleteRangeRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks a Txn with all it holds. `max_ops`: `--max-txn-ops`.
+/// Validates a Txn request and all of its operations, nested ones included. `max_ops` is `--max-txn-ops`.
 pub fn txn(request: &TxnRequest, max_ops: usize) -> Result<(), Error> {
     shape(request, max_ops)?;
     overlaps(&request.success)?;
@@ -80,24 +81,24 @@ fn shape(request: &TxnRequest, max_ops: usize) -> Result<(), Error> {
             Some(Request::RequestRange(r)) => range(r)?,
             Some(Request::RequestPut(r)) => put(r)?,
             Some(Request::RequestDeleteRange(r)) => delete(r)?,
-            // A nested transaction gets what this level has left over.
+            // A nested transaction is limited to what this level leaves of `max_ops`.
             Some(Request::RequestTxn(r)) => r.enter(|r| shape(r, max_ops - ops))?,
-            // An op with nothing in it: Go's word for it is this one.
+            // etcd reports an empty operation with this error.
             None => return Err(Error::KeyNotFound),
         }
     }
     Ok(())
 }
 
-/// Keys that a branch puts, and intervals that it deletes.
+/// The keys that a branch puts, and the intervals that it deletes.
 #[derive(Default)]
 struct Touched<'a> {
     puts: HashSet<&'a [u8]>,
     deletes: Intervals<'a>,
 }
 
-/// Refuses a branch that puts a key twice, or deletes and puts it: the outcome would hang on the order. The two
-/// branches of a nested transaction may put the same key, since only one of them runs.
+/// Rejects a branch that puts a key twice, or both deletes and puts it, because the result would depend on the order.
+/// The two branches of a nested transaction may put the same key, since only one of them runs.
 fn overlaps(ops: &[RequestOp]) -> Result<Touched<'_>, Error> {
     let mut touched = Touched::default();
     for op in ops {
@@ -133,7 +134,7 @@ fn overlaps(ops: &[RequestOp]) -> Result<Touched<'_>, Error> {
     Ok(touched)
 }
 
-/// A set of keys made of intervals, as start and end of disjoint pieces.
+/// A set of keys, stored as disjoint intervals.
 #[derive(Default)]
 struct Intervals<'a> {
     pieces: BTreeMap<&'a [u8], End<'a>>,
@@ -141,7 +142,7 @@ struct Intervals<'a> {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum End<'a> {
-    /// The start alone.
+    /// The interval contains only its start key.
     Start,
     Before(&'a [u8]),
 }
@@ -150,13 +151,13 @@ impl<'a> Intervals<'a> {
     fn insert(&mut self, from: &'a [u8], range_end: &'a [u8]) {
         let mut end = match range_end {
             [] => End::Start,
-            // Go takes the single zero byte of "from this key on" for an ordinary end here, so such a delete is never
-            // found to overlap a put. An interval that ends before it starts holds nothing either.
+            // Here etcd treats `range_end` 0x00 ("all keys from here on") as an ordinary end, so such a delete never
+            // overlaps a put. An interval that ends at or before its start is empty.
             end if end <= from => return,
             end => End::Before(end),
         };
         let mut start = from;
-        // Melts with the piece before and those that start inside, so that one look back answers `contains`.
+        // Merge with all overlapping intervals, so that `contains` only has to check the nearest preceding one.
         if let Some((&s, &e)) = self.pieces.range::<[u8], _>((Bound::Unbounded, Bound::Included(from))).next_back()
             && holds(s, e, from)
         {
@@ -193,7 +194,7 @@ impl<'a> Intervals<'a> {
     }
 }
 
-/// Whether `key`, which is not below `start`, lies in the piece.
+/// Whether the interval contains `key`. Requires `key >= start`.
 fn holds(start: &[u8], end: End<'_>, key: &[u8]) -> bool {
     match end {
         End::Start => key == start,

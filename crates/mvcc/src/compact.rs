@@ -1,8 +1,8 @@
-//! The physical part of a compaction: deletes, slice by slice, what no reader can ask for any more.
+//! Physical compaction: deletes superseded revisions from the key index and the database, in slices.
 //!
-//! The compact revision itself is set by the log entry ([`crate::Writer::compact`]); this is the slow part behind it,
-//! on whatever thread the shell gives it. A crash in the middle loses nothing: `scheduledCompactRev` is in the database
-//! from the entry on, `finishedCompactRev` only with the last slice, and the next start goes on.
+//! Applying the Raft entry only sets the compact revision ([`crate::Writer::compact`]). The caller runs this slow part
+//! afterwards, on a thread of its choice. It is crash-safe: `scheduledCompactRev` is written with the entry,
+//! `finishedCompactRev` with the last slice, and startup resumes a compaction that has only the former.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -19,33 +19,35 @@ use crate::range::Cursors;
 use crate::store::{Core, Store};
 use crate::usage::Sizes;
 
-/// Keys of the index looked at under one hold of its lock: apply waits for no longer.
+/// Keys compacted per acquisition of the index lock, which bounds how long the applier waits for it.
 const INDEX_SLICE_KEYS: usize = 500;
-/// Such slices in one step.
+/// Index slices per [`CompactJob::step`].
 const INDEX_SLICES: usize = 20;
 
-/// What a step of a compaction says.
+/// The result of [`CompactJob::step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Call again, after a pause (`--compaction-sleep-interval`, 10 ms).
+    /// Call again after a pause (`--compaction-sleep-interval`, 10 ms by default).
     More,
-    /// Finished. The hash is remembered by the store if the compaction before it was complete.
+    /// The compaction is finished. The store keeps the hash if the previous compaction had finished when this one was
+    /// scheduled.
     Done(HashKv),
 }
 
-/// A compaction under way. Jobs run one after another, in the order in which they were made.
+/// A compaction in progress. The caller must run jobs one at a time, in the order of their creation.
 pub struct CompactJob {
     core: Arc<Core>,
     cursors: Arc<Cursors>,
     batch_limit: usize,
     revision: i64,
     previous: i64,
-    /// The compaction before this one was complete when this one was asked for, so that its hash means something.
+    /// Whether the previous compaction had finished when this one was scheduled. Only then is the hash comparable
+    /// between members.
     remember: bool,
     phase: Phase,
-    /// Entries deleted so far.
+    /// Records deleted so far.
     deleted: u64,
-    /// A key was found that exists at the revision.
+    /// Whether any key exists at `revision`.
     has_keys: bool,
 }
 
@@ -71,26 +73,26 @@ impl CompactJob {
         }
     }
 
-    /// The revision it compacts to.
+    /// The target revision.
     pub fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// Entries of the database deleted so far.
+    /// The number of database records deleted so far.
     pub fn deleted(&self) -> u64 {
         self.deleted
     }
 
-    /// Whether the next step looks at the index; the later ones look at the database.
+    /// Whether the next step compacts the key index. The database comes after it.
     pub fn is_in_index(&self) -> bool {
         matches!(self.phase, Phase::Waiting | Phase::Index(_))
     }
 
-    /// Looks at the next slice and hands the deletes of what nobody can see to the backend.
+    /// Compacts the next slice. In the database phase, this appends a batch of deletes to the backend.
     ///
     /// # Panics
-    /// If the entry that asked for it has not ended ([`crate::Writer::finish`]): its readers would lose what they look
-    /// at.
+    /// If called before [`crate::Writer::finish`] has published the compact revision, because readers could still need
+    /// the deleted revisions.
     pub fn step(&mut self) -> Result<Step, MvccError> {
         assert!(self.core.compacted() >= self.revision, "compacts before the entry has ended");
         match std::mem::replace(&mut self.phase, Phase::Waiting) {

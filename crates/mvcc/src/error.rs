@@ -1,9 +1,9 @@
-//! Why a request on the store fails.
+//! The errors of reads and writes on the store.
 
 use backend::{BackendError, RevisionKey};
 
-/// Errors of reads and writes. Those that [`MvccError::api`] knows are answers to the client; the others mean that the
-/// database is damaged, and on the write path they end the process.
+/// An error of a read or a write. Those that [`MvccError::api`] maps are returned to the client. The others, except
+/// `Long`, mean that the database is corrupt; on the write path, the process then exits.
 #[derive(Debug, thiserror::Error)]
 pub enum MvccError {
     #[error("mvcc: required revision has been compacted")]
@@ -17,25 +17,25 @@ pub enum MvccError {
     LeaseNotFound,
     #[error(transparent)]
     Backend(#[from] BackendError),
-    /// A read that was to be short is not; nobody outside this crate sees this one.
+    /// A read exceeded the limits of a short read. It is internal, and never returned by this crate.
     #[error("more is read than there is room for")]
     Long,
-    /// The index knows a revision that the database does not have.
+    /// The key index refers to a revision that is not in the database.
     #[error("bucket key: revision {0:?} is missing")]
     Missing(RevisionKey),
-    /// A key of bucket `key` that is no revision.
+    /// A key in the `key` bucket is not a valid revision.
     #[error("bucket key: key {0:?} is not a revision")]
     NotARevision(Vec<u8>),
-    /// A value of bucket `key` that is no key-value pair.
+    /// A value in the `key` bucket is not a valid `mvccpb.KeyValue`.
     #[error("bucket key: a value is not a key-value pair")]
     Malformed,
-    /// The same, where the revision is known.
+    /// As `Malformed`, with the revision.
     #[error("bucket key: the value of revision {0:?} is not a key-value pair")]
     MalformedAt(RevisionKey),
 }
 
 impl MvccError {
-    /// What the client is told; `None` for faults of the database.
+    /// The error to return to the client, or `None` if this is not a client error.
     pub fn api(&self) -> Option<api::Error> {
         match self {
             MvccError::Compacted => Some(api::Error::Compacted),

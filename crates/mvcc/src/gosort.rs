@@ -1,15 +1,15 @@
-//! Sorting with Go's order among equal elements.
+//! A sort that orders equal elements exactly as Go's `sort.Sort` does.
 //!
-//! A range sorted by version, lease or revision often has ties, and etcd leaves their order to Go's `sort.Sort`, which
-//! is neither stable nor random: pattern-defeating quicksort with a seed taken from the length. Answers, and the bytes
-//! of a role's permissions, can only be the same with the same sequence of comparisons and swaps. So this is that
-//! algorithm (Orson Peters' pdqsort in the variant of Go 1.19 and newer), and nothing else should be sorted with it.
+//! A range sorted by version, lease or revision often has ties. etcd leaves their order to `sort.Sort`, which is
+//! unstable but deterministic: pattern-defeating quicksort, seeded with the length. Range responses and the encoding of
+//! a role's permissions match etcd's only with the same sequence of comparisons and swaps. This module is therefore
+//! that algorithm (Orson Peters' pdqsort, in the variant of Go 1.19 and later). Use it for nothing else.
 
-/// Up to this length, insertion sort (and so a stable one).
+/// Runs up to this length use insertion sort, which is stable.
 const SHORT: usize = 12;
-/// From this length on the pivot is a median of medians, and nearly sorted runs are worth shifting.
+/// From this length on, the pivot is a median of three medians, and nearly sorted runs are worth shifting.
 const LONG: usize = 50;
-/// Pairs out of order that are put right before a run no longer counts as nearly sorted.
+/// The maximum number of out-of-order pairs that `partial_insertion_sort` fixes.
 const MAX_SHIFTS: usize = 5;
 
 /// Sorts like Go's `sort.Sort` with this `Less`.
@@ -42,7 +42,7 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
         self.items.swap(a, b);
     }
 
-    /// Sorts `[from, to)`; `bad_pivots` more unbalanced partitions and it is heap sort's turn.
+    /// Sorts `[from, to)`. Falls back to heapsort after `bad_pivots` more unbalanced partitions.
     fn quick(&mut self, mut from: usize, mut to: usize, mut bad_pivots: u32) {
         let (mut balanced, mut in_place) = (true, true);
         loop {
@@ -66,8 +66,8 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
             if balanced && in_place && looks == Looks::Ascending && self.nearly_sorted(from, to) {
                 return;
             }
-            // What stands before is not above anything here. If it is not below the pivot either, the pivot is the
-            // least: put all its equals in front and go on with the rest.
+            // The element before `from` is at most every element here. If it is not less than the pivot, the pivot is
+            // the minimum: move its equals to the front, and continue with the rest.
             if from > 0 && !self.less(from - 1, pivot) {
                 from = self.split_equal(from, to, pivot);
                 continue;
@@ -76,7 +76,7 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
             in_place = was_in_place;
             let (left, right) = (middle - from, to - middle);
             balanced = left.min(right) >= length / 8;
-            // The shorter side by recursion, so that the stack stays logarithmic.
+            // Recurse into the shorter side, so that the stack depth stays logarithmic.
             if left < right {
                 self.quick(from, middle, bad_pivots);
                 from = middle + 1;
@@ -125,9 +125,8 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
         }
     }
 
-    /// Moves elements until the two sides meet: those for which `left` holds stay left, those for which `right` holds
-    /// stay right. Gives the first index of the right part and whether no pair had to be swapped. The pivot waits at
-    /// `from`.
+    /// Partitions around the pivot at `from`: elements that satisfy `left` go left, and those that satisfy `right` go
+    /// right. Returns the first index of the right part, and whether no swap was needed.
     fn converge(
         &mut self,
         from: usize,
@@ -154,7 +153,8 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
         }
     }
 
-    /// Partitions into below the pivot, the pivot, and the rest; gives the pivot's place.
+    /// Partitions into the elements less than the pivot, the pivot, and the rest. Returns the pivot's index, and
+    /// whether the run was already partitioned.
     fn split(&mut self, from: usize, to: usize, pivot: usize) -> (usize, bool) {
         self.swap(from, pivot);
         let (right, untouched) = self.converge(from, to, |s, i, p| s.less(i, p), |s, j, p| !s.less(j, p));
@@ -162,13 +162,14 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
         (right - 1, untouched)
     }
 
-    /// Partitions into equal to the pivot and above it (nothing here is below); gives the first index above.
+    /// Partitions into the elements equal to the pivot and the greater ones; none is less. Returns the index of the
+    /// first greater one.
     fn split_equal(&mut self, from: usize, to: usize, pivot: usize) -> usize {
         self.swap(from, pivot);
         self.converge(from, to, |s, i, p| !s.less(p, i), |s, j, p| s.less(p, j)).0
     }
 
-    /// Puts a few neighbours right. True if that sorted everything.
+    /// Fixes a few adjacent out-of-order pairs. Returns true if the run is then sorted.
     fn nearly_sorted(&mut self, from: usize, to: usize) -> bool {
         let mut i = from + 1;
         for _ in 0..MAX_SHIFTS {
@@ -183,7 +184,7 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
             }
             self.swap(i, i - 1);
             if i - from >= 2 {
-                // Go runs this down to the start of the whole slice, not of the part; below the part nothing is
+                // As in Go, this runs to the start of the whole slice, not of the run. No element before the run is
                 // greater.
                 for j in (1..i).rev() {
                     if !self.less(j, j - 1) {
@@ -204,7 +205,7 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
         false
     }
 
-    /// Breaks up patterns that make bad pivots, with chance seeded by the length.
+    /// Breaks up patterns that cause bad pivots, using a xorshift RNG seeded with the length.
     fn shuffle_some(&mut self, from: usize, length: usize) {
         let mut random = length as u64;
         let mask = (1u64 << (usize::BITS - length.leading_zeros())) - 1;

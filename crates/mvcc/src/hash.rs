@@ -1,4 +1,4 @@
-//! HashKV: one number for everything that can still be read at a revision, equal on all members
+//! HashKV: a checksum of the readable history up to a revision, which is equal on all members
 //! (`docs/data-directory.md#hashes`).
 
 use std::ops::ControlFlow;
@@ -11,20 +11,20 @@ use crate::MvccError;
 use crate::index::KeepSet;
 use crate::store::Core;
 
-/// Hashes of compactions that are remembered.
 const REMEMBERED: usize = 10;
 
-/// An answer of HashKV.
+/// The result of HashKV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
     pub hash: u32,
-    /// The revision it was computed at (`hash_revision`).
+    /// The revision at which it was computed (`hash_revision`).
     pub revision: i64,
-    /// The compact revision that it was computed under: -1 before any.
+    /// The compact revision when it was computed, or -1 before the first compaction.
     pub compact_revision: i64,
 }
 
-/// Hashes the entries of bucket `key` as they are fed, in order, and leaves out what members may or may not still have.
+/// Hashes the records of the `key` bucket in order. Skips records whose presence depends on how far a member's
+/// compaction has progressed.
 pub(crate) struct Hasher<'k> {
     hash: u32,
     compacted: i64,
@@ -42,7 +42,7 @@ impl<'k> Hasher<'k> {
         }
     }
 
-    /// Goes on from where [`Hasher::sum`] was.
+    /// Resumes from an earlier [`Hasher::value`].
     pub fn resumed(self, hash: u32) -> Hasher<'k> {
         Hasher { hash, ..self }
     }
@@ -52,11 +52,11 @@ impl<'k> Hasher<'k> {
         if main > self.revision {
             return;
         }
-        // Deleted here already, or about to be; with nothing to keep there is nothing to tell them by.
+        // Compaction has deleted this record or will delete it. With an empty keep set, nothing is skipped.
         if main <= self.compacted && !self.keep.is_empty() && !self.keep.contains(at.revision) {
             return;
         }
-        // Versions before 3.5.16 delete a tombstone at the compact revision, newer ones keep it.
+        // etcd before 3.5.16 deletes a tombstone at the compact revision; later releases keep it.
         if main == self.compacted && at.tombstone {
             return;
         }
@@ -68,7 +68,7 @@ impl<'k> Hasher<'k> {
     }
 }
 
-/// The remembered hashes of compactions, by revision.
+/// The hashes of the most recent compactions, in revision order.
 #[derive(Default)]
 pub(crate) struct Hashes {
     /// Each with whether a key existed at its revision.
@@ -102,7 +102,7 @@ impl Hashes {
 }
 
 impl Core {
-    /// HashKV; revision 0 asks for the newest.
+    /// Computes HashKV. Revision 0 means the current one.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, MvccError> {
         if revision != 0
             && let Some(hash) = self.hashes.find(revision)
@@ -120,12 +120,13 @@ impl Core {
             }
             let at = if revision == 0 { current } else { revision };
             let keep = self.index.keep(at);
-            // With nothing alive at the revision Go counts all that is there, and finds healthy members to differ while
-            // one of them has not yet deleted what is compacted. What will be left of that tells the same on each.
+            // If no key exists at the revision, etcd hashes every stored record, so healthy members differ while one
+            // has not finished compacting. Hashing only the records that survive the compaction gives the same result
+            // on all.
             let left = keep.is_empty().then(|| self.index.keep(compacted));
             let view = self.backend.view();
             if self.compacted() != compacted || compacted > current {
-                // The index may have lost what this revision needs, or the view what it would count.
+                // A concurrent compaction may have removed needed revisions from the index or the view.
                 continue;
             }
             let mut hasher = Hasher::new(compacted, at, &keep);

@@ -1,7 +1,8 @@
-//! The stored form of a key-value pair: `mvccpb.KeyValue`, encoded once and never again.
+//! The stored form of a key-value pair: an `mvccpb.KeyValue` that is encoded once, and then shared by the database,
+//! range responses and watch events.
 //!
-//! The bytes are hashed and compared between members, so the encoding is the canonical one: fields in order, defaults
-//! left out, shortest numbers. Reading takes any valid encoding.
+//! Members hash and compare these bytes, so the encoding is canonical: fields in order, defaults omitted, minimal
+//! varints. Parsing accepts non-canonical encodings too.
 
 use std::ops::Range;
 
@@ -19,7 +20,7 @@ const VERSION: u64 = 4;
 const VALUE: u64 = 5;
 const LEASE: u64 = 6;
 
-/// A key-value pair in its stored form, read where it lies.
+/// A key-value pair that borrows its key and value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Kv<'a> {
     pub key: &'a [u8],
@@ -30,14 +31,14 @@ pub struct Kv<'a> {
     pub lease: i64,
 }
 
-/// What is wrong with a stored pair.
+/// The bytes are not a valid `mvccpb.KeyValue`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a key-value pair")]
 pub struct Malformed;
 
 impl<'a> Kv<'a> {
-    /// Reads a stored pair. No bytes at all are a pair too: what a restore with a revision bump leaves
-    /// (`docs/data-directory.md#snapshot-files`).
+    /// Parses a stored pair without copying. Empty input is valid, because a restore with a revision bump writes such a
+    /// record (`docs/data-directory.md#snapshot-files`).
     pub fn parse(bytes: &'a [u8]) -> Result<Kv<'a>, Malformed> {
         let mut kv = Kv::default();
         let mut fields = Fields { bytes, at: 0 };
@@ -102,7 +103,7 @@ fn put_number(out: &mut BytesMut, field: u64, number: i64) {
     }
 }
 
-/// The message, sharing the stored bytes.
+/// Decodes a stored pair. The message shares the key and value bytes.
 pub fn message(stored: &Bytes) -> Result<mvccpb::KeyValue, MvccError> {
     mvccpb::KeyValue::decode(stored.clone()).map_err(|_| MvccError::Malformed)
 }
@@ -126,7 +127,7 @@ pub fn put_without_value(stored: &[u8], out: &mut BytesMut) -> Result<(), Malfor
     Ok(())
 }
 
-/// Length of a stored pair as a field of an answer: tag, length and bytes.
+/// The length of a stored pair as a field of a response: tag, length prefix and bytes.
 pub fn field_len(stored: usize) -> usize {
     1 + encoded_len_varint(stored as u64) + stored
 }

@@ -1,24 +1,24 @@
-//! Revisions: the key index, ranges, transactions, compaction, and watch.
+//! The multi-version key-value store: key index, ranges, transactions, compaction and watch.
 //!
-//! [`Writer`], owned by apply, gives a change its revision, encodes its key-value
-//! pair once, enters it in the index and in the entry's batch; [`Store`] answers reads on any thread. Never touches the
-//! log, a clock or a thread, and knows nothing of who may do what.
-
+//! The applier owns the [`Writer`]. It assigns each change a revision, encodes the key-value pair once, and adds it to
+//! the key index and to the current batch. [`Store`] serves reads on any thread. This crate does not access the WAL,
+//! read a clock, start a thread or check permissions.
 //!
-//! | module | its one job |
+//! | Module | Responsibility |
 //! | --- | --- |
-//! | `check` | what can be wrong with a request, whatever the state |
+//! | `check` | stateless request validation |
 //! | `kv` | the stored form of a key-value pair |
-//! | `index` | which revisions a key has |
-//! | `store`, `range`, `stream`, `hash` | reads at one moment |
-//! | `short` | which of them are over in no time |
-//! | `writer`, `txn` | changes, an entry of the log at a time |
-//! | `work` | what is counted of it |
-//! | `compact` | deleting what nobody can see any more |
-//! | `restore` | start |
+//! | `index` | the revisions of each key |
+//! | `store`, `range`, `stream`, `hash` | consistent reads |
+//! | `short` | reads that are cheap enough for a connection's thread |
+//! | `writer`, `txn` | writes, in Raft log order |
+//! | `work` | operation counts for metrics |
+//! | `compact` | deleting compacted revisions |
+//! | `reclaimable` | estimating what a compaction would free |
+//! | `restore` | rebuilding the in-memory state from the database |
 //! | `usage` | the size of the data by prefix |
-//! | `watch` | events to those who wait for them |
-//! | `gosort` | the order in which Go leaves equal elements |
+//! | `watch` | delivering events to watchers |
+//! | `gosort` | sorting with Go's order of equal elements |
 
 pub mod check;
 mod compact;

@@ -1,4 +1,4 @@
-//! Ranges: from a request to the stored bytes that answer it, at one moment of the store.
+//! Executes a Range request on a consistent view of the store. The result holds the key-value pairs as they are stored.
 
 mod answer;
 mod cursor;
@@ -21,53 +21,54 @@ pub use answer::{PIECE_BYTES, RangeAnswer};
 pub(crate) use cursor::Cursors;
 pub use cursor::{OpenRange, RangeCursor};
 
-/// Stored pairs up to this size are packed together into one buffer; larger ones get their own.
+/// Stored pairs up to this size are copied into a shared buffer. Larger ones get their own allocation.
 const PACKED_BYTES: usize = 4096;
-/// Size of such a buffer.
+/// The maximum size of a shared buffer.
 const PACK_BYTES: usize = 64 * 1024;
 
-/// Whether a range has bounds on mod or create revisions.
+/// Whether the request filters by mod revision or create revision.
 pub(crate) fn has_filters(request: &RangeRequest) -> bool {
     let r = request;
     r.min_mod_revision != 0 || r.max_mod_revision != 0 || r.min_create_revision != 0 || r.max_create_revision != 0
 }
 
-/// The store at one moment, as a reader or the transaction under way sees it.
+/// A consistent view of the store, for a read or for a write transaction in progress.
 pub(crate) struct Reader<'a> {
     pub index: &'a KeyIndex,
     pub keys: KeyReader<'a>,
-    /// The changes of the transaction under way, which no view shows yet.
+    /// The writer's current batch, which is not yet in any view of the database.
     pub own: Option<&'a Batch>,
-    /// The newest revision to be seen.
+    /// The newest revision that this reader may see.
     pub current: i64,
     pub compacted: i64,
-    /// Bytes of pairs that may still be read.
+    /// How many more bytes of pairs it may read before it fails with [`MvccError::Long`].
     pub room: Cell<usize>,
 }
 
-/// A key that a range found.
+/// A key in the requested range.
 struct Found {
     at: KeyRevision,
     known: Known,
 }
 
-/// What is there of a key's answer before the order and the limit are.
+/// What has been loaded for a key, before sorting and the limit are applied.
 enum Known {
-    /// Where the pair lies.
+    /// Nothing: only its revision is known.
     Place,
-    /// The stored pair, which the order depends on.
+    /// The stored pair, fetched to sort by value.
     Pair(Bytes),
-    /// The whole answer: the key alone, out of the index.
+    /// The complete `keys_only` pair, built from the index.
     Answer(Bytes),
 }
 
 impl<'a> Reader<'a> {
-    /// Answers a Range that passed [`crate::check::range`].
+    /// Executes a request that has passed [`crate::check::range`].
     pub fn range(&self, request: &RangeRequest) -> Result<RangeAnswer, MvccError> {
         self.range_up_to(request, usize::MAX)
     }
 
-    /// The same, but only the first `most` bytes of pairs and what is left of the last one are fetched.
+    /// As [`Reader::range`], but stops copying pairs once they reach `max_bytes`. The remaining pairs are only
+    /// measured.
     pub fn range_up_to(&self, request: &RangeRequest, most: usize) -> Result<RangeAnswer, MvccError> {
         let (found, mut answer) = self.select(request)?;
         if most < usize::MAX && !request.keys_only {
@@ -78,7 +79,7 @@ impl<'a> Reader<'a> {
         Ok(answer)
     }
 
-    /// The keys of the response in their order, and the response without them.
+    /// Returns the keys of the response in order, and the result without its pairs.
     fn select(&self, request: &RangeRequest) -> Result<(Vec<Found>, RangeAnswer), MvccError> {
         let at = self.at(request.revision)?;
         let range = KeyRange::of(&request.key, &request.range_end);
@@ -93,8 +94,8 @@ impl<'a> Reader<'a> {
         let sort = Sort::of(request);
         let filters = has_filters(request);
         let fetch = self.stops_at(request).unwrap_or(0);
-        // Keys alone come out of the index, but for those that have a lease, which only the pair names; sorted by
-        // value, out of the pair.
+        // The index can serve `keys_only`, except for a key with a lease or a sort by value. The lease ID and the value
+        // are only in the stored pair.
         let from_index = request.keys_only && sort.target != SortTarget::Value;
         let mut found = self.find(range, at, fetch, from_index);
         answer.count = if fetch == 0 || found.len() < fetch {
@@ -130,15 +131,16 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// How many keys a range visits at most; `None`: all there are. As in Go: only what neither sorts by an order nor
-    /// filters can stop at the limit. One more tells whether there is more.
+    /// The maximum number of keys that the request visits, or `None` for the whole range. As in etcd, the scan stops at
+    /// the limit only without filters, and without an explicit order other than ascending by key. One extra key
+    /// determines `more`.
     pub fn stops_at(&self, request: &RangeRequest) -> Option<usize> {
         let sort = Sort::of(request);
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0)?;
         ((sort.stops_at_limit || sort.in_key_order()) && !has_filters(request)).then(|| limit.saturating_add(1))
     }
 
-    /// The revision a request is about; 0 and less mean the newest.
+    /// The revision to read at. 0 and negative values mean the current one.
     fn at(&self, revision: i64) -> Result<i64, MvccError> {
         if revision > self.current {
             return Err(MvccError::FutureRevision);
@@ -186,7 +188,7 @@ impl<'a> Reader<'a> {
             return Ok(());
         }
         if sort.target == SortTarget::Key {
-            // They come in ascending order, and no two are equal.
+            // The index returns distinct keys in ascending order.
             found.reverse();
             return Ok(());
         }
@@ -234,7 +236,7 @@ impl<'a> Reader<'a> {
             return Ok(vec![pack.answer(self.value(at.modified)?, at.modified, keys_only)?]);
         }
         let mut kvs = vec![Bytes::new(); found.len()];
-        // Keys alone have their answer already, but for the few with a lease.
+        // With `keys_only`, only the few keys with a lease need a fetch.
         let mut order: Vec<(Revision, usize)> = Vec::with_capacity(if keys_only { 0 } else { found.len() });
         for (place, Found { at, known }) in found.into_iter().enumerate() {
             pack.remaining = kvs.len() - place;
@@ -244,7 +246,7 @@ impl<'a> Reader<'a> {
                 Known::Pair(bytes) | Known::Answer(bytes) => kvs[place] = bytes,
             }
         }
-        // In the order in which they lie in the file: neighbours share pages, and the way to the next page is short.
+        // Fetch in revision order, which is file order: neighbors share pages, and the cursor moves little.
         order.sort_unstable();
         let mut stored = self.keys.ascending();
         pack.remaining = order.len();
@@ -260,7 +262,7 @@ impl<'a> Reader<'a> {
         Ok(kvs)
     }
 
-    /// The stored pair of a put that the index knows.
+    /// Fetches the stored pair of a put revision from the index.
     pub fn value(&self, revision: Revision) -> Result<Value<'a>, MvccError> {
         let key = RevisionKey::put(revision);
         match self.own_value(key) {
@@ -269,19 +271,19 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Gives a value out if there is room left for it.
+    /// Charges a value to the byte budget.
     fn charge(&self, value: Value<'a>) -> Result<Value<'a>, MvccError> {
         let left = self.room.get().checked_sub(value.as_slice().len()).ok_or(MvccError::Long)?;
         self.room.set(left);
         Ok(value)
     }
 
-    /// A value of the transaction under way.
+    /// Looks a revision up in the writer's current batch.
     fn own_value(&self, key: RevisionKey) -> Option<Value<'a>> {
         self.own.and_then(|batch| batch.get_revision(key)).map(Value::Pending)
     }
 
-    /// The stored pair of a key as it is now.
+    /// The stored pair of a key at the current revision.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MvccError> {
         match self.index.get(key, self.current) {
             Some(found) => Ok(Some(self.value(found.modified)?.to_bytes())),
@@ -290,7 +292,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// A stored pair, read; the error names its revision.
+/// Parses a stored pair. The error names its revision.
 pub(crate) fn parse(revision: Revision, stored: &[u8]) -> Result<Kv<'_>, MvccError> {
     Kv::parse(stored).map_err(|_| MvccError::MalformedAt(RevisionKey::put(revision)))
 }
@@ -301,11 +303,11 @@ fn passes(request: &RangeRequest, at: &KeyRevision) -> bool {
         && within(at.created, request.min_create_revision, request.max_create_revision)
 }
 
-/// The order a request asks for.
+/// The sort order of a request.
 struct Sort {
     order: SortOrder,
     target: SortTarget,
-    /// The request named no order, so Go fetches no further than the limit, even where it sorts what it has fetched.
+    /// The request has no explicit order. etcd then stops fetching at the limit, even if it sorts what it has fetched.
     stops_at_limit: bool,
 }
 
@@ -313,7 +315,7 @@ impl Sort {
     fn of(request: &RangeRequest) -> Sort {
         let asked = SortOrder::try_from(request.sort_order).unwrap_or(SortOrder::None);
         let target = SortTarget::try_from(request.sort_target).unwrap_or(SortTarget::Key);
-        // Every target but the key sorts, ascending unless told otherwise.
+        // Every target except the key implies ascending order.
         let order = match asked {
             SortOrder::None if target != SortTarget::Key => SortOrder::Ascend,
             order => order,
@@ -325,7 +327,7 @@ impl Sort {
         }
     }
 
-    /// The order in which the index gives the keys anyway.
+    /// Whether this is the order in which the index returns keys.
     fn in_key_order(&self) -> bool {
         self.target == SortTarget::Key && self.order != SortOrder::Descend
     }
@@ -346,11 +348,11 @@ impl Rank {
     }
 }
 
-/// Packs small pairs into shared buffers: one allocation for hundreds of them.
+/// Copies small pairs into shared buffers, so that hundreds of them need one allocation.
 #[derive(Default)]
 struct Pack {
     buffer: BytesMut,
-    /// Pairs still to come, this one included: what a new buffer is sized for.
+    /// The number of pairs still to add, including the current one. It determines the size of a new buffer.
     remaining: usize,
 }
 
@@ -372,7 +374,7 @@ impl Pack {
         }
     }
 
-    /// A pair as far as the index knows it.
+    /// Builds a `keys_only` pair from the index alone.
     fn key_alone(&mut self, key: &[u8], at: &KeyRevision) -> Bytes {
         let kv = Kv {
             key,
@@ -388,7 +390,7 @@ impl Pack {
         self.buffer.split().freeze()
     }
 
-    /// A stored pair without its value.
+    /// Copies a stored pair without its value.
     fn without_value(&mut self, stored: &[u8], revision: Revision) -> Result<Bytes, MvccError> {
         let malformed = |_| MvccError::MalformedAt(RevisionKey::put(revision));
         let length = stored.len() - Kv::parse(stored).map_err(malformed)?.value.len();
@@ -399,7 +401,7 @@ impl Pack {
         Ok(self.buffer.split().freeze())
     }
 
-    /// Makes room for a pair, if a shared buffer is worth it.
+    /// Makes room for `bytes` in the shared buffer. Returns false if a new buffer would hold only this pair.
     fn has_room(&mut self, bytes: usize) -> bool {
         if self.buffer.capacity() >= bytes {
             return true;

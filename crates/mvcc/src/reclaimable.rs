@@ -7,12 +7,13 @@ use backend::{Bucket, RevisionKey};
 use crate::range::{Reader, parse};
 use crate::{MvccError, Store};
 
-/// A record's revision key and leaf element.
+/// The bytes of a record's revision key and bbolt leaf element header.
 const RECORD_OVERHEAD: usize = 33;
 
 impl Store {
-    /// The lowest revision whose compaction deletes this share (0 to 1) of the stored bytes, else the lowest that deletes
-    /// all there is to delete. Returns it with the share that it deletes; `None` without history. Scans all data.
+    /// Finds the lowest revision whose compaction deletes this share (0 to 1) of the stored bytes, or else the lowest
+    /// that deletes all obsolete records. Returns it with the share that it deletes, or `None` if no record is
+    /// obsolete. Scans all data.
     pub fn compaction_to_free(&self, share: f64) -> Result<Option<(i64, f64)>, MvccError> {
         let core = self.inner.core.load_full();
         core.read(1, |reader| {

@@ -1,4 +1,5 @@
-//! Start: the index, the revision and the leases of keys from one pass over bucket `key`.
+//! Rebuilds the key index, the current revision and the lease attachments in one pass over the `key` bucket. Runs at
+//! startup and when a snapshot is installed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,28 +16,28 @@ use crate::kv::Kv;
 use crate::store::{Core, NEVER};
 use crate::usage::Usage;
 
-/// The revision of a store that nothing was ever written to.
+/// The revision of an empty store.
 const FIRST_REVISION: i64 = 1;
 
-/// Entries that go into the index at a time, while their pages are still in the CPU's cache.
+/// Records are added to the index in batches of this size, while their pages are still in the CPU cache.
 const INDEX_BATCH: usize = 64;
 
-/// What a start finds.
+/// The state that was rebuilt from a database.
 pub(crate) struct Restored {
     pub core: Arc<Core>,
-    /// The newest compaction asked for, as bucket `meta` has it.
+    /// The `scheduledCompactRev` of the `meta` bucket.
     pub scheduled: Option<i64>,
     pub unfinished: Option<Unfinished>,
 }
 
-/// A compaction that was asked for and not finished.
+/// A compaction that was scheduled but not finished.
 pub(crate) struct Unfinished {
     pub to: i64,
     /// The compact revision before it.
     pub previous: i64,
 }
 
-/// Reads a database. `attach` hears of every live key that has a lease, in no particular order.
+/// Loads a database. Calls `attach` for every live key that has a lease, in no particular order.
 pub(crate) fn restore(backend: Backend, attach: &mut dyn FnMut(LeaseId, Bytes)) -> Result<Restored, MvccError> {
     let view = backend.view();
     let scheduled = compact_revision(&view, schema::SCHEDULED_COMPACT)?;
@@ -48,10 +49,10 @@ pub(crate) fn restore(backend: Backend, attach: &mut dyn FnMut(LeaseId, Bytes)) 
     let previous = finished.unwrap_or(-1);
     let unfinished = scheduled.filter(|to| *to > previous).map(|to| Unfinished { to, previous });
     let compacted = unfinished.as_ref().map_or(previous, |u| u.to);
-    // A compaction can be newer than the newest pair: a restore with a revision bump sets only the former.
+    // The compact revision can exceed the newest record's, because a restore with a revision bump sets only the former.
     let revision = newest.unwrap_or(FIRST_REVISION).max(previous).max(scheduled.unwrap_or(0));
     let core = Core {
-        // The index below is of this very file.
+        // The index describes this file, so the handle must not follow `Backend::replace`.
         backend: backend.pinned(),
         index,
         revision: AtomicI64::new(revision),
@@ -68,7 +69,7 @@ pub(crate) fn restore(backend: Backend, attach: &mut dyn FnMut(LeaseId, Bytes)) 
     })
 }
 
-/// A revision of bucket `meta`.
+/// Reads a revision from the `meta` bucket.
 fn compact_revision(view: &ReadView, name: &'static [u8]) -> Result<Option<i64>, MvccError> {
     let Some(value) = view.get(Bucket::Meta, name)? else {
         return Ok(None);
@@ -83,11 +84,11 @@ fn compact_revision(view: &ReadView, name: &'static [u8]) -> Result<Option<i64>,
     }
 }
 
-/// The entries of bucket `key` as the index wants them, taking note of the newest revision and of leases on the way.
+/// Converts the records of the `key` bucket for the index, and tracks the newest revision and the leases.
 #[derive(Default)]
 struct Entries<'v> {
     newest: Option<Revision>,
-    /// The lease of each live key that has one. Most have none, so only those are kept.
+    /// The lease of each live key that has one.
     leases: HashMap<&'v [u8], i64>,
 }
 
@@ -144,12 +145,12 @@ impl<'v> Entries<'v> {
     }
 }
 
-/// No revision is negative, none comes near the end of numbers, and no transaction makes 2^31 changes.
+/// Rejects revisions that no etcd writes: negative, close to overflow, or with a sub revision of 2^31 or more.
 fn is_possible(revision: Revision) -> bool {
     (0..i64::MAX / 2).contains(&revision.main) && (0..1 << 31).contains(&revision.sub)
 }
 
-/// A key was made at this revision or before, and has not changed more often than anything can.
+/// Whether the key was created at or before `main`, and its version is neither negative nor close to overflow.
 fn is_plausible(kv: &Kv<'_>, main: i64) -> bool {
     (0..=main).contains(&kv.create_revision) && (0..i64::MAX / 2).contains(&kv.version)
 }

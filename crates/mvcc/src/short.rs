@@ -1,5 +1,7 @@
-//! Reads that are over in no time, told by what they visit and bring, not by what they give: one page of a sorted range
-//! may look at a million keys. They may be answered on a thread that others wait for; the rest may not.
+//! Short reads, which are cheap enough to run on a connection's thread.
+//!
+//! A read is classified by the keys that it visits and the bytes that it fetches, not by what it returns: one page of a
+//! sorted range may visit a million keys.
 
 use api::pb::etcdserverpb::request_op::Request;
 use api::pb::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse};
@@ -8,13 +10,13 @@ use crate::index::{KeyRange, Until};
 use crate::range::Reader;
 use crate::{MvccError, RangeAnswer, Store, txn};
 
-/// Keys that a short read visits at most.
+/// The maximum number of keys that a short read visits.
 pub const SHORT_KEYS: u64 = 128;
-/// Bytes of pairs that it reads at most, unless it is about a single key.
+/// The maximum number of bytes of pairs that a short read fetches. A Range of a single key is exempt.
 pub const SHORT_BYTES: usize = 1 << 20;
 
 impl Reader<'_> {
-    /// How many keys a range visits; `None` where only a walk would tell.
+    /// The number of keys that a range visits, or `None` if counting them could take a walk.
     fn visits(&self, request: &RangeRequest) -> Option<u64> {
         let is_past = request.revision > 0 && request.revision < self.current;
         (request.range_end.is_empty() || !is_past).then(|| self.visits_now(request))
@@ -47,7 +49,7 @@ impl Reader<'_> {
     }
 }
 
-/// `Long` is not an error, but no answer yet.
+/// Maps [`MvccError::Long`] to `None`.
 fn unless_long<T>(result: Result<T, MvccError>) -> Result<Option<T>, MvccError> {
     match result {
         Err(MvccError::Long) => Ok(None),
@@ -61,8 +63,8 @@ impl Store {
         self.inner.core.load().read(0, |reader| Ok(reader.visits_now(request)))
     }
 
-    /// Answers a Range as [`Store::range`] does, if that is over in no time. `None`: do it on a thread that may take
-    /// its time.
+    /// Executes a Range as [`Store::range`] does, if it is a short read. On `None`, the caller runs it on a thread that
+    /// may block.
     pub fn range_at_once(&self, request: &RangeRequest) -> Result<Option<RangeAnswer>, MvccError> {
         if request.range_end.is_empty() {
             return self.range(request).map(Some);
@@ -77,7 +79,7 @@ impl Store {
         }))
     }
 
-    /// The same for a Txn that only reads.
+    /// As [`Store::range_if_short`], for a read-only Txn.
     pub fn txn_at_once(&self, request: &TxnRequest) -> Result<Option<TxnResponse>, MvccError> {
         let core = self.inner.core.load();
         unless_long(core.read(Store::oldest(request), |reader| {

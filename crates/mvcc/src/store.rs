@@ -1,8 +1,8 @@
-//! The store as readers see it, on any thread and without waiting for the writer.
+//! The read side of the store. It works on any thread, and does not wait for a write transaction.
 //!
-//! A read takes the newest revision, then a view of the database (which so holds at least that revision), then asks the
-//! index, and last makes sure that no compaction has passed its revision meanwhile: only then nothing it found can be
-//! gone, and nothing it did not find was there.
+//! A read loads the current revision, then takes a database view, which therefore contains that revision, then queries
+//! the key index. Finally it checks that no compaction has passed its revision in the meantime. Otherwise the result
+//! could be incomplete, so the read is repeated.
 
 use std::cell::Cell;
 use std::ops::ControlFlow;
@@ -26,12 +26,12 @@ use crate::usage::Usage;
 use crate::watch::{History, HistoryError, WatchHub};
 use crate::{HashKv, MvccError, RangeAnswer, Writer, kv, restore, txn};
 
-/// How a store is opened.
+/// The options of [`Store::open`].
 #[derive(Clone, Debug)]
 pub struct StoreOptions {
-    /// Revisions a compaction looks at in one slice (`--compaction-batch-limit`).
+    /// Revisions that a compaction scans per slice (`--compaction-batch-limit`).
     pub compaction_batch: usize,
-    /// `--max-request-bytes`: what watch answers and range streams are cut by.
+    /// `--max-request-bytes`, which determines the size of watch fragments and RangeStream chunks.
     pub max_request_bytes: usize,
 }
 
@@ -44,34 +44,34 @@ impl Default for StoreOptions {
     }
 }
 
-/// The key-value store; cheap to clone, usable on any thread.
+/// A handle to the key-value store. It is cheap to clone, and usable on any thread.
 #[derive(Clone)]
 pub struct Store {
     pub(crate) inner: Arc<Inner>,
 }
 
 pub(crate) struct Inner {
-    /// Replaced when the leader sends a snapshot.
+    /// Replaced when a snapshot from the leader is installed.
     pub core: ArcSwap<Core>,
     pub hub: Arc<WatchHub>,
     pub cursors: Arc<Cursors>,
     pub options: StoreOptions,
 }
 
-/// No compaction has finished.
+/// The value of `Core::finished` until a compaction has finished.
 pub(crate) const NEVER: i64 = i64::MIN;
 
-/// One database and what is kept in memory about it.
+/// One database and the in-memory state that is derived from it.
 pub(crate) struct Core {
     pub backend: Backend,
     pub index: KeyIndex,
     /// The newest revision that may be read.
     pub revision: AtomicI64,
-    /// The newest compaction; -1 before any.
+    /// The compact revision, or -1 before the first compaction.
     pub compacted: AtomicI64,
-    /// The newest compaction whose deletes are all handed over; `NEVER` before any.
+    /// The newest compaction whose deletes have all been appended to the backend, or `NEVER`.
     pub finished: AtomicI64,
-    /// Bytes of all keys and values put since the start.
+    /// Bytes of all keys and values put since this database was opened.
     pub put_bytes: AtomicU64,
     pub hashes: Hashes,
     pub usage: Mutex<Usage>,
@@ -94,8 +94,8 @@ impl Core {
         self.finished.store(revision, Ordering::Release);
     }
 
-    /// Runs a read at one moment, and again if a compaction overtook it. `oldest` is the oldest revision that the read
-    /// is about (0: the newest).
+    /// Runs a read on a consistent view, and repeats it if a compaction passed its revision meanwhile. `oldest` is the
+    /// oldest revision that it reads, or 0 for the current one.
     pub fn read<T>(
         &self,
         oldest: i64,
@@ -105,7 +105,7 @@ impl Core {
             let current = self.revision();
             let compacted = self.compacted();
             if compacted > current {
-                // Written and compacted between the two lines above.
+                // A write and a compaction happened between the two loads.
                 continue;
             }
             let view = self.backend.view();
@@ -120,8 +120,8 @@ impl Core {
             let result = read(&reader);
             let at = if oldest <= 0 { current } else { oldest };
             let overtaken = self.compacted();
-            // Overtaken, what was found may have holes. The next round tells: an old revision is gone, the newest is a
-            // newer one now.
+            // If a compaction has passed `at`, the result may be incomplete. The retry then fails with `Compacted` for
+            // an explicit revision, or else reads the new current one.
             if overtaken == compacted || overtaken <= at {
                 return result;
             }
@@ -130,7 +130,7 @@ impl Core {
 }
 
 impl Store {
-    /// Builds the index from the database. `attach` hears of every live key that has a lease.
+    /// Builds the key index from the database. Calls `attach` for every live key that has a lease.
     pub fn open(
         backend: Backend,
         options: StoreOptions,
@@ -154,22 +154,22 @@ impl Store {
         self.inner.core.load().revision()
     }
 
-    /// The revision of the newest compaction; -1 before any.
+    /// The compact revision, or -1 before the first compaction.
     pub fn compact_revision(&self) -> i64 {
         self.inner.core.load().compacted()
     }
 
-    /// The newest compaction whose deletes are all handed to the backend.
+    /// The newest compaction whose deletes have all been appended to the backend.
     pub fn finished_compaction(&self) -> Option<i64> {
         self.inner.core.load().finished()
     }
 
-    /// Bytes of all keys and values put since the start.
+    /// Bytes of all keys and values put since startup or the last snapshot install.
     pub fn put_bytes(&self) -> u64 {
         self.inner.core.load().put_bytes.load(Ordering::Relaxed)
     }
 
-    /// Keys that live at the newest revision.
+    /// The number of keys that exist at the newest revision.
     pub fn keys(&self) -> usize {
         self.inner.core.load().index.live_len()
     }
@@ -186,7 +186,8 @@ impl Store {
         core.index.get(key, core.revision()).map_or(0, |found| found.modified.main)
     }
 
-    /// The length of a key plus its value, if it exists. The batch that is being applied may show already.
+    /// The length of a key plus its value, if it exists. The result may already reflect the batch that is being
+    /// applied.
     pub fn size(&self, key: &[u8]) -> Option<u32> {
         self.inner.core.load().index.size(key)
     }
@@ -222,7 +223,7 @@ impl Store {
         core.index.count(KeyRange::of(b"\0", b"\0"), revision) == 0 && core.compacted() <= revision
     }
 
-    /// The database below, which stays what it is: after a snapshot was installed, ask again.
+    /// The current database. The handle does not follow a snapshot install, so call this again after one.
     pub fn backend(&self) -> Backend {
         self.inner.core.load().backend.clone()
     }
@@ -232,32 +233,33 @@ impl Store {
         &self.inner.hub
     }
 
-    /// Answers a Range (checked by [`crate::check::range`]) at one moment. `serializable` is for the caller.
+    /// Executes a Range that has passed [`crate::check::range`]. Ignores `serializable`: the caller waits for a read
+    /// index if it needs one.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeAnswer, MvccError> {
         let core = self.inner.core.load();
         core.read(request.revision, |reader| reader.range(request))
     }
 
-    /// The same, but of the pairs only the first are fetched: `most` bytes, and what is left of the last one.
+    /// As [`Store::range`], but stops copying pairs once they reach `max_bytes`.
     pub fn range_up_to(&self, request: &RangeRequest, most: usize) -> Result<RangeAnswer, MvccError> {
         let core = self.inner.core.load();
         core.read(request.revision, |reader| reader.range_up_to(request, most))
     }
 
-    /// The same in chunks (checked by [`crate::check::range_stream`] too).
+    /// As [`Store::range`], in chunks. The request must also have passed [`crate::check::range_stream`].
     pub fn range_stream(&self, request: RangeRequest) -> RangeStream {
         RangeStream::new(self.clone(), request, self.inner.options.max_request_bytes)
     }
 
-    /// Answers a Txn that only reads; [`Writer::txn`] does the others.
+    /// Executes a read-only Txn. All others go to [`Writer::txn`].
     pub fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, MvccError> {
         assert!(Store::is_read_only(request), "a transaction that writes goes through the log");
         let core = self.inner.core.load();
         core.read(Store::oldest(request), |reader| txn::read_only(reader, request))
     }
 
-    /// The oldest revision that a Txn asks for, 0 for the newest: it decides whether a compaction has overtaken the
-    /// answer.
+    /// The oldest explicit revision that a Txn reads, or 0 if it has none. A compaction beyond it invalidates the
+    /// result.
     pub(crate) fn oldest(request: &TxnRequest) -> i64 {
         let ops = request.success.iter().chain(&request.failure);
         let asked = ops.filter_map(|op| match &op.request {
@@ -267,18 +269,18 @@ impl Store {
         asked.min().unwrap_or(0)
     }
 
-    /// Whether a Txn holds nothing but ranges. A nested one counts as a write, as in Go.
+    /// Whether a Txn contains only ranges. As in etcd, a nested transaction counts as a write.
     pub fn is_read_only(request: &TxnRequest) -> bool {
         let mut ops = request.success.iter().chain(&request.failure);
         ops.all(|op| matches!(op.request, Some(Request::RequestRange(_))))
     }
 
-    /// HashKV; revision 0 asks for the newest.
+    /// Computes HashKV. Revision 0 means the current one.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, MvccError> {
         self.inner.core.load().hash_kv(revision)
     }
 
-    /// The remembered hashes of finished compactions, newest first.
+    /// The stored hashes of finished compactions, newest first.
     pub fn compaction_hashes(&self) -> Vec<HashKv> {
         self.inner.core.load().hashes.newest_first()
     }
@@ -324,7 +326,7 @@ impl History for Store {
             let Some(found) = reader.index.get(key, at) else { return Ok(None) };
             Ok(Some(reader.value(found.modified)?.to_bytes()))
         });
-        // A watcher that asks for a value that is gone gets none, as in Go; damage shows on every other path.
+        // As in etcd, the watcher gets no previous value if it cannot be read. Other reads report corruption.
         found.ok().flatten().filter(|stored| kv::Kv::parse(stored).is_ok())
     }
 }

@@ -1,4 +1,4 @@
-//! RangeStream: one range in chunks, all of one revision.
+//! RangeStream: one range in chunks, all read at the same revision.
 
 use api::pb::etcdserverpb::RangeRequest;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -14,22 +14,22 @@ const FIRST_CHUNK_KEYS: i64 = 10;
 #[derive(Clone, Debug)]
 pub struct RangeChunk {
     pub kvs: Vec<Bytes>,
-    /// What gives the same pairs again, as long as they are not compacted.
+    /// A request that returns the same pairs again, until its revision is compacted.
     pub request: RangeRequest,
-    /// In the last chunk alone: what the others leave out (its `kvs` stay empty).
+    /// Set only in the last chunk: the revision, `count` and `more` of the whole range. Its `kvs` are empty.
     pub end: Option<RangeAnswer>,
 }
 
-/// A range handed out in chunks. Each is read when it is asked for, so nothing is held in between, and a compaction
-/// that passes the revision ends the stream with an error.
+/// An iterator over the chunks of a range. Each chunk is read on demand, and no view is held in between, so a
+/// compaction past the revision ends the stream with an error.
 pub struct RangeStream {
     store: Store,
-    /// What is left: key, limit of the next chunk, and from the second chunk on the revision of the first.
+    /// The request for the next chunk. After the first chunk, its revision is fixed.
     request: RangeRequest,
-    /// Keys that may still be sent; `None` without a limit.
+    /// Keys that may still be sent, or `None` without a limit.
     allowed: Option<i64>,
     max_request_bytes: usize,
-    /// Revision and count of the first chunk: the count is that of the whole range.
+    /// The revision and count of the first chunk. That count covers the whole range.
     first: Option<(i64, i64)>,
     done: bool,
 }
@@ -90,7 +90,7 @@ impl RangeStream {
     fn prepare_next(&mut self, answer: &RangeAnswer, revision: i64) -> Result<(), MvccError> {
         let last = answer.kvs.last().map(|stored| Kv::parse(stored)).transpose()?;
         let last = last.map_or(&[][..], |kv| kv.key);
-        // The least key above the last one sent.
+        // The smallest key after the last one sent.
         let mut next = BytesMut::with_capacity(last.len() + 1);
         next.put_slice(last);
         next.put_u8(0);

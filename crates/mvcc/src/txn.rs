@@ -1,7 +1,7 @@
-//! Transactions: which branch is taken, whether everything in it may be done, and then doing it.
+//! Transactions: evaluates the compares, validates the chosen operations, and executes read-only transactions.
 //!
-//! All compares, those of nested transactions too, look at the state before the first change; then every op of the
-//! branches taken is checked; only then anything is changed. So a transaction has all of its effects or none.
+//! All compares, including those of nested transactions, see the state before the first change. Then every operation in
+//! the chosen branches is validated. Only after that does the writer change anything, so a transaction is atomic.
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
@@ -16,28 +16,27 @@ use crate::index::{KeyRange, Until};
 use crate::range::{Reader, parse};
 use crate::{LeaseSink, MvccError};
 
-/// The branches that a transaction takes: its own, and those of the transactions nested in that branch, as a walk comes
-/// by them.
+/// The branches that a transaction takes: its own, then those of its nested transactions in depth-first order.
 #[derive(Default)]
 pub(crate) struct Path {
     pub succeeded: bool,
     nested: Vec<bool>,
-    /// How many compares it took.
+    /// The number of compares that were evaluated.
     pub compared: u64,
 }
 
 impl Path {
-    /// The branches of nested transactions, to be taken one by one on the way through.
+    /// The branches of the nested transactions, for one traversal.
     pub fn nested(&self) -> Turns<'_> {
         Turns(self.nested.iter())
     }
 }
 
-/// What is left of a [`Path`] on the way through a transaction.
+/// The branches of a [`Path`] that a traversal has not yet reached.
 pub(crate) struct Turns<'p>(std::slice::Iter<'p, bool>);
 
 impl Turns<'_> {
-    /// The branch of the nested transaction that comes next.
+    /// Whether the next nested transaction takes its success branch.
     pub fn take(&mut self) -> bool {
         *self.0.next().expect("every nested transaction of the path has its branch")
     }
@@ -96,7 +95,7 @@ fn holds(reader: &Reader<'_>, compare: &Compare) -> Result<bool, MvccError> {
     let target = CompareTarget::try_from(compare.target);
     let needs_pair = matches!(target, Ok(CompareTarget::Value | CompareTarget::Lease));
     let (mut any, mut all) = (false, true);
-    // Pairs are looked at afterwards: this is called under the index's lock.
+    // The callback runs under the index lock, so the pairs are fetched afterwards.
     let mut pairs = Vec::new();
     reader.index.revisions(range, reader.current, 0, &mut |at| {
         any = true;
@@ -108,7 +107,7 @@ fn holds(reader: &Reader<'_>, compare: &Compare) -> Result<bool, MvccError> {
         if all { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
     if !any {
-        // A key that does not exist has no value to compare, not even an empty one; its numbers are all 0.
+        // A missing key fails every value compare, even with an empty value. Its numeric fields are all 0.
         return Ok(target != Ok(CompareTarget::Value) && result(compare, number(compare, 0, 0, 0, 0)));
     }
     for modified in pairs {
@@ -119,7 +118,7 @@ fn holds(reader: &Reader<'_>, compare: &Compare) -> Result<bool, MvccError> {
     Ok(all)
 }
 
-/// A compare of a value or a lease.
+/// Evaluates a value or lease compare, which needs the stored pair.
 fn pair_holds(reader: &Reader<'_>, compare: &Compare, modified: Revision) -> Result<bool, MvccError> {
     let stored = reader.value(modified)?;
     let kv = parse(modified, stored.as_slice())?;
@@ -131,7 +130,7 @@ fn pair_holds(reader: &Reader<'_>, compare: &Compare, modified: Revision) -> Res
     Ok(result(compare, order))
 }
 
-/// Compares the number a compare is about with the one it gives (0 if it gives one of another kind).
+/// Compares the target field with the operand. An operand of another type counts as 0.
 fn number(compare: &Compare, version: i64, created: i64, modified: i64, lease: i64) -> Ordering {
     let given = compare.target_union.as_ref();
     let (have, want) = match CompareTarget::try_from(compare.target) {
@@ -163,7 +162,7 @@ fn number(compare: &Compare, version: i64, created: i64, modified: i64, lease: i
                 _ => 0,
             },
         ),
-        // A target from the future compares as equal.
+        // An unknown target compares as equal.
         Ok(CompareTarget::Value) | Err(_) => (0, 0),
     };
     have.cmp(&want)
@@ -175,12 +174,12 @@ fn result(compare: &Compare, order: Ordering) -> bool {
         Ok(CompareResult::NotEqual) => order.is_ne(),
         Ok(CompareResult::Greater) => order.is_gt(),
         Ok(CompareResult::Less) => order.is_lt(),
-        // A result from the future holds.
+        // An unknown operator always holds.
         Err(_) => true,
     }
 }
 
-/// Checks everything on the path before anything is changed.
+/// Validates all operations on the path, before anything is changed.
 pub(crate) fn check(
     reader: &Reader<'_>,
     request: &TxnRequest,
@@ -198,7 +197,7 @@ pub(crate) fn check(
 struct Check<'c> {
     reader: &'c Reader<'c>,
     leases: &'c dyn LeaseSink,
-    /// The lowest key from which on an earlier op of the path deletes everything.
+    /// The lowest start key of the unbounded deletes so far on the path.
     open_delete: Option<&'c [u8]>,
 }
 
@@ -233,8 +232,8 @@ impl<'c> Check<'c> {
             return Err(MvccError::LeaseNotFound);
         }
         if put.ignore_value || put.ignore_lease {
-            // The request checks do not see that a delete without an end takes the key away first (Go etcd dies of it
-            // in the middle of the transaction).
+            // Request validation misses that an unbounded delete removes the key first. etcd crashes on this in the
+            // middle of the transaction.
             let gone = self.open_delete.is_some_and(|from| put.key[..] >= *from);
             if gone || self.reader.index.get(&put.key, self.reader.current).is_none() {
                 return Err(MvccError::KeyNotFound);
@@ -244,7 +243,7 @@ impl<'c> Check<'c> {
     }
 }
 
-/// Answers a transaction that holds nothing but ranges.
+/// Executes a transaction that contains only ranges.
 pub(crate) fn read_only(reader: &Reader<'_>, request: &TxnRequest) -> Result<TxnResponse, MvccError> {
     let path = path(reader, request)?;
     let mut responses = Vec::new();
@@ -265,7 +264,7 @@ pub(crate) fn response(response: Response) -> ResponseOp {
     ResponseOp { response: Some(response) }
 }
 
-/// A header with nothing but its revision.
+/// A header with only the revision set.
 pub(crate) fn header(revision: i64) -> ResponseHeader {
     ResponseHeader {
         revision,

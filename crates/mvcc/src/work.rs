@@ -1,25 +1,25 @@
-//! What a request does to the keys, counted as etcd counts it.
+//! Operation counts for metrics, by etcd's rules.
 
-/// Operations on keys. A range that is deleted is one, however many keys it has; of the keys that go with their lease,
-/// each is one.
+/// The operations of a request. A DeleteRange counts once, however many keys it deletes. A lease revocation counts one
+/// delete per key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Work {
     pub ranges: u64,
     pub puts: u64,
     pub deletes: u64,
-    /// Groups of more than one of them.
+    /// Store transactions with more than one operation.
     pub txns: u64,
 }
 
-/// What has been done for the request under way.
+/// The counts of the request in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Doing {
     pub ranges: u64,
     pub puts: u64,
     pub deletes: u64,
-    /// Puts that need the pair before them: each is a range, too.
+    /// Puts that read the previous pair. Each also counts as a range.
     pub looks: u64,
-    /// What a transaction looks at before it begins to change something: a group of its own.
+    /// Reads of a Txn before its first change. They count as a separate store transaction.
     pub compared: u64,
 }
 

@@ -1,8 +1,8 @@
-//! Changes, in the order of the log.
+//! The write side of the store, which applies changes in Raft log order.
 //!
-//! Between two calls of [`Writer::finish`] everything belongs to one batch of log entries: its revisions are in the
-//! index already, where no reader looks for them yet, and its pairs in the batch. `finish` hands the batch over and only then shows the
-//! new revision.
+//! All changes between two calls of [`Writer::finish`] form one batch. Their revisions enter the key index at once, but
+//! are above the revision that readers use, and their key-value pairs stay in the batch. `finish` appends the batch to
+//! the backend, and only then publishes the new revision.
 
 use std::cell::Cell;
 use std::ops::ControlFlow;
@@ -32,10 +32,10 @@ use crate::usage::{Meters, Sizes};
 use crate::watch::{Event, EventKind, Previous, TxnEvents};
 use crate::work::{Doing, Work};
 
-/// Small, because an event that waits for a slow watcher keeps all of it.
+/// Small, because one event that waits for a slow watcher keeps its whole buffer alive.
 const SHARED_BUFFER_BYTES: usize = 8 << 10;
 
-/// What the writer needs of the lessor.
+/// The part of the lessor that the writer needs.
 pub trait LeaseSink {
     /// Whether the lease exists.
     fn exists(&self, lease: LeaseId) -> bool;
@@ -43,11 +43,11 @@ pub trait LeaseSink {
     fn lease_of(&self, key: &[u8]) -> Option<LeaseId>;
     /// Attaches a key to an existing lease.
     fn attach(&mut self, lease: LeaseId, key: &Bytes);
-    /// Takes a key off a lease.
+    /// Detaches a key from a lease.
     fn detach(&mut self, lease: LeaseId, key: &[u8]);
 }
 
-/// No leases at all, for stores that are only read or tested without a lessor.
+/// A [`LeaseSink`] without leases, for read-only stores and for tests.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoLeases;
 
@@ -62,22 +62,22 @@ impl LeaseSink for NoLeases {
     fn detach(&mut self, _: LeaseId, _: &[u8]) {}
 }
 
-/// The one who changes the store: owned by apply.
+/// The only writer of a store. The applier owns it.
 pub struct Writer {
     store: Store,
     core: Arc<Core>,
-    /// The newest revision, with what the current entry has changed.
+    /// The newest revision, including the completed transactions of the current batch.
     revision: i64,
-    /// Changes of the transaction under way: the next sub revision.
+    /// The next sub revision, which is the number of changes in the current transaction.
     changes: i64,
     batch: Batch,
     buffer: BytesMut,
-    /// Taken for the first value that the current entry reads.
+    /// Taken on the first read of the current batch.
     view: Option<ReadView>,
     events: Vec<TxnEvents>,
-    /// A compaction of the current entry, to be shown to readers when it ends.
+    /// A compact revision set in the current batch, which `finish` publishes.
     compact_to: Option<i64>,
-    /// The newest compaction asked for and the newest one finished, as bucket `meta` has them.
+    /// The `scheduledCompactRev` of the `meta` bucket.
     scheduled: Option<i64>,
     resume: Option<CompactJob>,
     doing: Doing,
@@ -107,8 +107,8 @@ impl Writer {
         writer
     }
 
-    /// Applies a Put (checked by [`crate::check::put`]). On an error nothing has changed. In all answers here the
-    /// header has its `revision` alone.
+    /// Applies a Put that has passed [`crate::check::put`]. A client error leaves the store unchanged. In all of the
+    /// writer's responses, the header has only its `revision`.
     pub fn put(&mut self, request: &PutRequest, leases: &mut dyn LeaseSink) -> Result<PutResponse, MvccError> {
         if request.lease != 0 && !leases.exists(LeaseId(request.lease)) {
             return Err(MvccError::LeaseNotFound);
@@ -129,7 +129,7 @@ impl Writer {
         Ok(response)
     }
 
-    /// Applies a Txn (checked by [`crate::check::txn`]). On an error nothing has changed.
+    /// Applies a Txn that has passed [`crate::check::txn`]. A client error leaves the store unchanged.
     pub fn txn(&mut self, request: &TxnRequest, leases: &mut dyn LeaseSink) -> Result<TxnResponse, MvccError> {
         let reader = self.reader()?;
         let path = txn::path(&reader, request)?;
@@ -138,14 +138,14 @@ impl Writer {
         checked?;
         let mut answer = self.execute(request, path.succeeded, &mut path.nested(), leases)?;
         answer.header = Some(header(self.seen()));
-        // Whether they are there was asked before anything was changed.
+        // Those previous pairs count twice: they are also read in the check before the first change.
         self.doing.compared += self.doing.looks;
         self.end_txn();
         Ok(answer)
     }
 
-    /// Deletes these keys, sorted bytewise, in one transaction: the revocation of a lease. The lessor forgets them by
-    /// itself. Gives the number deleted.
+    /// Deletes the keys of a revoked lease in one transaction, and returns how many existed. `keys` must be sorted. The
+    /// caller detaches them from the lease.
     pub fn delete_keys(&mut self, keys: &[Bytes]) -> Result<i64, MvccError> {
         assert!(keys.is_sorted(), "keys of a lease in order");
         let mut deleted = 0;
@@ -160,13 +160,13 @@ impl Writer {
         Ok(deleted)
     }
 
-    /// What was done since the last call: to be asked after each request, also one that failed.
+    /// Returns and resets the operation counts. Call it after each request, even a failed one.
     pub fn take_work(&mut self) -> Work {
         self.doing.done()
     }
 
-    /// Applies a Compaction: from [`Writer::finish`] on, readers below `revision` are refused. The job, to be stepped
-    /// only after that, deletes what nobody can see any more.
+    /// Applies a Compaction. After [`Writer::finish`], reads below `revision` fail. Only then may the caller step the
+    /// returned job, which deletes the obsolete revisions.
     pub fn compact(&mut self, revision: i64) -> Result<CompactJob, MvccError> {
         let compacted = self.compact_to.unwrap_or_else(|| self.core.compacted());
         if revision <= compacted {
@@ -175,7 +175,7 @@ impl Writer {
         if revision > self.revision {
             return Err(MvccError::FutureRevision);
         }
-        // A hash over what an unfinished compaction left would differ from member to member.
+        // If the previous compaction is unfinished, the hash would include its leftovers, which differ between members.
         let complete = self.scheduled == self.core.finished();
         fail::point("compactBeforeCommitScheduledCompact");
         let key = Revision::new(revision, 0).to_key();
@@ -185,18 +185,18 @@ impl Writer {
         Ok(CompactJob::new(&self.store, self.core.clone(), revision, compacted, complete))
     }
 
-    /// A compaction that an earlier run did not finish, to be stepped like any other and before any other.
+    /// Takes the compaction that was unfinished when the database was opened. It must run before any other.
     pub fn resume_compaction(&mut self) -> Option<CompactJob> {
         self.resume.take()
     }
 
-    /// The batch of the current entry, for changes in other buckets (leases, auth, alarms, members).
+    /// The current batch, for changes to other buckets (leases, auth, alarms, members).
     pub fn batch(&mut self) -> &mut Batch {
         &mut self.batch
     }
 
-    /// Keeps the live size of these sorted, non-empty prefixes current, until the next call or [`Writer::restore`]. The key `exempt`
-    /// is not counted.
+    /// Tracks the live size of these sorted, non-empty prefixes, until the next call or [`Writer::restore`]. The key
+    /// `exempt` is not counted.
     pub fn meter(&mut self, prefixes: &[&[u8]], exempt: &'static [u8]) -> Arc<Meters> {
         self.meters = Arc::new(Meters::new(prefixes, exempt, &self.meters, &self.core.index));
         self.meters.clone()
@@ -207,19 +207,19 @@ impl Writer {
         &self.store
     }
 
-    /// The newest revision, with what the current entry has changed.
+    /// The newest revision, including the current batch.
     pub fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// Ends the batch at this entry: hands it with its consistent index to the backend, shows the new revision to
-    /// readers, and appends its events to the watch log. Also called for entries that changed nothing.
+    /// Ends the batch at this Raft entry. Appends the batch and its consistent index to the backend, publishes the new
+    /// revision to readers, and appends the events to the watch history. Call it even if the entries changed nothing.
     pub fn finish(&mut self, index: RaftIndex, term: Term) {
         assert!(self.changes == 0, "an entry ends between transactions");
         self.batch.set_consistent_index(index, term);
         self.view = None;
         self.core.backend.append(std::mem::take(&mut self.batch));
-        // Only now, when every view shows its pairs.
+        // After the append, so that a reader that sees the revision also finds its pairs.
         self.core.revision.store(self.revision, Ordering::Release);
         if let Some(revision) = self.compact_to.take() {
             fail::point("compactAfterCommitScheduledCompact");
@@ -231,8 +231,8 @@ impl Writer {
         }
     }
 
-    /// Replaces the whole content by that of another database (a snapshot from the leader). Every [`Store`] handle
-    /// follows. A compaction that the snapshot left unfinished comes out of [`Writer::resume_compaction`].
+    /// Replaces the store's content with another database, such as a snapshot from the leader. Every [`Store`] handle
+    /// follows. [`Writer::resume_compaction`] then returns any compaction that the snapshot left unfinished.
     pub fn restore(&mut self, backend: Backend, attach: &mut dyn FnMut(LeaseId, Bytes)) -> Result<(), MvccError> {
         assert!(self.batch.is_empty() && self.changes == 0, "restored in the middle of an entry");
         let restored = restore::restore(backend, attach)?;
@@ -241,19 +241,20 @@ impl Writer {
         *self = Writer::new(store, restored);
         let inner = &self.store.inner;
         interleave::point();
-        // First: a watcher that reads the new history must already find out which part of it is compacted.
+        // Announce the compaction first: a watcher that reads the new database must already know which revisions are
+        // missing.
         inner.hub.compacted(core.compacted());
         interleave::point();
         let replaced = inner.core.swap(core.clone());
         interleave::point();
         inner.hub.restored(core.revision(), core.compacted());
         interleave::point();
-        // Freeing a large key index takes long.
+        // Freeing a large key index is slow, so it comes last.
         drop(replaced);
         Ok(())
     }
 
-    /// The revision that the transaction under way reads at: its own as soon as it has changed something.
+    /// The revision at which the current transaction reads. After its first change, that is its own revision.
     fn seen(&self) -> i64 {
         self.revision + i64::from(self.changes > 0)
     }
@@ -300,7 +301,7 @@ impl Writer {
             }));
         }
         Ok(TxnResponse {
-            // Of a nested one it stays empty, as in Go.
+            // As in etcd, a nested transaction's header stays empty.
             header: Some(header(0)),
             succeeded,
             responses,
@@ -334,7 +335,7 @@ impl Writer {
         })
     }
 
-    /// Gives a new pair its revision and enters it everywhere.
+    /// Assigns a revision to a put, and updates the key index, the usage, the batch, the leases and the events.
     fn enter(&mut self, key: &[u8], value: &[u8], lease: LeaseId, leases: &mut dyn LeaseSink) {
         let revision = self.next_revision();
         let size = Kv {
@@ -354,7 +355,7 @@ impl Writer {
             value,
             lease: lease.0,
         };
-        // Batch and event share these bytes.
+        // The batch and the event share these bytes.
         let stored = self.encode(&stored);
         let key = kv::key_of(&stored).expect("encoded a moment ago");
         self.batch.put_revision(RevisionKey::put(revision), stored.clone());
@@ -367,7 +368,7 @@ impl Writer {
             leases.detach(old, &key);
         }
         if lease != LeaseId(0) {
-            // A copy: the lessor keeps the key for as long as it is attached, and must not keep the value with it.
+            // Copy the key: the lessor keeps it while it is attached, and a slice would keep the value alive too.
             leases.attach(lease, &Bytes::copy_from_slice(&key));
         }
         self.event(EventKind::Put, key, stored, previous);
@@ -417,7 +418,7 @@ impl Writer {
         let tombstone = Kv { key, ..Kv::default() };
         let change = Sizes::of_record(tombstone.size(), true, self.core.index.size(key));
         self.account(key, change);
-        // The caller has just seen it alive.
+        // The caller has just found the key in the index.
         let gone = self.core.index.tombstone(key, revision);
         assert!(gone.is_ok(), "deletes a key that does not exist");
         let stored = tombstone.encode();
@@ -432,7 +433,7 @@ impl Writer {
         self.meters.add(key, change);
     }
 
-    /// Small pairs share an allocation: they are written together, and leave the memory together.
+    /// Small pairs share an allocation, because they are written and freed together.
     fn encode(&mut self, kv: &Kv<'_>) -> Bytes {
         let len = kv.encoded_len();
         if len > SHARED_BUFFER_BYTES / 8 {
@@ -445,7 +446,7 @@ impl Writer {
         self.buffer.split().freeze()
     }
 
-    /// The next revision of the transaction under way.
+    /// Allocates the next sub revision of the current transaction.
     fn next_revision(&mut self) -> Revision {
         let revision = Revision::new(self.revision + 1, self.changes);
         self.changes += 1;

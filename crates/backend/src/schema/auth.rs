@@ -1,4 +1,4 @@
-//! Buckets `auth`, `authUsers` and `authRoles`.
+//! The `auth`, `authUsers` and `authRoles` buckets.
 
 use api::pb::authpb::{Role, User};
 use bytes::Bytes;
@@ -8,18 +8,18 @@ use super::records::collect;
 use super::{AUTH_ENABLED, AUTH_REVISION, decode_u64, encode_u64};
 use crate::{BackendError, Batch, Bucket, ReadView};
 
-/// What the three buckets say.
+/// The content of the three auth buckets.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct StoredAuth {
     pub enabled: bool,
     pub revision: u64,
-    /// By name.
+    /// Sorted by name.
     pub users: Vec<User>,
-    /// By name.
+    /// Sorted by name.
     pub roles: Vec<Role>,
 }
 
-/// Reads all of it; an empty database has auth off at revision 0.
+/// Reads the auth state. In an empty database, auth is disabled and its revision is 0.
 pub fn read_auth(view: &ReadView) -> Result<StoredAuth, BackendError> {
     let revision = match view.get(Bucket::Auth, AUTH_REVISION)? {
         Some(value) => decode_u64(Bucket::Auth, AUTH_REVISION, &value)?,
@@ -37,7 +37,7 @@ fn message<M: Message + Default>(bucket: Bucket, key: &[u8], value: &[u8]) -> Re
     M::decode(value).map_err(|error| BackendError::schema(bucket, key, error.to_string()))
 }
 
-/// Writes the switch.
+/// Writes whether authentication is enabled.
 pub fn put_auth_enabled(batch: &mut Batch, enabled: bool) {
     batch.put(Bucket::Auth, AUTH_ENABLED, Bytes::from_static(if enabled { &[1] } else { &[0] }));
 }

@@ -1,4 +1,4 @@
-//! Buckets `members`, `members_removed` and `cluster`: who belongs to the cluster, and its version.
+//! The `members`, `members_removed` and `cluster` buckets: the membership and the cluster version.
 
 use api::MemberId;
 use bytes::Bytes;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::{DOWNGRADE, go_json};
 use crate::{BackendError, Bucket};
 
-/// A member as bucket `members` has it. The order of the fields is that of the JSON.
+/// A record of the `members` bucket. The field order determines that of the JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredMember {
     #[serde(default)]
@@ -16,7 +16,7 @@ pub struct StoredMember {
     pub peer_urls: Vec<String>,
     #[serde(rename = "isLearner", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_learner: bool,
-    /// Empty until the member has published itself.
+    /// Empty until the member has published its attributes.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
     #[serde(
@@ -28,7 +28,7 @@ pub struct StoredMember {
     pub client_urls: Vec<String>,
 }
 
-/// Go writes a list that was never set as `null`.
+/// Go encodes a nil slice as `null`.
 fn null_is_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }
@@ -39,7 +39,7 @@ impl StoredMember {
         Bytes::from(go_json(self))
     }
 
-    /// Reads an entry of bucket `members`; `key` is the member's id as text.
+    /// Decodes a record of the `members` bucket. `key` is only for the error message.
     pub fn decode(key: &[u8], value: &[u8]) -> Result<StoredMember, BackendError> {
         serde_json::from_slice(value).map_err(|e| BackendError::schema(Bucket::Members, key, e.to_string()))
     }
@@ -50,14 +50,14 @@ pub fn member_key(id: MemberId) -> Bytes {
     Bytes::from(id.to_string())
 }
 
-/// Reads the key of a member.
+/// Decodes a member's key, which is its ID in hexadecimal.
 pub fn decode_member_id(bucket: Bucket, key: &[u8]) -> Result<MemberId, BackendError> {
     let text = std::str::from_utf8(key).ok().filter(|t| !t.starts_with('+'));
     let id = text.and_then(|t| u64::from_str_radix(t, 16).ok());
     id.map(MemberId).ok_or_else(|| BackendError::schema(bucket, key, "not a member id"))
 }
 
-/// `cluster/downgrade`. An empty target with `enabled` false is what a cancelled downgrade leaves.
+/// The value of `cluster/downgrade`. A cancelled downgrade leaves an empty target with `enabled` false.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Downgrade {
     #[serde(rename = "target-version", default)]

@@ -1,4 +1,4 @@
-//! Bucket `meta`: where the database stands.
+//! The `meta` bucket: the consistent index, its term and the Raft configuration.
 
 use api::pb::raftpb::ConfState;
 use api::{RaftIndex, Term};
@@ -7,12 +7,12 @@ use bytes::Bytes;
 use super::{CONSISTENT_INDEX, STORAGE_VERSION, TERM, go_json};
 use crate::{BackendError, Bucket};
 
-/// A number as it stands in the file.
+/// Encodes a number in the file's format: 8 bytes, big-endian.
 pub fn encode_u64(value: u64) -> Bytes {
     Bytes::copy_from_slice(&value.to_be_bytes())
 }
 
-/// Reads a number of 8 bytes; `key` is for the message.
+/// Decodes a big-endian number of 8 bytes. `bucket` and `key` are only for the error message.
 pub fn decode_u64(bucket: Bucket, key: &[u8], value: &[u8]) -> Result<u64, BackendError> {
     let bytes: Result<[u8; 8], _> = value.try_into();
     match bytes {
@@ -21,12 +21,12 @@ pub fn decode_u64(bucket: Bucket, key: &[u8], value: &[u8]) -> Result<u64, Backe
     }
 }
 
-/// Keys of bucket `meta` that differ from member to member and so do not count in the hash.
+/// Whether this key of the `meta` bucket can differ between members. The database hash skips such keys.
 pub(crate) fn is_local(key: &[u8]) -> bool {
     matches!(key, CONSISTENT_INDEX | TERM | STORAGE_VERSION)
 }
 
-/// The consistent index and its term as they stand in the file.
+/// Reads the committed consistent index and its term.
 pub(crate) fn read_applied(base: &bolt::ReadTx) -> Result<Option<(RaftIndex, Term)>, BackendError> {
     let Some(meta) = base.bucket(Bucket::Meta.name())? else {
         return Ok(None);
@@ -40,7 +40,7 @@ pub(crate) fn read_applied(base: &bolt::ReadTx) -> Result<Option<(RaftIndex, Ter
     Ok(index.map(|index| (RaftIndex(index), Term(term.unwrap_or(0)))))
 }
 
-/// The JSON of `meta/confState`, as raft's own struct prints in Go.
+/// The value of `meta/confState`, as Go marshals `raftpb.ConfState` to JSON.
 pub fn conf_state_json(state: &ConfState) -> Bytes {
     #[derive(serde::Serialize)]
     struct Json<'a> {

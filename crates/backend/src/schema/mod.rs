@@ -1,8 +1,8 @@
-//! Names, encodings and checks of what stands in etcd's small buckets (`docs/data-directory.md#database`).
+//! The keys and encodings of etcd's small buckets, which are all except `key` (`docs/data-directory.md#database`).
 //!
-//! Encoders give the bytes that Go etcd gives; decoders take what any etcd may have written (other key orders, unknown
-//! keys) and answer damage with an error that names bucket and key. Never decides anything: that is the member's
-//! business.
+//! Encoders produce the same bytes as etcd. Decoders accept what any etcd release may have written, such as other field
+//! orders and unknown fields. They report corruption with an error that names the bucket and the key. Acting on the
+//! data is left to the `member` crate.
 
 mod auth;
 mod cluster;
@@ -42,7 +42,8 @@ pub const AUTH_REVISION: &[u8] = b"authRevision";
 /// The value of every key of bucket `members_removed`.
 pub const REMOVED: &[u8] = b"removed";
 
-/// Go's JSON: as serde's, but what would be special in HTML is escaped. Those characters stand inside strings only.
+/// Encodes JSON as Go does, which also escapes the characters that are special in HTML. They can only occur inside
+/// strings, so a plain replacement is safe.
 fn go_json(value: &impl serde::Serialize) -> String {
     let text = serde_json::to_string(value).expect("plain structs have JSON");
     if !text.contains(['<', '>', '&', '\u{2028}', '\u{2029}']) {

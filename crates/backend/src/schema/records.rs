@@ -1,4 +1,4 @@
-//! Buckets `lease` and `alarm`.
+//! The `lease` and `alarm` buckets.
 
 use std::ops::ControlFlow;
 
@@ -31,7 +31,7 @@ pub fn decode_lease(key: &[u8], value: &[u8]) -> Result<Lease, BackendError> {
     Lease::decode(value).map_err(|e| BackendError::schema(Bucket::Lease, key, e.to_string()))
 }
 
-/// All leases, by id as the bucket has them.
+/// All leases, in the order of their keys.
 pub fn read_leases(view: &ReadView) -> Result<Vec<Lease>, BackendError> {
     collect(view, Bucket::Lease, |key, value| {
         decode_lease_key(key)?;
@@ -39,7 +39,7 @@ pub fn read_leases(view: &ReadView) -> Result<Vec<Lease>, BackendError> {
     })
 }
 
-/// The key of an alarm: the whole message. Its value is empty.
+/// The key of an alarm, which is the encoded message. Its value is empty.
 pub fn alarm_key(alarm: &AlarmMember) -> Bytes {
     Bytes::from(alarm.encode_to_vec())
 }

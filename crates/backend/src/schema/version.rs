@@ -1,4 +1,4 @@
-//! The storage version: which etcd the content of the database is made for (`docs/data-directory.md#versions`).
+//! The storage version: the etcd release whose schema the database follows (`docs/data-directory.md#versions`).
 
 use std::fmt;
 use std::str::FromStr;
@@ -19,7 +19,7 @@ impl StorageVersion {
     pub const V3_5: StorageVersion = StorageVersion { major: 3, minor: 5 };
     pub const V3_6: StorageVersion = StorageVersion { major: 3, minor: 6 };
     pub const V3_7: StorageVersion = StorageVersion { major: 3, minor: 7 };
-    /// What this server writes.
+    /// The version that this server writes.
     pub const OWN: StorageVersion = StorageVersion::V3_7;
 }
 
@@ -52,19 +52,19 @@ pub enum VersionError {
     Unknown,
 }
 
-/// The storage version of a database; `None` if nothing in it tells (a new one, or one older than 3.5's first
-/// snapshot).
+/// The storage version of a database. `None` if it records neither a version nor a term: it is new, or predates its
+/// first snapshot under etcd 3.5.
 pub fn detect(view: &ReadView) -> Result<Option<StorageVersion>, BackendError> {
     if let Some(text) = view.get(Bucket::Meta, STORAGE_VERSION)? {
         let text = String::from_utf8_lossy(&text);
         let version = text.parse().map_err(|()| VersionError::Malformed(text.into_owned()))?;
         return Ok(Some(version));
     }
-    // 3.5 writes no version, but it is the first that writes the term.
+    // etcd 3.5 writes no version, but is the first release that writes the term.
     Ok(view.get(Bucket::Meta, TERM)?.map(|_| StorageVersion::V3_5))
 }
 
-/// Refuses databases that this server must not touch: made for 3.8 or newer, or for something before 3.5.
+/// As [`detect`], but rejects unsupported versions: those before 3.5, and 3.8 or later.
 pub fn check(view: &ReadView) -> Result<Option<StorageVersion>, BackendError> {
     let version = detect(view)?;
     match version {
@@ -75,8 +75,8 @@ pub fn check(view: &ReadView) -> Result<Option<StorageVersion>, BackendError> {
     }
 }
 
-/// Adds the migration of the database from `current` to `target` to a batch; false if there is nothing to do. Whether a
-/// lower version is allowed is for the caller to find out first: the log may hold entries that it cannot read.
+/// Adds the migration from `current` to `target` to a batch. Returns false if they are equal. Before a downgrade, the
+/// caller must check that the WAL holds no entries that the target version cannot read.
 pub fn set_storage_version(
     batch: &mut Batch,
     current: Option<StorageVersion>,

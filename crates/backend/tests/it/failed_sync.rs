@@ -1,4 +1,4 @@
-//! A sync of the file fails, the process ends, and the next one goes on: what it commits outlives the next power cut.
+//! After a failed sync and a restart, the next process's commits must survive a power cut.
 
 use std::path::Path;
 
@@ -36,7 +36,7 @@ fn indexes(backend: &Backend) -> Vec<u64> {
 
 #[test]
 fn commits_after_a_failed_sync_outlive_a_power_cut() {
-    // A commit writes pages, syncs, writes a meta, syncs.
+    // A commit writes its pages, syncs, writes a meta page, and syncs again.
     for call in 1..=5 {
         let disk = SimDisk::new();
         let (backend, mut committer) = open(&disk);

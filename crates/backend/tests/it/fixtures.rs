@@ -1,4 +1,4 @@
-//! Databases that real etcd left behind: hashes, versions and the small buckets read as recorded.
+//! Opens databases written by etcd, and expects the recorded hashes, versions and small buckets.
 
 use std::io::Read as _;
 use std::ops::ControlFlow;

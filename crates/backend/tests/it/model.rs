@@ -1,4 +1,4 @@
-//! A view against a plain map, with commits, restarts and power cuts at random moments.
+//! Tests read views against a plain map, with random commits, restarts and crashes.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -16,18 +16,18 @@ type Content = BTreeMap<(Bucket, Vec<u8>), Vec<u8>>;
 
 #[derive(Clone, Debug)]
 enum Op {
-    /// A batch: small changes (bucket, key, value or delete), new revisions (tombstone?), the share of old ones to
-    /// delete.
+    /// `small` is (bucket, key, value or delete), and `puts` is (tombstone, value length). `delete` removes the
+    /// revisions that are multiples of it.
     Batch {
         small: Vec<(u8, u8, Option<u8>)>,
         puts: Vec<(bool, u16)>,
         delete: Option<u8>,
     },
     Commit,
-    /// Takes a view that is looked at again at the end.
+    /// Takes a view that is checked before the next reopen, or at the end.
     Hold,
     Reopen,
-    /// The power goes: what was not committed is lost.
+    /// Kills the process, which loses the uncommitted batches.
     Cut,
     Reclaim,
 }
@@ -118,7 +118,7 @@ impl Model {
     fn reopen(&mut self, disk: Option<SimDisk>) {
         self.look_at_held();
         let disk = disk.unwrap_or_else(|| self.disk.clone());
-        // A place holder, so that the old database is closed (and its lock gone) before it is opened again.
+        // Open a placeholder, so that the old database is closed and unlocked before it is reopened.
         let empty = SimDisk::with_page_size(4096);
         (self.backend, self.committer) = open(&empty);
         self.disk = disk;
@@ -298,7 +298,7 @@ fn a_commit_is_due_by_operations_and_by_bytes() {
     assert!(backend.is_behind());
     committer.commit().unwrap();
     assert!(!backend.is_behind());
-    // Nothing but the index: written when somebody asks, counted as nothing.
+    // A batch with only the consistent index counts as no operation, but a commit still writes it.
     let mut batch = Batch::new();
     batch.set_consistent_index(RaftIndex(90), Term(2));
     backend.append(batch);

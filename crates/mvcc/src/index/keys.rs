@@ -1,19 +1,19 @@
-//! A short sorted list of byte strings, laid out for searching: the keys of one tree node.
+//! The sorted keys of one B+tree node, laid out for fast search.
 //!
-//! What all keys begin with is stored once. Of what follows, the first eight bytes stand in an array of numbers, so
-//! that a search touches few cache lines, most of them at once, and compares whole keys only where those numbers are
-//! equal. A search in a large index costs what the memory takes to answer: hence arrays in place instead of vectors,
-//! and one allocation for the bytes.
+//! The common prefix is stored once. The first eight bytes of each suffix (its *head*) are also kept in an array of
+//! integers, so a search touches few cache lines, most of them in parallel, and compares suffixes only where heads are
+//! equal. Memory latency dominates a search in a large index, hence the inline arrays and the single allocation for all
+//! bytes.
 
 use std::cmp::Ordering;
 use std::ops::Range;
 
-/// Most keys in a list.
+/// The maximum number of keys.
 pub(super) const CAPACITY: usize = 64;
-/// Heads that are looked at together.
+/// The number of heads that are compared together.
 const BLOCK: usize = 8;
 
-/// Where the rest of a key (after the prefix) lies in `bytes`.
+/// The location of a key's suffix in `bytes`.
 #[derive(Clone, Copy, Debug, Default)]
 struct Span {
     offset: u32,
@@ -24,16 +24,16 @@ struct Span {
 pub(super) struct SortedKeys {
     len: usize,
     prefix_len: usize,
-    /// The prefix, then the rests of keys in the order of their arrival.
+    /// The prefix, then the suffixes in insertion order.
     bytes: Vec<u8>,
-    /// Bytes of removed keys.
+    /// Bytes in `bytes` that belong to removed keys.
     garbage: usize,
-    /// First eight bytes of every rest; unused places hold the largest number.
+    /// The head of each suffix, in key order. Unused slots hold `u64::MAX`.
     heads: [u64; CAPACITY],
     spans: [Span; CAPACITY],
 }
 
-/// The first eight bytes as a number; numbers that differ are ordered as the strings are.
+/// The first eight bytes as a big-endian integer, padded with zeros. Heads that differ compare like their strings.
 fn head(rest: &[u8]) -> u64 {
     match rest.first_chunk::<8>() {
         Some(chunk) => u64::from_be_bytes(*chunk),
@@ -76,7 +76,7 @@ impl SortedKeys {
         &self.bytes[offset as usize..][..len as usize]
     }
 
-    /// The place of `key`, or the place where it would have to be inserted.
+    /// Returns the position of `key`, or else its insertion position, like `slice::binary_search`.
     pub(super) fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let Some(rest) = key.strip_prefix(self.prefix()) else {
             return Err(if key < self.prefix() { 0 } else { self.len });
@@ -98,7 +98,8 @@ impl SortedKeys {
         Err(low)
     }
 
-    /// How many heads are below this one: first by blocks, then within one, so that no load waits for another for long.
+    /// Counts the heads less than `head`: first by block, then within one block, which keeps the loads independent of
+    /// each other.
     fn heads_below(&self, head: u64) -> usize {
         let blocks = (1..CAPACITY / BLOCK)
             .map(|block| usize::from(self.heads[block * BLOCK] < head))
@@ -111,7 +112,7 @@ impl SortedKeys {
                 .sum::<usize>()
     }
 
-    /// Visits the keys of `range` until `visit` breaks the loop by returning false.
+    /// Visits the keys in `range` while `visit` returns true. Returns whether it visited all of them.
     pub(super) fn visit(
         &self,
         range: Range<usize>,
@@ -134,7 +135,7 @@ impl SortedKeys {
         [self.prefix(), self.rest(at)].concat()
     }
 
-    /// Inserts `key` at the place that [`SortedKeys::search`] gave. There must be room.
+    /// Inserts `key` at the position that [`SortedKeys::search`] returned. The list must not be full.
     pub(super) fn insert(&mut self, at: usize, key: &[u8]) {
         assert!(self.len < CAPACITY, "more keys than a node holds");
         if self.len == 0 {
@@ -150,10 +151,10 @@ impl SortedKeys {
         }
         let rest = &key[common..];
         if self.bytes.capacity() - self.bytes.len() < rest.len() {
-            // In small steps: doubling would leave a third of all memory unused.
+            // Grow in small steps: doubling would leave a third of the memory unused.
             self.bytes.reserve_exact(rest.len().max(self.bytes.len() / 8));
         }
-        // Keys come from requests, whose size is limited far below this.
+        // The request size limit keeps keys far below 4 GiB.
         let offset = u32::try_from(self.bytes.len()).expect("keys of a node exceed 4 GiB");
         let len = u32::try_from(rest.len()).expect("key exceeds 4 GiB");
         self.bytes.extend_from_slice(rest);
@@ -176,14 +177,14 @@ impl SortedKeys {
         }
     }
 
-    /// Splits off the keys from `at` on; both halves get the longest prefix they can.
+    /// Splits off the keys from `at` on. Each half gets its longest common prefix.
     pub(super) fn split_off(&mut self, at: usize) -> SortedKeys {
         let right = self.tight(at..self.len);
         *self = self.tight(0..at);
         right
     }
 
-    /// Appends all of `right`, whose keys are above all of these.
+    /// Appends the keys of `right`, which must all be greater than those here.
     pub(super) fn append(&mut self, right: &SortedKeys) {
         let mut scratch = Vec::new();
         right.visit(0..right.len, &mut scratch, |_, key| {
@@ -192,7 +193,7 @@ impl SortedKeys {
         });
     }
 
-    /// A copy of `range` with the longest prefix possible.
+    /// Copies `range`, with its longest common prefix.
     fn tight(&self, range: Range<usize>) -> SortedKeys {
         if range.is_empty() {
             return SortedKeys::default();
@@ -203,7 +204,7 @@ impl SortedKeys {
 
     /// A copy of `range` with a prefix of `prefix_len` bytes, which the keys must share.
     fn rebuilt(&self, range: Range<usize>, prefix_len: usize) -> SortedKeys {
-        // Bytes that go from the rests to the prefix, or from the prefix to the rests.
+        // The bytes that move from the suffixes to the prefix, or the other way.
         let cut = prefix_len.saturating_sub(self.prefix_len);
         let back = &self.prefix()[prefix_len.min(self.prefix_len)..];
         let rests: usize = self.spans[range.clone()].iter().map(|s| s.len as usize + back.len() - cut).sum();
@@ -230,7 +231,7 @@ impl SortedKeys {
     }
 }
 
-/// The shortest key that is above `left` and not above `right`.
+/// The shortest key `k` with `left < k <= right`.
 pub(super) fn separator<'a>(left: &[u8], right: &'a [u8]) -> &'a [u8] {
     assert!(left < right, "keys out of order");
     &right[..common_len(left, right) + 1]

@@ -1,4 +1,4 @@
-//! The lives of a key in the form that has room for anything.
+//! The generations of a key in their general, heap-allocated form, like etcd's `keyIndex`.
 
 use api::Revision;
 
@@ -7,22 +7,23 @@ use super::versions::{Head, Packed};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Lives {
-    /// In order; every one but the last is closed by its last revision, a tombstone.
+    /// Oldest first. Every generation but the last ends with a tombstone.
     pub lives: Vec<Life>,
-    /// Whether the last one is closed too.
+    /// Whether the last generation also ends with a tombstone.
     pub closed: bool,
 }
 
+/// The revisions of a key from its creation to its deletion.
 #[derive(Debug)]
 pub(super) struct Life {
-    /// Main revision; 0 if unknown (restored from a lone tombstone).
+    /// The create revision, or 0 if only the tombstone was left at startup.
     pub created: i64,
-    /// Changes so far, also those whose revisions are compacted.
+    /// The number of changes in this generation, compacted ones included.
     pub version: i64,
     pub revisions: Vec<Packed>,
 }
 
-/// As in etcd, `created` does not take part: a compacted life restored from disk may not know it.
+/// Ignores `created`, as etcd does: a compacted generation that was restored from disk may not know it.
 impl PartialEq for Life {
     fn eq(&self, other: &Life) -> bool {
         self.version == other.version && self.revisions == other.revisions
@@ -48,7 +49,7 @@ impl Lives {
         }
     }
 
-    /// A life after a closed one.
+    /// Starts a generation after a tombstone.
     pub fn rise(&mut self, revision: Packed) {
         assert!(self.closed, "a life begins before the last one ended");
         self.lives.push(Life {
@@ -74,13 +75,12 @@ impl Lives {
         None
     }
 
-    /// The first life that compaction at `at` does not take away (if none, one past the last), and how many of its
-    /// revisions are at or below `at`.
+    /// Returns the index of the first generation that survives a compaction at `at` (the length, if none does), and how
+    /// many of its revisions are at or below `at`.
     ///
-    /// A tombstone at exactly `at` stays, but not if the same transaction put the key again: then that put is the
-    /// newest state. (etcd keeps the tombstone and deletes the put from its database, which stops the member at the
-    /// next read of the key. A delete from a key on, `range_end` 0x00, and a put in one transaction get past its check
-    /// of overlaps.)
+    /// A tombstone at exactly `at` survives, unless the same transaction put the key again: then that put is the newest
+    /// state. etcd keeps the tombstone and deletes the put from its database, which stops the member at the next read
+    /// of the key. Such a transaction is possible because the overlap check misses a delete with `range_end` 0x00.
     fn cut(&self, at: i64) -> (usize, usize) {
         let over = |i: usize| match self.lives.get(i + 1) {
             Some(next) => self.lives[i].end() < at || next.revisions[0].main() <= at,
@@ -114,12 +114,12 @@ impl Lives {
 }
 
 impl Life {
-    /// Main revision of its last change: the tombstone, if it is closed.
+    /// The main revision of the last change, which is the tombstone if the generation is closed.
     fn end(&self) -> i64 {
         self.revisions.last().expect("a life has a revision").main()
     }
 
-    /// How many of its revisions have a main revision of at most `at`.
+    /// Counts the revisions whose main revision is at most `at`.
     fn at_or_below(&self, at: i64) -> usize {
         self.revisions.partition_point(|revision| revision.main() <= at)
     }

@@ -1,8 +1,8 @@
-//! The key index: which revisions every key has, in key order, all in memory.
+//! The key index: an ordered in-memory map from each key to its revisions, like etcd's `treeIndex`.
 //!
-//! The writer enters the new revision here and learns the key's create revision and version; readers learn which
-//! revision of a key they have to fetch. One writer, many readers: readers hold the lock for a bounded slice of work at
-//! a time. Never sees values, never touches the database.
+//! The writer records each new revision here, and gets the key's create revision and version. Readers look up which
+//! revision of a key to fetch. There is one writer and many readers; a long read releases the lock after each bounded
+//! slice of keys. The index holds no values, and never accesses the database.
 
 mod keys;
 mod lives;
@@ -23,10 +23,10 @@ use recent::Recent;
 use tree::{Tree, Visit, Walk};
 use versions::Versions;
 
-/// Keys that a walk handles before it lets go of the lock.
+/// Keys that a walk visits before it releases the lock.
 const SLICE_KEYS: usize = 512;
 
-/// Keys a request is about, by etcd's conventions.
+/// The keys that a request's `key` and `range_end` select.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyRange<'a> {
     pub from: &'a [u8],
@@ -36,16 +36,17 @@ pub struct KeyRange<'a> {
 /// The end of a [`KeyRange`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Until<'a> {
-    /// `from` alone.
+    /// Only `from`.
     Single,
-    /// All keys from `from` up to, but without, this one. Nothing if it is not above `from`.
+    /// From `from` up to this key, exclusive. Empty if this key is not greater than `from`.
     Before(&'a [u8]),
     /// All keys from `from` on.
     Unbounded,
 }
 
 impl<'a> KeyRange<'a> {
-    /// As requests say it: an empty `range_end` means the key alone, a single zero byte means no end.
+    /// Interprets a request's fields: an empty `range_end` selects only `key`, and a single zero byte means no upper
+    /// bound.
     pub fn of(key: &'a [u8], range_end: &'a [u8]) -> KeyRange<'a> {
         let until = match range_end {
             [] => Until::Single,
@@ -64,36 +65,36 @@ impl<'a> KeyRange<'a> {
     }
 }
 
-/// What the index knows of a key at a revision.
+/// The state of a key at a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyRevision {
-    /// The newest change of the key at or below the revision asked for: where its value is.
+    /// The key's last change at or below the requested revision. Its value is stored under this revision.
     pub modified: Revision,
-    /// Main revision in which the key's present life began.
+    /// The create revision: the main revision at which the key's generation began.
     pub created: i64,
-    /// Number of changes since then, that one included.
+    /// The number of changes in the generation, up to and including `modified`.
     pub version: i64,
-    /// Whether that change put the key under a lease; which one, only the pair knows.
+    /// Whether that change attached the key to a lease. The lease ID is only in the stored key-value pair.
     pub leased: bool,
 }
 
-/// What a put did to its key.
+/// The effect of a put on its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entered {
     /// `create_revision` of the new key-value pair.
     pub created: i64,
     /// `version` of the new key-value pair.
     pub version: i64,
-    /// Where the value before is, if the key existed.
+    /// The revision of the previous value, if the key existed.
     pub previous: Option<Revision>,
 }
 
-/// A tombstone for a key that does not exist.
+/// The error for deleting a key that does not exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("mvcc: revision not found")]
 pub struct NoSuchKey;
 
-/// Revisions a compaction keeps, in order.
+/// The revisions at or below a compact revision that survive the compaction, sorted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeepSet {
     sorted: Vec<Revision>,
@@ -114,17 +115,17 @@ impl KeepSet {
     }
 }
 
-/// A compaction of the index under way.
+/// The progress of an index compaction.
 #[derive(Debug)]
 pub struct Compaction {
     revision: i64,
-    /// Where the next slice begins; `None` when there is none.
+    /// The first key of the next slice, or `None` when the compaction is done.
     next: Option<Vec<u8>>,
     kept: Vec<Revision>,
 }
 
 impl Compaction {
-    /// The revisions kept, once [`KeyIndex::compact_step`] has said that it is done.
+    /// The revisions that were kept. Call it only after [`KeyIndex::compact_step`] has returned true.
     pub fn into_kept(mut self) -> KeepSet {
         assert!(self.next.is_none(), "compaction is not finished");
         self.kept.sort_unstable();
@@ -132,7 +133,7 @@ impl Compaction {
     }
 }
 
-/// A key-value pair of the `key` bucket, as a restart reads it.
+/// A record of the `key` bucket, as startup reads it.
 #[derive(Clone, Copy, Debug)]
 pub enum Stored {
     Put { created: i64, version: i64, leased: bool },
@@ -142,12 +143,13 @@ pub enum Stored {
 #[derive(Debug, Default)]
 struct State {
     tree: Tree,
-    /// Largest main revision entered.
+    /// The highest main revision in the index.
     newest: i64,
     recent: Recent,
 }
 
-/// The index. All methods take `&self`; changes are for one writer at a time (and for compaction beside it).
+/// The key index. All methods take `&self`, but only one writer at a time may put or delete. Compaction may run
+/// concurrently.
 #[derive(Debug, Default)]
 pub struct KeyIndex {
     state: RwLock<State>,
@@ -158,7 +160,7 @@ impl KeyIndex {
         KeyIndex::default()
     }
 
-    /// Enters a put, with a lease or without. The revision must be above all that the key has seen.
+    /// Records a put. `revision` must be greater than all earlier revisions of the key.
     pub fn put(&self, key: &[u8], revision: Revision, leased: bool) -> Entered {
         self.put_sized(key, revision, leased, 0).0
     }
@@ -189,7 +191,7 @@ impl KeyIndex {
         });
     }
 
-    /// Enters a delete and gives the revision of the value deleted.
+    /// Records a delete, and returns the revision of the deleted value.
     pub fn tombstone(&self, key: &[u8], revision: Revision) -> Result<Revision, NoSuchKey> {
         let mut state = self.state.write();
         let before = state.tree.tombstone(key, revision)?;
@@ -198,15 +200,16 @@ impl KeyIndex {
         Ok(before)
     }
 
-    /// The key as of main revision `at` (and every sub revision of it).
+    /// The key as of main revision `at`, including all of its sub revisions.
     pub fn get(&self, key: &[u8], at: i64) -> Option<KeyRevision> {
         self.state.read().tree.get(key)?.get(at)
     }
 
-    /// Visits the keys that live at `at`, in order, until `limit` (0: no limit) or until `visit` breaks. Gives the
-    /// number visited. `visit` is called under the lock, so it should only take notes. The lock is let go every few
-    /// hundred keys: what a compaction above `at` removes meanwhile may be missed, so check the compact revision
-    /// afterwards.
+    /// Visits the keys that exist at `at` in order, until `limit` (0 for none) is reached or `visit` breaks. Returns
+    /// the number of keys visited.
+    ///
+    /// `visit` runs under the index lock, so it must be quick. The lock is released every few hundred keys, and a
+    /// concurrent compaction beyond `at` can then remove keys. The caller must check the compact revision afterwards.
     pub fn range(
         &self,
         range: KeyRange<'_>,
@@ -228,8 +231,7 @@ impl KeyIndex {
         visited
     }
 
-    /// As [`KeyIndex::range`], without the keys, which need not be put together then: for those who fetch the values
-    /// anyway.
+    /// As [`KeyIndex::range`], but saves reassembling the keys. For callers that fetch the stored pairs anyway.
     pub fn revisions(
         &self,
         range: KeyRange<'_>,
@@ -249,15 +251,15 @@ impl KeyIndex {
         visited
     }
 
-    /// Visits the versions of all keys of a range, slice by slice. `at`: keys that do not live then need not be
-    /// visited.
+    /// Visits the versions of each key in a range, in slices. With `at`, it may skip keys that do not exist at that
+    /// revision.
     fn walk(&self, range: KeyRange<'_>, at: Option<i64>, mut visit: impl FnMut(&Versions) -> bool) {
         self.walk_slices(range, at, |state, from, end, live_only| {
             state.tree.visit(from, end, live_only, SLICE_KEYS, Visit::Versions(&mut visit))
         });
     }
 
-    /// The same with the keys.
+    /// As [`KeyIndex::walk`], with the keys.
     fn walk_keys(&self, range: KeyRange<'_>, at: Option<i64>, visit: &mut dyn FnMut(&[u8], &Versions) -> bool) {
         self.walk_slices(range, at, |state, from, end, live_only| {
             state.tree.visit(from, end, live_only, SLICE_KEYS, Visit::Keys(visit))
@@ -287,8 +289,8 @@ impl KeyIndex {
         }
     }
 
-    /// How many keys of the range live at `at`. At the newest revision this costs the height of the tree; a little
-    /// below it, a look at every key born or deleted since; far below it, a walk over the range.
+    /// Counts the keys of a range that exist at `at`. At the newest revision, this takes logarithmic time. For a recent
+    /// revision, it also scans the keys created or deleted since; for an older one, it walks the range.
     pub fn count(&self, range: KeyRange<'_>, at: i64) -> u64 {
         {
             let state = self.state.read();
@@ -303,12 +305,12 @@ impl KeyIndex {
         self.revisions(range, at, 0, &mut |_| ControlFlow::Continue(())) as u64
     }
 
-    /// Revisions of the key from main revision `from` on; of several in one main revision the last.
+    /// The key's revisions from main revision `from` on. Of several in one main revision, only the last is returned.
     pub fn since(&self, key: &[u8], from: i64) -> Vec<Revision> {
         self.state.read().tree.get(key).map_or(Vec::new(), |versions| versions.since(from))
     }
 
-    /// Starts forgetting what nobody can ask for once `revision` is the compact revision.
+    /// Starts removing the revisions that are unreadable once `revision` is the compact revision.
     pub fn start_compaction(&self, revision: i64) -> Compaction {
         Compaction {
             revision,
@@ -317,7 +319,7 @@ impl KeyIndex {
         }
     }
 
-    /// Does one slice of a compaction: about `max_keys` keys under the lock. True when it is done.
+    /// Compacts about `max_keys` keys under the lock. Returns true when the compaction is done.
     pub fn compact_step(&self, compaction: &mut Compaction, max_keys: usize) -> bool {
         let Compaction { revision, next, kept } = compaction;
         let Some(from) = next.take() else { return true };
@@ -327,15 +329,15 @@ impl KeyIndex {
         next.is_none()
     }
 
-    /// A whole compaction, in slices.
+    /// Runs a compaction to completion, releasing the lock between slices.
     pub fn compact(&self, revision: i64) -> KeepSet {
         let mut compaction = self.start_compaction(revision);
         while !self.compact_step(&mut compaction, SLICE_KEYS) {}
         compaction.into_kept()
     }
 
-    /// What HashKV at `revision` keeps: as a compaction would, but without closing tombstones
-    /// (`docs/data-directory.md#hashes`). Changes nothing.
+    /// The keep set for HashKV at `revision`: what a compaction would keep, without tombstones
+    /// (`docs/data-directory.md#hashes`). Does not change the index.
     pub fn keep(&self, revision: i64) -> KeepSet {
         let mut sorted = Vec::new();
         self.walk(ALL, None, |versions| {
@@ -346,8 +348,8 @@ impl KeyIndex {
         KeepSet { sorted }
     }
 
-    /// Enters what a restart reads from the `key` bucket, in the order of the bucket, into an index that was empty.
-    /// A tombstone of a key that is deleted already is ignored, as etcd does.
+    /// Rebuilds the index from the records of the `key` bucket, which must be in bucket order. As in etcd, a tombstone
+    /// for a key that is already deleted is ignored.
     pub fn restore(&self, entries: &mut dyn Iterator<Item = (&[u8], Revision, Stored)>) {
         self.restore_sized(entries.map(|(key, revision, stored)| (key, revision, stored, 0)), |_, _| {});
     }
@@ -381,7 +383,7 @@ impl KeyIndex {
         state.recent.begin(newest);
     }
 
-    /// Keys in the index, also those that only have a tombstone left.
+    /// The number of keys, including deleted ones that are not yet compacted.
     pub fn len(&self) -> usize {
         self.state.read().tree.len()
     }
@@ -390,12 +392,12 @@ impl KeyIndex {
         self.len() == 0
     }
 
-    /// Keys that live at the newest revision.
+    /// The number of keys that exist at the newest revision.
     pub fn live_len(&self) -> usize {
         self.state.read().tree.live() as usize
     }
 
-    /// Same keys with the same histories. For tests and checks; nothing may change meanwhile.
+    /// Whether both indexes have the same keys and histories. For tests and checks: neither may change during the call.
     pub fn equal(&self, other: &KeyIndex) -> bool {
         let mut same = self.len() == other.len();
         self.walk_keys(ALL, None, &mut |key, versions| {
@@ -406,7 +408,7 @@ impl KeyIndex {
     }
 }
 
-/// Every key there can be, the empty one included.
+/// All keys, including the empty one.
 const ALL: KeyRange<'static> = KeyRange {
     from: b"",
     until: Until::Unbounded,

@@ -1,14 +1,14 @@
-//! Which keys were born and which died lately: what turns a count at the newest revision into one a little earlier.
+//! Recent key creations and deletions, which turn a count at the newest revision into one at a slightly older revision.
 //!
-//! Bounded; older counts are made by walking.
+//! The list is bounded. A count at an older revision walks the key range instead.
 
 use std::collections::VecDeque;
 
 use super::KeyRange;
 
-/// Most changes remembered. Looking through all of them costs about as much as walking over so many keys.
+/// Scanning this many changes costs about as much as walking the same number of keys.
 const MOST_CHANGES: usize = 4096;
-/// Most bytes of keys remembered.
+/// The limit on the total length of the keys.
 const MOST_BYTES: usize = 1 << 20;
 
 #[derive(Debug)]
@@ -20,7 +20,7 @@ struct Change {
 
 #[derive(Debug, Default)]
 pub(super) struct Recent {
-    /// In order of revision. All changes above `complete_above` are here.
+    /// In revision order. Contains every change after revision `complete_above`.
     changes: VecDeque<Change>,
     complete_above: i64,
     bytes: usize,
@@ -35,7 +35,7 @@ impl Recent {
         self.push(main, false, key);
     }
 
-    /// What happened up to `main` is not known.
+    /// Clears the list, and marks the changes up to revision `main` as unknown.
     pub(super) fn begin(&mut self, main: i64) {
         *self = Recent {
             complete_above: main,
@@ -57,7 +57,8 @@ impl Recent {
         }
     }
 
-    /// How many more keys of the range live now than at main revision `at`; `None` if that is too long ago.
+    /// Creations minus deletions in the range after main revision `at`. `None` if the list does not reach back that
+    /// far.
     pub(super) fn gained_since(&self, at: i64, range: KeyRange<'_>) -> Option<i64> {
         if at < self.complete_above {
             return None;

@@ -1,8 +1,9 @@
-//! The tree under the index: a B+tree whose inner nodes know how many live keys every child holds.
+//! The B+tree of the key index. Each child pointer stores the number of live keys in its subtree, so counting a range
+//! takes logarithmic time.
 //!
-//! Changes go down by recursion and come back with what has to be mended above: a split, a live key more or less. Long
-//! walks (ranges, compaction) stop at a leaf's end when their budget is used up and say where to go on, so that the
-//! lock around the tree is never held for long.
+//! An update descends recursively, and returns splits and count changes to the parents. Long walks (ranges, compaction)
+//! stop at the end of a leaf when their budget is spent, and return the key to resume from, so the index lock is never
+//! held for long.
 
 #[cfg(test)]
 mod check;
@@ -14,9 +15,9 @@ use super::keys::{CAPACITY, SortedKeys, separator};
 use super::versions::Versions;
 use super::{Entered, NoSuchKey, Until};
 
-/// Most keys in a leaf, and most children of an inner node, after a change; during one there is one more.
+/// The maximum number of keys in a leaf, or of children in an inner node. A node has one more just before it splits.
 const WIDTH: usize = CAPACITY - 1;
-/// Neighbours that together are no larger than this are merged when compaction passes.
+/// Compaction merges two adjacent nodes if their combined width is at most this.
 const MERGED: usize = WIDTH * 3 / 4;
 
 #[derive(Debug)]
@@ -27,7 +28,7 @@ pub(super) struct Tree {
 
 #[derive(Debug)]
 struct Child {
-    /// Live keys below.
+    /// The number of live keys in this subtree.
     live: u64,
     node: Node,
 }
@@ -38,26 +39,27 @@ enum Node {
     Inner(Box<Inner>),
 }
 
-/// Keys and their versions stand side by side in one piece of memory: a lookup in a large index is as slow as the
-/// number of pages it touches.
+/// Keys and versions share one allocation, because a lookup in a large index is bound by the number of memory pages
+/// that it touches.
 #[derive(Debug)]
 struct Leaf {
     keys: SortedKeys,
-    /// As many as there are keys; the rest is vacant.
+    /// One per key. The remaining slots are vacant.
     versions: [Versions; CAPACITY],
 }
 
-/// `children[i]` holds the keys from `separators[i - 1]` up to, but without, `separators[i]`.
+/// `children[i]` holds the keys from `separators[i - 1]`, inclusive, to `separators[i]`, exclusive.
 #[derive(Debug)]
 struct Inner {
     separators: SortedKeys,
     children: Vec<Child>,
 }
 
-/// What to do with a key: gets its versions, or gives it some if it has none.
+/// Updates a key's versions in place. For a key that is not in the tree, it gets `None`, and may return versions to
+/// insert.
 type Act<'a, T> = dyn FnMut(Option<&mut Versions>) -> (T, Option<Versions>) + 'a;
 
-/// What a change further down means for the nodes above.
+/// The result of an update, with the changes that the parent nodes must apply.
 struct Mend<T> {
     result: T,
     live: i64,
@@ -65,14 +67,14 @@ struct Mend<T> {
     split: Option<(Vec<u8>, Child)>,
 }
 
-/// Where a walk with a budget goes on.
+/// How a walk with a budget ended.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Walk {
-    /// The end of the range.
+    /// The walk reached the end of the subtree or of the range.
     Done,
-    /// The visitor wanted no more.
+    /// The visitor stopped, or the range ended inside a leaf.
     Stopped,
-    /// The budget is used up; go on from this key.
+    /// The budget is spent. Resume from this key.
     From(Vec<u8>),
 }
 
@@ -134,7 +136,7 @@ impl Tree {
         })
     }
 
-    /// Finds the key and has `act` change its versions, or give it some if it has none.
+    /// Runs `update` on the key's versions, and inserts the key if `update` returns new ones.
     pub(super) fn change<T>(&mut self, key: &[u8], act: &mut Act<'_, T>) -> T {
         let mend = self.root.change(key, act);
         self.len += usize::from(mend.added);
@@ -155,7 +157,7 @@ impl Tree {
         mend.result
     }
 
-    /// Live keys of a range, at the newest revision.
+    /// Counts the keys of a range that exist at the newest revision.
     pub(super) fn count(&self, from: &[u8], until: Until<'_>) -> u64 {
         match until {
             Until::Single => u64::from(self.get(from).is_some_and(Versions::live)),
@@ -165,8 +167,7 @@ impl Tree {
         }
     }
 
-    /// Visits keys from `from` on until `end`, about `budget` of them. `live_only` passes over subtrees without live
-    /// keys.
+    /// Visits about `budget` keys of `[from, end)`. `live_only` skips subtrees without live keys.
     pub(super) fn visit(
         &self,
         from: &[u8],
@@ -185,7 +186,7 @@ impl Tree {
         self.root.visit(Some(from), &mut visitor)
     }
 
-    /// Compacts about `budget` keys from `from` on. `Walk::Stopped` does not occur.
+    /// Compacts about `budget` keys from `from` on. Never returns `Walk::Stopped`.
     pub(super) fn compact(&mut self, from: &[u8], at: i64, budget: usize, kept: &mut dyn FnMut(Revision)) -> Walk {
         let mut compactor = Compactor {
             at,
@@ -214,7 +215,7 @@ struct Visitor<'a, 'v> {
     visit: Visit<'v>,
 }
 
-/// What a walk calls for every key: with the key put together, or, cheaper, without it.
+/// A walk's callback. `Versions` is cheaper, because the keys need not be reassembled.
 pub(super) enum Visit<'a> {
     Keys(&'a mut dyn FnMut(&[u8], &Versions) -> bool),
     Versions(&'a mut dyn FnMut(&Versions) -> bool),
@@ -383,7 +384,8 @@ impl Leaf {
         }
     }
 
-    /// Splits in the middle, or, when keys come in ascending order, so that this leaf stays full.
+    /// Splits in the middle. If the new key is the last one, only that key moves, so ascending inserts leave full
+    /// leaves.
     fn split(&mut self, inserted: usize) -> (Vec<u8>, Child) {
         let len = self.keys.len();
         let middle = if inserted + 1 == len { len - 1 } else { len / 2 };
@@ -418,7 +420,7 @@ impl Leaf {
             Visit::Versions(visit) => self.versions[range].iter().all(visit),
         };
         match (whole, at_end) {
-            // The range ends within this leaf: nothing to the right is of interest.
+            // The visitor stopped or the range ends in this leaf, so skip the later leaves.
             (false, _) | (true, true) => Walk::Stopped,
             (true, false) => Walk::Done,
         }
@@ -426,7 +428,7 @@ impl Leaf {
 
     fn compact(&mut self, from: Option<&[u8]>, compactor: &mut Compactor<'_>) {
         compactor.left = compactor.left.saturating_sub(self.keys.len());
-        // What is below was compacted before the leaf was merged or split.
+        // Keys before `from` were compacted by an earlier slice, before this leaf was merged or split.
         let mut at = self.between(from, None).start;
         while at < self.keys.len() {
             let live = self.versions[at].live();

@@ -1,29 +1,29 @@
-//! All that the index keeps about one key: its lives and their revisions.
+//! The index entry of one key: its generations and their revisions.
 //!
-//! A life (etcd's "generation") begins with the put that creates the key and is closed by a tombstone. Most keys have
-//! one life with a few revisions between two compactions: those take 48 bytes and no allocation.
+//! A generation begins with the put that creates the key, and is *closed* by a tombstone. Between two compactions, most
+//! keys have one generation with a few revisions. Those are stored inline, in 48 bytes and without an allocation.
 
 use api::Revision;
 
 use super::lives::{Life, Lives};
 use super::{Entered, KeyRevision, NoSuchKey, Stored};
 
-/// The bit of a sub revision that says whether the pair put there has a lease.
+/// The bit of a packed sub revision that marks a put with a lease.
 const LEASED: u32 = 1 << 31;
 
-/// A revision in 12 bytes, and whether the pair put there has a lease.
+/// A revision and its lease flag, in 12 bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Packed {
     high: u32,
     low: u32,
-    /// With [`LEASED`].
+    /// Includes the [`LEASED`] bit.
     sub: u32,
 }
 
 impl Packed {
     fn new(revision: Revision, leased: bool) -> Packed {
         assert!(revision.main >= 0, "negative revision");
-        // One transaction cannot hold so many changes: its request is limited and each takes memory.
+        // A transaction cannot make 2^31 changes: the request size is limited, and each change takes memory.
         let sub = u32::try_from(revision.sub).ok().filter(|sub| *sub < LEASED);
         let sub = sub.expect("sub revision exceeds 2^31");
         Packed::at(revision.main, if leased { sub | LEASED } else { sub })
@@ -44,7 +44,7 @@ impl Packed {
             sub: i64::from(self.sub & !LEASED),
         }
     }
-    /// What is known of a key whose newest change is this one.
+    /// The state of a key whose last change is this revision.
     pub fn found(self, created: i64, version: i64) -> KeyRevision {
         KeyRevision {
             modified: self.revision(),
@@ -55,7 +55,7 @@ impl Packed {
     }
 }
 
-/// A revision before the newest one: how far back its main revision lies, and its sub revision, with [`LEASED`].
+/// An older revision. `main` is its distance from the newest main revision, and `sub` includes the [`LEASED`] bit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Back {
     main: u32,
@@ -68,10 +68,11 @@ impl Back {
     }
 }
 
-/// Revisions of one key. There is always at least one.
+/// The revisions of one key. There is always at least one.
 #[derive(Debug)]
 pub(super) enum Versions {
-    /// One life of up to three revisions.
+    /// One generation of up to three revisions. `older` is newest first, and `created_offset` is the distance from the
+    /// create revision to `newest`.
     Inline {
         count: u8,
         closed: bool,
@@ -81,22 +82,22 @@ pub(super) enum Versions {
         older: [Back; 2],
         size: u32,
     },
-    /// Anything; what is asked for most, the newest state, is at hand here too.
+    /// The general form. `head` caches the newest state, which most reads ask for.
     Many { head: Head, size: u32, lives: Box<Lives> },
 }
 
-/// The newest state of a key, as far as it fits.
+/// The newest state of a key.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Head {
     pub closed: bool,
-    /// 0 if version or creation do not fit: they are in the lives.
+    /// 0 if the version or the offset does not fit in 32 bits. Both must then be read from the generations.
     pub version: u32,
     pub created_back: u32,
     pub newest: Packed,
 }
 
 impl Versions {
-    /// Stands where no key is.
+    /// The placeholder in unused slots of a leaf.
     pub(super) const VACANT: Versions = Versions::Inline {
         count: 1,
         closed: true,
@@ -121,11 +122,11 @@ impl Versions {
         }
     }
 
-    /// The oldest revision that is left of a key, as the database has it.
+    /// Starts a key from its oldest record in the database.
     pub(super) fn restored(revision: Revision, stored: Stored) -> Versions {
         let (created, version, leased, closed) = match stored {
             Stored::Put { created, version, leased } => (created, version, leased, false),
-            // The life it ended is compacted.
+            // The rest of its generation is compacted.
             Stored::Tombstone => (0, 1, false, true),
         };
         let life = Life {
@@ -233,7 +234,7 @@ impl Versions {
         Ok(before)
     }
 
-    /// Adds a revision to the open life and gives its creation and version.
+    /// Adds a revision to the open generation. Returns the create revision and the new version.
     fn push(&mut self, revision: Packed) -> (i64, i64) {
         if let Versions::Inline {
             count,
@@ -276,8 +277,8 @@ impl Versions {
         })
     }
 
-    /// Takes away what nobody can ask for when `at` is the compact revision; `kept` hears of the revision that must
-    /// stay because of it. False if nothing is left of the key.
+    /// Removes the revisions that are unreadable once `at` is the compact revision. Calls `kept` with the surviving
+    /// revision at or below `at`, if there is one. Returns false if no revision is left.
     pub(super) fn compact(&mut self, at: i64, kept: &mut dyn FnMut(Revision)) -> bool {
         match self {
             Versions::Inline {
@@ -316,16 +317,16 @@ impl Versions {
         }
     }
 
-    /// The revision that HashKV at `at` keeps: the one a compaction keeps, unless it closes a life.
+    /// The revision that HashKV at `at` keeps: the same as a compaction, unless it is a tombstone.
     pub(super) fn keep(&self, at: i64) -> Option<Revision> {
         match self {
-            // A closed life that ends at or below `at` has nothing to keep: get() says so too.
+            // `get` returns `None` for a tombstone at or below `at`, as required here.
             Versions::Inline { .. } => self.get(at).map(|found| found.modified),
             Versions::Many { lives, .. } => lives.keep(at),
         }
     }
 
-    /// Revisions from main revision `from` on; of several in one main revision the last.
+    /// The revisions from main revision `from` on. Of several in one main revision, only the last is returned.
     pub(super) fn since(&self, from: i64) -> Vec<Revision> {
         let mut found: Vec<Revision> = Vec::new();
         for revision in self.decoded().lives.iter().flat_map(|life| &life.revisions).map(|r| r.revision()) {
@@ -344,7 +345,7 @@ impl Versions {
         self.decoded() == other.decoded()
     }
 
-    /// The same as lives, whatever the form.
+    /// A copy in the general form.
     fn decoded(&self) -> Lives {
         match self {
             Versions::Inline {
@@ -384,7 +385,7 @@ impl Versions {
         }
     }
 
-    /// Changes to the form without limits, and that form as told.
+    /// Converts to the boxed form if necessary, applies `change`, and refreshes the cached head.
     fn widely<T>(&mut self, change: impl FnOnce(&mut Lives) -> T) -> T {
         if let Versions::Inline { size, .. } = *self {
             let lives = self.decoded();
@@ -404,7 +405,7 @@ impl Versions {
         result
     }
 
-    /// Changes to the inline form if that can hold it.
+    /// Converts to the inline form if the revisions fit.
     fn shrink(&mut self) {
         let Versions::Many { lives, size, .. } = self else { return };
         let ([life], closed) = (lives.lives.as_slice(), lives.closed) else {

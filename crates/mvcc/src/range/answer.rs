@@ -1,4 +1,4 @@
-//! What a range found, and how it is sent: the stored pairs go out as they are.
+//! The result of a range, and its encoding as a `RangeResponse`. Stored pairs are sent without re-encoding.
 
 use std::ops::Deref;
 
@@ -11,24 +11,24 @@ use super::PACKED_BYTES;
 use crate::MvccError;
 use crate::kv;
 
-/// Length of the pieces that a long answer comes in.
+/// The size of the chunks in which a large response is encoded.
 pub const PIECE_BYTES: usize = 64 * 1024;
 
-/// What a range found.
+/// The result of a Range request.
 #[derive(Clone, Debug, Default)]
 pub struct RangeAnswer {
-    /// The store's revision: goes into the header.
+    /// The store's revision, for the response header.
     pub revision: i64,
     /// `mvccpb.KeyValue` messages as they are stored.
     pub kvs: Vec<Bytes>,
     pub more: bool,
-    /// Keys in the whole range, whatever the limit and the filters.
+    /// The number of keys in the whole range, regardless of the limit and the filters.
     pub count: i64,
-    /// Bytes that the last pairs, which were not fetched, take in the encoded answer.
+    /// The encoded length of the trailing pairs that are omitted from `kvs`.
     pub unfetched: usize,
 }
 
-/// A part of an encoded answer.
+/// A part of an encoded response.
 enum Part<'a> {
     Small(&'a [u8]),
     Pair(&'a Bytes),
@@ -46,15 +46,15 @@ impl Deref for Part<'_> {
 }
 
 impl RangeAnswer {
-    /// The `RangeResponse`, encoded. `header.revision` is replaced by the answer's.
+    /// Encodes the `RangeResponse`. `header.revision` is replaced by the result's.
     pub fn encode(&self, header: ResponseHeader) -> Bytes {
         let mut out = BytesMut::with_capacity(self.len_hint());
         self.put(Some(header), |part| out.put_slice(&part));
         out.freeze()
     }
 
-    /// The same in pieces: what is sent of a long answer need not be kept until its end is. A pair with a buffer of its
-    /// own is one, shared instead of copied. Parts of an answer may come without a header.
+    /// As [`RangeResult::encode`], in chunks, so that each can be freed once it is sent. A large pair becomes a chunk
+    /// of its own, and is shared instead of copied. A partial response may omit the header.
     pub fn encode_in_pieces(&self, header: Option<ResponseHeader>) -> Vec<Bytes> {
         let mut pieces = Vec::with_capacity(self.len_hint() / PIECE_BYTES + 1);
         let mut piece = BytesMut::with_capacity(PIECE_BYTES);
@@ -87,7 +87,7 @@ impl RangeAnswer {
             header: header.map(|header| ResponseHeader { revision, ..header }),
             ..RangeResponse::default()
         };
-        // Fields in order: the header, the pairs as they are, then what is left.
+        // In field order: the header, the stored pairs, then `more` and `count`.
         put_small(&empty, &mut put);
         for kv in &self.kvs {
             let mut prefix = [2 << 3 | 2; 11];
@@ -102,6 +102,7 @@ impl RangeAnswer {
         }
     }
 
+    /// The fields that follow the pairs.
     pub(super) fn end(&self) -> RangeResponse {
         RangeResponse {
             more: self.more,
@@ -110,7 +111,7 @@ impl RangeAnswer {
         }
     }
 
-    /// Bytes of the encoded answer that are not here.
+    /// The length of the part of the encoded response that is omitted because its pairs were not fetched.
     pub fn missing(&self) -> usize {
         match self.unfetched {
             0 => 0,
@@ -118,13 +119,13 @@ impl RangeAnswer {
         }
     }
 
-    /// About how long the encoded answer is, and not less.
+    /// A close upper bound of the length that [`RangeResult::encode`] produces.
     pub fn len_hint(&self) -> usize {
         64 + self.kvs.iter().map(|kv| kv::field_len(kv.len())).sum::<usize>()
     }
 
-    /// The answer as a message (for transactions, and for transports that want one). `header` may be left out by those
-    /// that wrap it.
+    /// Decodes into a `RangeResponse`, for transactions and for transports that need a message. Its header has only the
+    /// revision.
     pub fn into_message(self) -> Result<RangeResponse, MvccError> {
         let kvs: Result<_, _> = self.kvs.iter().map(kv::message).collect();
         Ok(RangeResponse {
@@ -139,7 +140,7 @@ impl RangeAnswer {
     }
 }
 
-/// A message that holds nothing but a few numbers.
+/// Encodes a message without pairs, using a buffer on the stack.
 fn put_small(message: &RangeResponse, put: &mut impl FnMut(Part<'_>)) {
     let mut buffer = [0; 64];
     let mut rest = &mut buffer[..];

@@ -53,7 +53,7 @@ impl Cursors {
     }
 }
 
-/// An encoded `RangeResponse`, of which only the beginning may exist yet.
+/// An encoded `RangeResponse`, of which only the first chunks may be encoded so far.
 pub struct OpenRange {
     pub first: Vec<Bytes>,
     /// The length of the whole response.
@@ -61,7 +61,7 @@ pub struct OpenRange {
     pub cursor: RangeCursor,
 }
 
-/// Produces any part of one response.
+/// Encodes any part of one response on demand.
 pub struct RangeCursor {
     store: Store,
     request: RangeRequest,
@@ -70,10 +70,10 @@ pub struct RangeCursor {
 }
 
 impl RangeCursor {
-    /// At least `bytes` of the response from `offset` on, or all that is left.
+    /// Returns at least `bytes` of the response from `offset` on, or all that is left.
     ///
     /// # Errors
-    /// `Compacted` if the cursor was released and its revision is gone.
+    /// `Compacted` if the cursor was released and its revision has been compacted.
     pub fn read(&self, offset: usize, bytes: usize) -> Result<Vec<Bytes>, MvccError> {
         loop {
             // The view is taken under the lock, so it either is the pinned one or precedes the compaction's deletes.
@@ -91,7 +91,7 @@ impl RangeCursor {
     /// Returns the beginning of the response, its length and the header's revision.
     fn plan(&self, first: impl Fn(usize) -> usize) -> Result<(Vec<Bytes>, usize, i64), MvccError> {
         let core = self.store.inner.core.load_full();
-        // `read` repeats this if a compaction began before the slot was filled.
+        // `Core::read` repeats this if a compaction began before the slot was filled.
         let planned = core.read(self.request.revision, |reader| {
             let revision = if self.header.revision > 0 {
                 self.header.revision
@@ -115,8 +115,8 @@ impl RangeCursor {
 }
 
 impl Store {
-    /// Answers a Range like [`Store::range`], encoded with this header and the store's revision. `first` gives the bytes
-    /// to encode now, for a response of a given length.
+    /// Executes a Range like [`Store::range`], and encodes it with this header and the store's revision. `first` maps
+    /// the length of the response to the number of bytes to encode now.
     pub fn open_range(
         &self,
         request: RangeRequest,

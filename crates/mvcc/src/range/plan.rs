@@ -21,7 +21,7 @@ enum Pairs {
     Encoded(Vec<Bytes>),
 }
 
-/// The start of a chunk of about [`PIECE_BYTES`].
+/// The start of a chunk of about [`CHUNK_BYTES`].
 #[derive(Clone, Copy, Default)]
 struct Boundary {
     pair: usize,
@@ -37,7 +37,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Plans a response and encodes its beginning; `first` gives the bytes wanted for a total length.
+    /// Plans a response and encodes its beginning. `first` maps the total length to the number of bytes to encode now.
     pub fn new(
         reader: &Reader<'_>,
         request: &RangeRequest,
@@ -136,7 +136,7 @@ impl Pairs {
             Pairs::Stored(revisions) => &revisions[range],
             Pairs::Encoded(pairs) => return Ok(pairs[range].iter().map(Value::Pending).collect()),
         };
-        // In file order, neighbours share pages.
+        // Fetch in revision order, which is file order, because neighbors share pages.
         let mut order: Vec<(Revision, usize)> = revisions.iter().copied().zip(0..).collect();
         order.sort_unstable();
         let mut values = vec![Value::Stored(&[]); order.len()];

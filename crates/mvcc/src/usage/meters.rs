@@ -31,7 +31,7 @@ pub struct Meters {
     prefixes: Vec<Box<[u8]>>,
     /// In the order of the prefixes.
     numbers: Vec<usize>,
-    /// Each length that a prefix has, ascending, with a bit set of those prefixes' last bytes.
+    /// Each distinct prefix length, ascending, with a bit set of the last bytes of the prefixes of that length.
     ends: Vec<(usize, [u64; 4])>,
     /// A key that no meter counts.
     exempt: &'static [u8],

@@ -19,7 +19,7 @@ pub use prefix::{MAX_PREFIX_BYTES, prefixes, row_under};
 
 const MAX_FIRST_LEVEL: usize = 4096;
 const MAX_SECOND_LEVEL: usize = 20_000;
-/// In a response.
+/// The maximum number of rows in a response.
 const MAX_ROWS: usize = 1000;
 
 /// Bytes are the lengths of keys plus values. In a change, the numbers may be negative.
@@ -104,7 +104,7 @@ impl Usage {
         }
     }
 
-    /// The rows that [`row_under`] gives the keys with this prefix.
+    /// Copies the rows that [`row_under`] assigns to the keys that start with `filter`.
     pub fn list(&self, filter: &[u8]) -> Listing {
         let (mut rows, mut other) = (Vec::new(), Sizes::default());
         if filter.is_empty() {

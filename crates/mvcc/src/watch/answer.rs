@@ -1,4 +1,4 @@
-//! Answers on a watch stream, and how they look on the wire.
+//! The responses on a watch stream, and their wire encoding.
 
 use api::pb::etcdserverpb::ResponseHeader;
 use bytes::{BufMut, Bytes};
@@ -8,12 +8,13 @@ use std::sync::Arc;
 
 use super::event::{message_len, put_message};
 
-/// One `WatchResponse`. Cluster id, member id and raft term of its header are the server's.
+/// A `WatchResponse` whose events are already encoded. The server supplies the header's cluster ID, member ID and Raft
+/// term.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WatchAnswer {
-    /// `header.revision`; 0 in the answer that cancels a compacted watcher.
+    /// `header.revision`. It is 0 in the response that cancels a compacted watcher.
     pub revision: i64,
-    /// [`super::NO_WATCHER`] for refused creations and for the progress of the whole stream.
+    /// [`super::NO_WATCHER`] for a rejected create request, and for a progress notification of the whole stream.
     pub watch_id: i64,
     pub created: bool,
     pub canceled: bool,
@@ -23,7 +24,7 @@ pub struct WatchAnswer {
     pub events: Events,
 }
 
-/// Encoded `mvccpb.Event` messages, shared with the answers to other watchers.
+/// Encoded `mvccpb.Event` messages, shared with the responses to other watchers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Events(Option<Arc<[Bytes]>>);
 
@@ -54,7 +55,7 @@ mod tag {
 }
 
 impl WatchAnswer {
-    /// The integers before and after `cancel_reason`, by tag; those that are zero are left out of the message.
+    /// The varint fields before `cancel_reason`, with their tags. Those that are zero are not encoded.
     fn numbers(&self) -> [(u8, i64); 4] {
         [
             (tag::WATCH_ID, self.watch_id),
@@ -92,8 +93,8 @@ impl WatchAnswer {
         self.frame_len(header) + self.events.iter().map(|event| message_len(event.len())).sum::<usize>()
     }
 
-    /// Appends all of the encoded `WatchResponse` but its events; those follow, each as [`WatchAnswer::event_prefix`]
-    /// and its bytes. `header.revision` is replaced by the answer's.
+    /// Appends the encoded `WatchResponse` without its events. The caller appends each event as
+    /// [`RawWatchResponse::event_prefix`] and its bytes. `header.revision` is replaced by this response's.
     pub fn encode_frame(&self, header: &ResponseHeader, out: &mut impl BufMut) {
         let header = self.header(header);
         out.put_u8(tag::HEADER);
@@ -113,7 +114,7 @@ impl WatchAnswer {
         }
     }
 
-    /// Appends what stands before the bytes of an event.
+    /// Appends the tag and length that precede an event's bytes.
     pub fn event_prefix(event: &Bytes, out: &mut impl BufMut) {
         out.put_u8(tag::EVENTS);
         encode_varint(event.len() as u64, out);
@@ -127,8 +128,8 @@ impl WatchAnswer {
         }
     }
 
-    /// Cuts the answer into fragments below `limit` bytes each, with at least one event in each. All but the last are
-    /// marked.
+    /// Splits the response into fragments of less than `limit` bytes. Each has at least one event, even if that exceeds
+    /// the limit. All but the last have `fragment` set.
     pub(super) fn fragments(self, header: &ResponseHeader, limit: usize) -> Vec<WatchAnswer> {
         if self.events.len() < 2 || self.encoded_len(header) < limit {
             return vec![self];

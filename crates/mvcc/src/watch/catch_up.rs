@@ -1,12 +1,13 @@
-//! Watchers that are behind: reading what they missed, from the log if it reaches back far enough, else from the
-//! store's history.
+//! Catch-up for lagging watchers (etcd's "unsynced" ones). They read the events that they missed from the watch
+//! history, or from the database if the watch history no longer has them.
 //!
-//! The watchers of a stream that are behind go through the past together, in a pass: one reading serves them all, and
-//! none costs anything where nothing concerns it. Who comes later joins a pass that has not gone by where it begins, or
-//! starts the next one.
+//! The lagging watchers of a stream catch up together in a *pass*: one scan serves all of them, and a watcher costs
+//! nothing for events outside its range. A new one joins a pass that has not yet gone beyond its next revision, or
+//! starts another pass.
 //!
-//! One step reads one bounded piece and queues what each watcher wants of it. It runs in the poll of the stream, when
-//! its queue is empty, so it needs no room of its own, and holds no lock while it reads.
+//! Each step reads a bounded amount, and queues the matching events for each watcher. It runs in the stream's `poll`
+//! when the queue is empty, so it needs no buffer of its own. It does not hold the hub's locks while it reads the
+//! database.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,21 +21,22 @@ use super::queue::{self, Queue};
 use super::router::{Router, Target};
 use super::{History, HistoryError, WatchAnswer};
 
-/// Passes of one stream that take turns. Who would need another one waits for the end of one of them.
+/// The maximum number of passes per stream. They run round-robin. A watcher that needs another one waits until one
+/// ends.
 const MOST_PASSES: usize = 4;
-/// Revisions read from the log at once.
+/// Revisions per read of the watch history.
 const MOST_REVISIONS: usize = 1000;
-/// Bytes of events read from the log at once (and what the transaction that exceeds them brings). One step ends with so
-/// many for its watchers.
+/// Bytes of events per read of the watch history, rounded up to a whole transaction. It is also the minimum target for
+/// the matching events of a step.
 const MOST_BYTES: usize = 64 << 10;
-/// Or with so many for each of them: few would fill an answer for each of many with little in it.
+/// A step's target grows with its watchers. Otherwise each of many watchers would get a nearly empty response.
 const BYTES_EACH: usize = 4 << 10;
-/// Times that one step reads.
 const MOST_READS: usize = 32;
-/// Watchers served before others get the hub's lock.
+/// Watchers handled before other threads get the hub's lock.
 const MOST_AT_ONCE: usize = 1000;
 
-/// A watcher that has begun to catch up, and has to be looked for: it may have been cancelled since, or begun again.
+/// Identifies one catch-up of a watcher. It becomes stale if the watcher is cancelled, catches up, or falls behind
+/// again.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Joined {
     pub watcher: u32,
@@ -52,41 +54,41 @@ struct Member {
 
 #[derive(Debug, Default)]
 struct Pass {
-    /// All members have seen what was before this revision and concerns them.
+    /// Every member has received its events before this revision.
     at: i64,
-    /// Some may have left.
+    /// May include watchers that have been cancelled since.
     members: Vec<Member>,
-    /// How many are back in routing: the first ones.
+    /// How many members, from the front, have returned to the hub's router.
     released: usize,
-    /// Who wants what, by place in `members`.
+    /// Maps keys to indexes into `members`.
     router: Router,
 }
 
-/// The watchers of a stream that are behind.
+/// The lagging watchers of a stream.
 #[derive(Debug, Default)]
 pub(super) struct Behind {
-    /// Not looked at yet.
+    /// Watchers that fell behind since the last step.
     pub joined: Vec<Joined>,
-    /// How many have left a pass before its end.
+    /// How many were cancelled while catching up.
     pub left: usize,
     passes: VecDeque<Pass>,
     waiting: Vec<Member>,
 }
 
-/// What was read: events by group of the pass, repeated for every group that they concern.
+/// The events that a step has read, each with a group of the pass's router. An event appears once per matching group.
 #[derive(Default)]
 struct Batch {
     matched: Vec<(u32, Arc<SharedEvent>)>,
-    /// Of those events, in bytes.
+    /// The size of `matched`, in bytes.
     size: usize,
-    /// Everything up to here has been read.
+    /// The last revision that has been read.
     upto: i64,
-    /// The newest revision when the reading began.
+    /// The store's revision at the last read.
     head: i64,
 }
 
 impl WatchHub {
-    /// Does one step for a stream with watchers that are behind.
+    /// Runs one catch-up step for a stream.
     pub(super) fn catch_up(&self, stream: u32, history: &dyn History) -> Result<(), HistoryError> {
         let mut behind = std::mem::take(&mut self.state.lock().streams.at_mut(stream).behind);
         self.admit(&mut behind);
@@ -104,7 +106,7 @@ impl WatchHub {
         Ok(())
     }
 
-    /// Finds a pass for everybody who has come, and forgets those who have left when they are many.
+    /// Assigns newly lagging watchers to passes. Rebuilds the passes if more than half of their members were cancelled.
     fn admit(&self, behind: &mut Behind) {
         let joined = std::mem::take(&mut behind.joined);
         let mut members = Vec::with_capacity(joined.len());
@@ -139,7 +141,8 @@ impl WatchHub {
                 break;
             }
         }
-        // Deletes begin only after the compaction is known: what was read from its revision on is complete.
+        // A compaction is announced before it deletes anything, so the batch is complete unless one has passed the
+        // start of it.
         if self.is_overtaken(pass) {
             return Ok(());
         }
@@ -149,7 +152,8 @@ impl WatchHub {
         Ok(())
     }
 
-    /// Whether a compaction has passed the place where a pass is. Who needs what is gone is told so and gets no more.
+    /// If a compaction has passed this pass's position, cancels the watchers that need compacted events, restarts the
+    /// pass at the compact revision, and returns true.
     fn is_overtaken(&self, pass: &mut Pass) -> bool {
         let compact_revision = self.compact_revision();
         if pass.at >= compact_revision {
@@ -161,7 +165,7 @@ impl WatchHub {
         for (at, member) in gone.into_iter().enumerate() {
             breathe(&mut state, at);
             let Some(watcher) = state.behind(member.joined) else { continue };
-            // The stream is being polled: it need not be woken.
+            // The stream is being polled, so it needs no wakeup.
             watcher.queue.push(WatchAnswer {
                 watch_id: watcher.id,
                 canceled: true,
@@ -177,7 +181,7 @@ impl WatchHub {
         true
     }
 
-    /// Adds what happened from a revision on, as far as one look at the log or at history goes.
+    /// Adds the matching events from revision `from` on to `batch`, with one read of the watch history or the database.
     fn read(&self, from: i64, pass: &Pass, history: &dyn History, batch: &mut Batch) -> Result<(), HistoryError> {
         let log = self.log.lock();
         let begin = log.begin();
@@ -194,14 +198,14 @@ impl WatchHub {
         for event in txns.iter().flat_map(|txn| &txn.events) {
             pass.router.groups_of(&event.event.key, &mut |group| batch.add(group, event));
         }
-        // Nothing in the log from there on: it is all seen.
+        // An empty read means that there are no events from `from` on.
         batch.upto = txns.last().map_or(batch.head, |txn| txn.revision);
         Ok(())
     }
 
-    /// Queues what was read.
+    /// Queues the events of a batch for their watchers.
     fn hand_out(&self, pass: &Pass, batch: &mut Batch) {
-        // Stable: events of a group stay in order.
+        // The sort is stable, so each group's events stay in revision order.
         batch.matched.sort_by_key(|(group, _)| *group);
         let mut state = self.state.lock();
         let mut served = 0;
@@ -226,7 +230,7 @@ impl WatchHub {
         }
     }
 
-    /// Moves members that have seen everything back to routing, some in every step.
+    /// Once the pass has caught up, returns its watchers to the hub's router, a bounded number per step.
     fn release(&self, pass: &mut Pass) {
         let mut state = self.state.lock();
         if pass.at <= state.routed {
@@ -242,14 +246,14 @@ impl WatchHub {
         }
     }
 
-    /// A watcher has caught up, or has ended.
+    /// Updates the counters when a watcher has caught up or was cancelled.
     pub(super) fn one_less_behind(&self, queue: &Queue) {
         queue.behind.fetch_sub(1, Ordering::SeqCst);
         self.counters.slow_watchers.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// Lets others have the hub's lock where many watchers are gone through.
+/// Periodically lets other threads take the hub's lock during a loop over many watchers.
 pub(super) fn breathe(state: &mut MutexGuard<'_, State>, done: usize) {
     if done % MOST_AT_ONCE == MOST_AT_ONCE - 1 {
         MutexGuard::bump(state);
@@ -264,7 +268,7 @@ impl Batch {
 }
 
 impl State {
-    /// Has a watcher catch up from its `next` on.
+    /// Marks a watcher as lagging. It catches up from its `next` revision.
     pub(super) fn join(&mut self, number: u32) {
         self.joins += 1;
         let watcher = self.watchers.at_mut(number);
@@ -281,7 +285,7 @@ impl State {
         watcher.is_some_and(|watcher| watcher.place == Place::Behind(joined.time))
     }
 
-    /// The watcher, if it still catches up.
+    /// The watcher, unless the ticket is stale.
     fn behind(&mut self, joined: Joined) -> Option<&mut Watcher> {
         self.is_behind(joined).then(|| self.watchers.at_mut(joined.watcher))
     }
@@ -298,14 +302,14 @@ impl State {
 }
 
 impl Behind {
-    /// Finds a pass for those who wait and for these.
+    /// Assigns `members` to passes, and also the waiting watchers if another pass may start.
     fn begin(&mut self, mut members: Vec<Member>) {
         if self.passes.len() < MOST_PASSES {
             members.append(&mut self.waiting);
         }
         members.sort_by_key(|member| member.next);
         for member in members {
-            // The one that gets there first.
+            // Prefer the pass that reaches the watcher's next revision first.
             let ahead = (0..self.passes.len()).filter(|pass| self.passes[*pass].at <= member.next);
             match ahead.max_by_key(|pass| self.passes[*pass].at) {
                 Some(pass) => self.passes[pass].join(member),

@@ -1,4 +1,4 @@
-//! Events, and the one encoding of each that all its watchers share.
+//! Watch events, and their encoding, which all watchers share.
 
 use std::sync::{Arc, OnceLock};
 
@@ -14,14 +14,14 @@ pub enum EventKind {
     Delete,
 }
 
-/// The value a key had before a change, for watchers that ask for it.
+/// The key's value before a change, for watchers with `prev_kv`.
 #[derive(Clone, Debug)]
 pub enum Previous {
-    /// There was none.
+    /// The key did not exist.
     None,
     /// The stored `mvccpb.KeyValue`.
     Known(Bytes),
-    /// To be looked up with [`History::value_before`] for the first watcher that wants it.
+    /// Fetched with [`History::value_before`] when a watcher needs it.
     Lookup,
 }
 
@@ -30,7 +30,7 @@ pub enum Previous {
 pub struct Event {
     pub kind: EventKind,
     pub key: Bytes,
-    /// The `mvccpb.KeyValue` as stored (a tombstone's holds the key alone; its mod revision is added here).
+    /// The stored `mvccpb.KeyValue`. A tombstone has only the key; encoding the event adds its mod revision.
     pub kv: Bytes,
     pub previous: Previous,
 }
@@ -51,7 +51,7 @@ mod tag {
     pub const KV_MOD_REVISION: u8 = 3 << 3;
 }
 
-/// An event with its revision, shared by the log and all who still have to send it.
+/// An event with its revision, shared by the watch history and the queues that have yet to send it.
 #[derive(Debug)]
 pub(super) struct SharedEvent {
     pub revision: i64,
@@ -62,7 +62,7 @@ pub(super) struct SharedEvent {
 
 impl SharedEvent {
     pub fn new(revision: i64, mut event: Event) -> SharedEvent {
-        // The key as it came may be a piece of a whole request, which would then live as long as the event does.
+        // The key may be a slice of a request buffer, which the event would keep alive. Use the copy in `kv` instead.
         let start = message_len(event.key.len()) - event.key.len();
         if event.kv.get(start..start + event.key.len()) == Some(&event.key[..]) {
             event.key = event.kv.slice(start..start + event.key.len());
@@ -75,7 +75,7 @@ impl SharedEvent {
         }
     }
 
-    /// About what it takes in memory and on the wire, in bytes.
+    /// The approximate size in memory and on the wire, in bytes.
     pub fn size(&self) -> usize {
         self.event.key.len() + self.event.kv.len() + 64
     }
@@ -85,7 +85,7 @@ impl SharedEvent {
         cached(&self.plain, || self.encode(None))
     }
 
-    /// The same with `prev_kv`, if there was a value and it can still be had.
+    /// The encoded `mvccpb.Event` with `prev_kv`, if the key had a value and that is still readable.
     pub fn with_previous(&self, history: &dyn History) -> Bytes {
         cached(&self.with_previous, || {
             let previous = match &self.event.previous {
@@ -146,7 +146,7 @@ pub(super) fn message_len(len: usize) -> usize {
     1 + encoded_len_varint(len as u64) + len
 }
 
-/// An event as the `key` bucket has it; `None` if the bytes are not an `mvccpb.KeyValue`.
+/// Builds an event from a record of the `key` bucket. `None` if the bytes are not an `mvccpb.KeyValue`.
 pub(super) fn stored_event(tombstone: bool, kv: Bytes) -> Option<Event> {
     let parsed = crate::kv::Kv::parse(&kv).ok()?;
     let key = kv.slice_ref(parsed.key);
@@ -154,13 +154,13 @@ pub(super) fn stored_event(tombstone: bool, kv: Bytes) -> Option<Event> {
     Some(Event {
         kind: if tombstone { EventKind::Delete } else { EventKind::Put },
         key,
-        // Not even if there was one that the same transaction deleted.
+        // A created key has no previous value, even if the same transaction deleted one.
         previous: if created { Previous::None } else { Previous::Lookup },
         kv,
     })
 }
 
-/// Events that go to one or more watchers in one answer.
+/// The events of one response, shared by all watchers that receive the same ones.
 #[derive(Debug)]
 pub(super) struct EventList {
     events: Vec<Arc<SharedEvent>>,
@@ -199,7 +199,7 @@ impl EventList {
             .clone()
     }
 
-    /// `compacted`: what was before a change at or below it can no longer be asked for, and so is not told either.
+    /// Events at or below `compacted` get no `prev_kv`, because the revision before them is compacted.
     pub fn with_previous(&self, history: &dyn History, compacted: i64) -> Arc<[Bytes]> {
         let encode = |event: &Arc<SharedEvent>| {
             if event.revision <= compacted {

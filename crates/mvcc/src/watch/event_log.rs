@@ -1,15 +1,15 @@
-//! The newest events, in memory: what the hub routes from, and what watchers that are a little behind read.
+//! The watch history: the newest events, in memory. The hub dispatches from it, and slightly lagging watchers catch up
+//! from it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::event::{SharedEvent, TxnEvents};
 
-/// Most transactions kept.
 const MOST_TXNS: usize = 8192;
-/// Most bytes of events kept (the newest transaction is kept whatever its size until it is routed).
+/// The limit on the size of all events. The newest transaction stays until it is routed, whatever its size.
 const MOST_BYTES: usize = 16 << 20;
-/// The same once they are routed. A watcher that lags further reads the database.
+/// The lower limit that applies once the events are routed. A watcher that lags further reads the database.
 const MOST_ROUTED_BYTES: usize = 4 << 20;
 
 /// The events of one transaction.
@@ -22,9 +22,9 @@ pub(super) struct LoggedTxn {
 
 #[derive(Debug)]
 pub(super) struct EventLog {
-    /// In order of revision; all there were above `begin`.
+    /// All transactions after `evicted_to`, in revision order.
     txns: VecDeque<Arc<LoggedTxn>>,
-    /// Newest revision that is not kept.
+    /// The newest revision that is not in memory.
     begin: i64,
     head: i64,
     size: usize,
@@ -45,7 +45,7 @@ impl EventLog {
         self.head
     }
 
-    /// All events above this revision are here.
+    /// All events after this revision are in memory.
     pub fn begin(&self) -> i64 {
         self.begin
     }
@@ -66,9 +66,9 @@ impl EventLog {
         }
     }
 
-    /// Hands out what has been routed while there is too much here (the newest transaction alone may be), to be dropped
-    /// without a lock. Also what is compacted: nobody may read it, and it lies strewn over the memory that the
-    /// compaction frees.
+    /// Evicts routed transactions while the size exceeds its limit, which a single transaction can. Also evicts
+    /// compacted ones: no watcher may read them, and they fragment the memory that the compaction frees. Returns them,
+    /// so that the caller can drop them outside the lock.
     pub fn release(&mut self, routed: i64, compacted: i64) -> Vec<Arc<LoggedTxn>> {
         let mut released = Vec::new();
         while let Some(txn) = self.txns.front()
@@ -87,11 +87,11 @@ impl EventLog {
         Some(oldest)
     }
 
-    /// Transactions with revisions of at least `from`, in order, at most `most` of them and not many more than `bytes`
-    /// bytes.
+    /// Returns up to `max_txns` transactions from revision `from` on, and stops once they reach `max_bytes`.
     pub fn read(&self, from: i64, most: usize, bytes: usize) -> Vec<Arc<LoggedTxn>> {
         assert!(from > self.begin, "reading what the log has forgotten");
-        // Mostly the newest are wanted, and a search from the middle would touch a dozen that no cache holds any more.
+        // Most reads want the newest transactions. Guess the position, because a binary search would miss the CPU cache
+        // a dozen times.
         let newer = usize::try_from(self.head - from + 1).unwrap_or(0);
         let mut start = self.txns.len().saturating_sub(newer);
         if self.txns.get(start).is_some_and(|txn| txn.revision < from) {

@@ -1,7 +1,9 @@
-//! All watchers of a member: appending events, routing them, compaction, restore.
+//! The watch hub, which owns all watchers of a member. It appends events to the watch history, dispatches them, and
+//! tracks compactions and snapshot installs.
 //!
-//! Two locks: the log's, held for moments, is all that apply ever waits for; the hub's guards the watchers. A queue's
-//! lock is taken inside the hub's, never the other way round. The shell is woken with no lock held.
+//! There are two locks. Appending takes only `event_log`, which is held briefly; `state` guards the watchers.
+//! `event_log` and a queue's lock may be taken while `state` is held, never the other way round. Wake callbacks run
+//! with no lock held.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -18,21 +20,21 @@ use super::router::{Router, Target};
 use super::slots::Slots;
 use super::stream::WatchStream;
 
-/// Transactions routed before the lock is let go, unless they concern many watchers.
+/// Transactions routed before the hub's lock is released.
 const ROUTED_AT_ONCE: usize = 64;
-/// Watchers served before that.
+/// The lock is released earlier, after the transaction that exceeds this many deliveries to watchers.
 const SERVED_AT_ONCE: usize = 1000;
 
-/// Counters for the metrics page.
+/// The watch counters for the metrics endpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WatchMetrics {
     pub streams: u64,
     pub watchers: u64,
-    /// Watchers that are behind.
+    /// Lagging watchers.
     pub slow_watchers: u64,
     /// Events in queues.
     pub pending_events: u64,
-    /// Events handed out since the start.
+    /// Events sent since startup.
     pub events_total: u64,
 }
 
@@ -45,7 +47,7 @@ pub(super) struct Counters {
     pub events_total: AtomicU64,
 }
 
-/// Which events a watcher does not want.
+/// The event kinds that a watcher excludes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Filters {
     pub no_put: bool,
@@ -65,14 +67,14 @@ impl Filters {
     }
 }
 
-/// Where a watcher gets its events from.
+/// How a watcher gets its events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Place {
-    /// From routing: it has seen all that was routed.
+    /// From the router. It has received everything that was routed.
     Synced,
-    /// From the log or from history, since the join of this number.
+    /// By catching up from the watch history or the database. The number identifies this catch-up.
     Behind(u64),
-    /// From nowhere: what it needs is compacted. Its id stays taken until the client cancels it, as in etcd.
+    /// It gets none, because it needs compacted events. As in etcd, its ID stays in use until the client cancels it.
     Compacted,
 }
 
@@ -81,16 +83,15 @@ pub(super) struct Watcher {
     pub queue: Arc<Queue>,
     pub id: i64,
     pub target: Target,
-    /// What the client asked for.
+    /// The request's `start_revision`.
     pub start: i64,
-    /// The next revision it has to see.
+    /// It receives no events before this revision. A catch-up starts here.
     pub next: i64,
     pub filters: Filters,
     pub previous: bool,
     pub fragment: bool,
-    /// Whether it wants progress.
     pub progress: bool,
-    /// No events since the last progress interval ended.
+    /// It has had no events in the current progress interval.
     pub idle: bool,
     pub place: Place,
 }
@@ -109,12 +110,12 @@ impl Watcher {
 
 pub(super) struct Stream {
     pub queue: Arc<Queue>,
-    /// Watchers by id. Never walked through where the order shows.
+    /// Maps watch IDs to slots in `State::watchers`. The iteration order must never be observable.
     pub ids: HashMap<i64, u32>,
     pub behind: Behind,
-    /// Watchers that need what is compacted.
+    /// The number of watchers in [`SyncState::Compacted`].
     pub compacted: usize,
-    /// How many begin at a revision that was to come when they came.
+    /// Counts the watchers by start revision, for those that were created with a future one.
     pub to_come: BTreeMap<i64, usize>,
     pub next_id: i64,
 }
@@ -124,27 +125,27 @@ pub(super) struct State {
     pub watchers: Slots<Watcher>,
     pub streams: Slots<Stream>,
     pub router: Router,
-    /// Everything up to here has been routed.
+    /// All events up to this revision have been routed.
     pub routed: i64,
-    /// How often a watcher has begun to catch up.
+    /// Incremented whenever a watcher starts to catch up.
     pub joins: u64,
 }
 
-/// All streams of a member, and the log they are fed from.
+/// All watch streams of a member, and the watch history that feeds them.
 pub struct WatchHub {
     pub(super) log: Mutex<EventLog>,
     pub(super) state: Mutex<State>,
     pub(super) past: Past,
     compacted: AtomicI64,
-    /// The transactions routed last concerned many watchers.
+    /// The transactions routed last matched more than `DELIVERIES_PER_LOCK` watchers.
     is_wide: AtomicBool,
     pub(super) counters: Counters,
     pub(super) fragment_bytes: usize,
 }
 
 impl WatchHub {
-    /// `revision` and `compact_revision` of the store as opened. `max_request_bytes`: `--max-request-bytes`, above
-    /// which (plus 512 KiB) answers are cut into fragments for watchers that allow it.
+    /// Creates a hub for a store with this `revision` and `compact_revision`. Responses larger than `max_request_bytes`
+    /// (`--max-request-bytes`) plus 512 KiB are fragmented for watchers that allow it.
     pub fn new(revision: i64, compact_revision: i64, max_request_bytes: usize) -> Arc<WatchHub> {
         Arc::new(WatchHub {
             log: Mutex::new(EventLog::new(revision)),
@@ -160,13 +161,14 @@ impl WatchHub {
         })
     }
 
-    /// Takes the events of one write transaction. Called by apply, in order of revisions, once the events can be read
-    /// through [`super::History`] and before the client hears of the change.
+    /// Appends the events of one write transaction to the watch history. The applier calls this in revision order, once
+    /// [`super::History`] can read the events and before the client gets its response.
     pub fn append(&self, txn: TxnEvents) {
         self.log.lock().append(txn);
     }
 
-    /// Hands what was appended to the streams. Called by the shell after apply; on any thread, also on several at once.
+    /// Routes the appended events to the queues of their streams. The server calls this after apply. Any thread may
+    /// call it, also concurrently.
     pub fn pump(&self) {
         loop {
             let mut wake = Vec::new();
@@ -180,7 +182,7 @@ impl WatchHub {
                     return;
                 }
                 if log.begin() > state.routed {
-                    // Nobody pumped for so long that the log moved on: history knows.
+                    // Events were evicted before they were routed, so the watchers must catch up from the database.
                     self.unroute(&mut state, log.head(), &mut wake);
                     Vec::new()
                 } else {
@@ -201,13 +203,14 @@ impl WatchHub {
         }
     }
 
-    /// Whether changes concern so many watchers at the moment that who makes them should leave [`WatchHub::pump`] to
-    /// another thread.
+    /// Whether recent writes matched so many watchers that the applier should leave [`WatchHub::dispatch`] to another
+    /// thread.
     pub fn is_wide(&self) -> bool {
         self.is_wide.load(Ordering::Relaxed)
     }
 
-    /// History below `revision` is going to be deleted: watchers that still need it will be cancelled.
+    /// Announces a compaction, before it deletes anything. Watchers that still need events below `revision` will be
+    /// cancelled.
     pub fn compacted(&self, revision: i64) {
         self.compacted.fetch_max(revision, Ordering::SeqCst);
     }
@@ -216,7 +219,7 @@ impl WatchHub {
         self.compacted.load(Ordering::SeqCst)
     }
 
-    /// The store was replaced by a snapshot: every watcher goes on from where it was, out of the new history.
+    /// Announces that a snapshot has replaced the store. Every watcher catches up from the new database.
     pub fn restored(&self, revision: i64, compact_revision: i64) {
         let mut wake = Vec::new();
         {
@@ -229,7 +232,7 @@ impl WatchHub {
         wake_all(wake);
     }
 
-    /// Wakes every stream that has a watcher, for a reason that only the shell knows.
+    /// Wakes every stream that has a watcher, so that the server can check its permissions again.
     pub fn stir(&self) {
         let mut wake = Vec::new();
         for (_, stream) in self.state.lock().streams.iter() {
@@ -240,13 +243,13 @@ impl WatchHub {
         wake_all(wake);
     }
 
-    /// To be called now and then: lets go of what is kept of the past if nobody has read it since the last call.
+    /// Empties the cache of events read from the database if it was not used since the last call. Call it periodically.
     pub fn tidy(&self) {
         self.past.tidy();
     }
 
-    /// Opens a stream. `wake` is called when there is something to poll; with no lock held, but it should do no more
-    /// than wake.
+    /// Opens a stream. `wake` is called when the stream should be polled. No lock is held then, but it should only wake
+    /// the polling task.
     pub fn open_stream(self: &Arc<WatchHub>, wake: Arc<dyn Fn() + Send + Sync>) -> WatchStream {
         let queue = Arc::new(Queue::new(wake));
         let stream = Stream {
@@ -273,7 +276,7 @@ impl WatchHub {
         }
     }
 
-    /// Queues the events of a transaction for all synced watchers that they concern; gives their number.
+    /// Queues a transaction's events for all matching synced watchers. Returns the number of those watchers.
     fn route(&self, state: &mut State, txn: &LoggedTxn, wake: &mut Vec<Arc<Queue>>) -> usize {
         let mut matched: Vec<(u32, usize)> = Vec::new();
         for (at, event) in txn.events.iter().enumerate() {
@@ -285,7 +288,7 @@ impl WatchHub {
         let mut before: &[(u32, usize)] = &[];
         for run in matched.chunk_by(|a, b| a.0 == b.0) {
             let events = || run.iter().map(|(_, at)| *at);
-            // Groups that see the same events share the lists made of them.
+            // Consecutive groups that match the same events share their event lists.
             if !events().eq(before.iter().map(|(_, at)| *at)) {
                 lists.begin(events().map(|at| &txn.events[at]));
                 before = run;
@@ -296,7 +299,7 @@ impl WatchHub {
         served
     }
 
-    /// Queues the same events for all members of a group.
+    /// Queues the same events for all watchers of a group. A watcher whose queue is full falls behind.
     fn deliver(&self, state: &mut State, group: u32, revision: i64, lists: &mut Lists, wake: &mut Vec<Arc<Queue>>) {
         let mut fallen = Vec::new();
         for member in state.router.members(group) {
@@ -325,19 +328,19 @@ impl WatchHub {
         }
     }
 
-    /// Notes that a watcher has to catch up from `next` on. The caller takes it out of the router.
+    /// Makes a watcher catch up from its `next` revision. The caller removes it from the router.
     fn fall_behind(&self, state: &mut State, member: u32, wake: &mut Vec<Arc<Queue>>) {
         state.join(member);
         let watcher = state.watchers.at(member);
         watcher.queue.behind.fetch_add(1, Ordering::SeqCst);
         self.counters.slow_watchers.fetch_add(1, Ordering::Relaxed);
-        // The stream may have been emptied and left to sleep since it was found full.
+        // The stream may have drained its queue and gone idle since the queue was found full.
         if watcher.queue.stir() {
             wake.push(watcher.queue.clone());
         }
     }
 
-    /// Has every synced watcher that wants anything up to `head` catch up by itself.
+    /// Advances `routed` to `head` without routing. Every synced watcher that needs a skipped revision falls behind.
     fn unroute(&self, state: &mut State, head: i64, wake: &mut Vec<Arc<Queue>>) {
         let routed = std::mem::replace(&mut state.routed, head);
         let mut fallen = Vec::new();
@@ -360,7 +363,7 @@ pub(super) fn wake_all(queues: Vec<Arc<Queue>>) {
     }
 }
 
-/// The lists made of the same events for watchers with different filters, each made when first needed.
+/// One event list per combination of filters, each built from the same events on first use.
 #[derive(Default)]
 pub(super) struct Lists {
     events: Vec<Arc<SharedEvent>>,
@@ -374,7 +377,7 @@ impl Lists {
         self.made = Default::default();
     }
 
-    /// The events that pass the filters; `None` if none does.
+    /// The events that pass the filters, or `None` if there are none.
     pub fn passing(&mut self, filters: Filters) -> Option<&Arc<EventList>> {
         let made = self.made[filters.index()].get_or_insert_with(|| {
             let passing: Vec<_> = self.events.iter().filter(|event| filters.pass(event)).cloned().collect();

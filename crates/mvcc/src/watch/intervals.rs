@@ -1,19 +1,18 @@
-//! Key ranges, found by a key inside them: a treap ordered by the ranges' beginnings, in which every node knows how far
-//! the ranges below it reach.
+//! An interval tree that finds the key ranges containing a key. It is a treap ordered by start key, in which each node
+//! tracks the highest end in its subtree.
 //!
-//! A lookup costs the tree's height and the number of ranges found. The tree's shape comes from a fixed sequence of
-//! numbers, so that a simulation that repeats itself does so here too.
+//! The cost of a lookup depends on the tree's height and the number of ranges found. Priorities come from an RNG with a
+//! fixed seed, so simulations are deterministic.
 
 use bytes::Bytes;
 use world::Rng;
 use world::os::SplitMix;
 
-/// Where a range ends.
+/// The end of a range.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Upper {
-    /// Before this key.
+    /// Exclusive.
     Before(Bytes),
-    /// Never.
     Unbounded,
 }
 
@@ -36,7 +35,7 @@ struct Node {
     priority: u64,
     left: u32,
     right: u32,
-    /// The node at or below this one whose range reaches furthest.
+    /// The node with the highest end in this subtree.
     furthest: u32,
 }
 
@@ -60,7 +59,7 @@ impl Default for Intervals {
 }
 
 impl Intervals {
-    /// Calls `visit` with the value of every range that holds `key`.
+    /// Calls `visit` with the value of every range that contains `key`.
     pub fn stab(&self, key: &[u8], visit: &mut dyn FnMut(u32)) {
         self.stab_below(self.root, key, visit);
     }
@@ -98,7 +97,7 @@ impl Intervals {
         None
     }
 
-    /// Adds a range that is not there yet.
+    /// Adds a range, which must not be in the tree.
     pub fn insert(&mut self, from: Bytes, until: Upper, value: u32) {
         let priority = self.noise.next_u64();
         let (left, right) = self.split(self.root, &from, &until);
@@ -126,7 +125,7 @@ impl Intervals {
         self.root = self.merge(left, right);
     }
 
-    /// Removes a range.
+    /// Removes a range, which must be in the tree.
     pub fn remove(&mut self, from: &Bytes, until: &Upper) {
         self.root = self.remove_below(self.root, from, until);
     }
@@ -164,7 +163,7 @@ impl Intervals {
         self.nodes[at as usize].furthest = furthest;
     }
 
-    /// Splits a subtree into what is below the range and what is above it.
+    /// Splits a subtree into the ranges that sort before this one and those that sort after it.
     fn split(&mut self, at: u32, from: &Bytes, until: &Upper) -> (u32, u32) {
         if at == NONE {
             return (NONE, NONE);
@@ -184,7 +183,7 @@ impl Intervals {
         parts
     }
 
-    /// Joins two subtrees, the second of which is above the first.
+    /// Joins two subtrees. All ranges in `right` must sort after those in `left`.
     fn merge(&mut self, left: u32, right: u32) -> u32 {
         if left == NONE || right == NONE {
             return if left == NONE { right } else { left };

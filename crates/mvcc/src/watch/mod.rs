@@ -1,21 +1,24 @@
-//! Watch: a shared, append-only log of events, a cursor for every watcher, a bounded queue for every stream.
+//! Watch: one shared watch history, a position in it per watcher, and a bounded queue per stream.
 //!
-//! Apply appends the events of a transaction to the log and is done. [`WatchHub::pump`] routes them to the queues of
-//! the streams that watch those keys; the server takes answers from its stream with [`WatchStream::poll`] and writes
-//! them out. An event is encoded once, however many watchers see it. A watcher whose stream has a full queue falls
-//! behind: it keeps the revision it has to go on from, and `poll` reads what it missed from the log or, when that has
-//! moved on, from the store's history, once there is room. So a slow stream costs memory up to a limit, and never slows
-//! a writer or another stream. No threads, no clock, no sockets: the shell calls in and is woken by a callback.
+//! The applier appends each transaction's events to the watch history. [`WatchHub::dispatch`] routes them to the queues
+//! of the streams that watch those keys, and the server takes the responses with [`WatchStream::poll`]. Watchers share
+//! the encoding of an event.
 //!
-//! | file | what |
+//! A watcher whose stream has a full queue falls behind, and keeps only the revision to resume from. Once the queue has
+//! drained, `poll` reads the missed events from the watch history or, if they were evicted, from the database. A slow
+//! stream therefore takes bounded memory, and never slows a writer or another stream.
+//!
+//! This module has no threads, clock or sockets: the server calls it, and is woken by a callback.
+//!
+//! | Module | Responsibility |
 //! | --- | --- |
-//! | `event` | events and their one encoding |
-//! | `event_log` | the newest events, in memory |
-//! | `router`, `intervals` | which watchers a key concerns |
-//! | `hub` | all watchers; appending, routing, compaction |
-//! | `stream`, `queue` | one client's stream and what waits to be sent on it |
-//! | `catch_up`, `past` | watchers that are behind, and the history that they read together |
-//! | `answer` | what goes over the wire |
+//! | `event` | events and their shared encoding |
+//! | `event_log` | the watch history: the newest events, in memory |
+//! | `router`, `intervals` | matching keys to watchers |
+//! | `hub` | all watchers; appending, dispatch, compaction |
+//! | `stream`, `queue` | one client's stream and its unsent responses |
+//! | `catch_up`, `chunk_cache` | lagging watchers, and their shared reads of the database |
+//! | `response` | the wire encoding |
 
 mod answer;
 mod catch_up;
@@ -42,34 +45,35 @@ pub use event::{Event, EventKind, Previous, TxnEvents};
 pub use hub::{WatchHub, WatchMetrics};
 pub use stream::{Polled, WatchStream};
 
-/// The id in answers that are about no watcher or about all of a stream.
+/// The watch ID of responses that refer to no watcher, or to all watchers of a stream.
 pub const NO_WATCHER: i64 = -1;
-/// Shortest progress interval (`--watch-progress-notify-interval`).
+/// The minimum of `--watch-progress-notify-interval`.
 pub const SHORTEST_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// Default of `--watch-progress-notify-interval`.
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The store as watchers that are behind need it.
+/// Read access to stored revisions, for lagging watchers and for `prev_kv`.
 pub trait History {
-    /// Visits the entries of the `key` bucket with `from <= main <= to` in order (flag: tombstone) until `visit`
-    /// breaks.
+    /// Visits the records of the `key` bucket with `from <= main <= to` in order, until `visit` breaks. The flag is
+    /// true for a tombstone.
     fn scan(
         &self,
         from: i64,
         to: i64,
         visit: &mut dyn FnMut(Revision, bool, Bytes) -> ControlFlow<()>,
     ) -> Result<(), HistoryError>;
-    /// The stored key-value pair of `key` as of main revision `main - 1`; `None` also when that is compacted.
+    /// The stored key-value pair of `key` at main revision `main - 1`. `None` if the key did not exist then, or that
+    /// revision is compacted.
     fn value_before(&self, key: &[u8], main: i64) -> Option<Bytes>;
 }
 
-/// History could not be read: the stream has to end.
+/// The database could not be read. The caller must close the stream.
 #[derive(Debug, thiserror::Error)]
 #[error("reading history: {0}")]
 pub struct HistoryError(pub String);
 
-/// The progress interval of one stream: `base`, raised to [`SHORTEST_PROGRESS_INTERVAL`], plus up to a tenth, chosen by
-/// `chance`, so that streams opened at the same moment do not all speak up at the same moment ever after.
+/// The progress interval of one stream: `base`, but at least [`SHORTEST_PROGRESS_INTERVAL`], plus up to 10% of jitter
+/// from `random`. The jitter keeps streams that were opened together from notifying in lockstep.
 pub fn progress_interval(base: Duration, chance: u64) -> Duration {
     let base = base.max(SHORTEST_PROGRESS_INTERVAL);
     let tenth = u64::try_from(base.as_nanos() / 10).unwrap_or(u64::MAX);

@@ -1,5 +1,5 @@
-//! The store's history as watchers that are far behind read it: in pieces, each read once for all who need it at about
-//! the same time.
+//! An LRU cache of events read from the database. Watchers that catch up over the same revisions at about the same time
+//! share one read of each chunk.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -12,37 +12,37 @@ use super::event::{SharedEvent, stored_event};
 use super::router::{Router, Target};
 use super::{History, HistoryError};
 
-/// Revisions in one piece.
+/// The maximum number of revisions in a chunk.
 const PIECE_REVISIONS: usize = 1000;
-/// Bytes of events in one piece (and what the transaction that exceeds them brings).
+/// Bytes of events in a chunk, rounded up to a whole transaction.
 const PIECE_BYTES: usize = 64 << 10;
-/// Bytes of events kept for those who come next, and pieces.
+/// The limit on the size of all cached events.
 const MOST_BYTES: usize = 8 << 20;
 const MOST_PIECES: usize = 512;
 
-/// What happened from one revision to another, transactions whole.
+/// The events of consecutive revisions. A transaction is never split.
 #[derive(Debug, Default)]
 pub(super) struct Piece {
-    /// Nothing is missing up to here.
+    /// The last revision that the chunk covers.
     pub upto: i64,
-    /// In order of revision.
+    /// In revision order.
     events: Vec<Arc<SharedEvent>>,
     size: usize,
-    /// Whether anybody has looked through it.
+    /// Whether [`Chunk::matching`] has run before.
     seen: AtomicBool,
-    /// Places of the events, by key and revision: made for the second who looks for few keys.
+    /// Indexes into `events`, sorted by key and revision. Built on a repeated scan for few targets.
     by_key: OnceLock<Vec<u32>>,
 }
 
-/// A piece, or the place where one will be: who reads it holds the lock.
+/// Holds a chunk once it is loaded. The loading thread holds the lock, so others wait instead of reading it again.
 type Place = Arc<Mutex<Option<Arc<Piece>>>>;
 
 struct Kept {
     place: Place,
-    /// `None` while it is being read.
+    /// `None` while the chunk is being loaded.
     upto: Option<i64>,
     size: usize,
-    /// When it was asked for last.
+    /// The value of `CacheState::lookups` at its last use.
     used: u64,
 }
 
@@ -52,18 +52,18 @@ struct Pieces {
     kept: BTreeMap<i64, Kept>,
     size: usize,
     asked: u64,
-    /// The same when it was tidied last.
+    /// The value of `lookups` at the last [`ChunkCache::evict_if_idle`].
     tidied: u64,
 }
 
-/// The pieces read last.
+/// The most recently used chunks.
 #[derive(Default)]
 pub(super) struct Past {
     pieces: Mutex<Pieces>,
 }
 
 impl Past {
-    /// What happened from `from` on, up to `upto` at most.
+    /// Returns the chunk that contains revision `from`. If it has to be loaded, it ends at `upto` or earlier.
     pub fn read(&self, from: i64, upto: i64, history: &dyn History) -> Result<Arc<Piece>, HistoryError> {
         let (first, place, upto) = self.pieces.lock().find(from, upto);
         let mut piece = place.lock();
@@ -77,7 +77,7 @@ impl Past {
         Ok(read)
     }
 
-    /// Forgets all if nobody has asked since the last call.
+    /// Clears the cache if it was not used since the last call.
     pub fn tidy(&self) {
         let mut pieces = self.pieces.lock();
         let asked = pieces.asked;
@@ -87,7 +87,7 @@ impl Past {
         }
     }
 
-    /// History is another one, or nobody needs it.
+    /// Drops all chunks, outside the lock.
     pub fn forget(&self) {
         let pieces = std::mem::take(&mut *self.pieces.lock());
         drop(pieces);
@@ -95,8 +95,8 @@ impl Past {
 }
 
 impl Pieces {
-    /// The place of the piece that holds `from`, where that piece begins, and where it has to end if it is yet to be
-    /// read.
+    /// Finds or creates the slot for revision `from`. Returns the chunk's first revision, the slot, and the last
+    /// revision to load if the slot is empty.
     fn find(&mut self, from: i64, upto: i64) -> (i64, Place, i64) {
         self.asked += 1;
         let used = self.asked;
@@ -106,7 +106,8 @@ impl Pieces {
             kept.used = used;
             return (*first, kept.place.clone(), upto);
         }
-        // Up to the next piece: so those who started apart go on together.
+        // End before the next cached chunk, so that watchers with different start revisions converge on the same
+        // chunks.
         let next = self.kept.range(from..).next().map_or(i64::MAX, |(next, _)| *next);
         let place = Place::default();
         let kept = Kept {
@@ -119,9 +120,9 @@ impl Pieces {
         (from, place, upto.min(next - 1))
     }
 
-    /// Counts a piece that was read, and lets go of those that nobody has asked for the longest.
+    /// Accounts for a loaded chunk, and evicts the least recently used ones beyond the limits.
     fn note(&mut self, first: i64, place: &Place, piece: &Piece) {
-        // It may have been forgotten meanwhile.
+        // It may have been evicted while it was loading.
         let Some(kept) = self.kept.get_mut(&first).filter(|kept| Arc::ptr_eq(&kept.place, place)) else {
             return;
         };
@@ -165,8 +166,8 @@ impl Piece {
         }
     }
 
-    /// Calls `found` with every event from `from` on that concerns somebody, and the group that it concerns; in order
-    /// of revision for each group.
+    /// Calls `visit` for each group of `router` and each of its matching events from revision `from` on. Each group's
+    /// events come in revision order.
     pub fn matching(&self, from: i64, router: &Router, found: &mut dyn FnMut(u32, &Arc<SharedEvent>)) {
         let first = self.events.partition_point(|event| event.revision < from);
         let events = &self.events[first..];
@@ -181,7 +182,7 @@ impl Piece {
         }
     }
 
-    /// The events from the place `first` on that concern one target.
+    /// Visits the events that match one target, from index `first` on.
     fn of(&self, target: &Target, first: usize, found: &mut dyn FnMut(&Arc<SharedEvent>)) {
         let key = |place: &u32| &self.events[*place as usize].event.key;
         let by_key = self.by_key.get_or_init(|| {

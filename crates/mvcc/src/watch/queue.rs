@@ -1,7 +1,7 @@
-//! What waits to be sent on one stream.
+//! The unsent responses of one watch stream.
 //!
-//! Bounded for events, by number and by bytes: who finds it full falls behind. Answers to requests always find room;
-//! the server stops reading requests when there are too many.
+//! Event responses are bounded in number and in bytes: a watcher that finds the queue full falls behind. Control
+//! responses are always accepted, so the server stops reading requests when too many are queued.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,14 +12,14 @@ use parking_lot::Mutex;
 use super::event::EventList;
 use super::{NO_WATCHER, WatchAnswer};
 
-/// Answers with events that a stream may have waiting, beyond two for each of its watchers.
+/// The limit on queued event responses, in addition to two per watcher.
 const MOST_ANSWERS: usize = 256;
-/// Bytes of events that a stream may have waiting. Events shared by neighbouring answers count once.
+/// The limit on queued event bytes. Consecutive responses that share an event list are charged once.
 pub(super) const MOST_BYTES: usize = 4 << 20;
 
 #[derive(Debug)]
 pub(super) enum Item {
-    /// An answer to a request, a cancellation, progress.
+    /// A create, cancel or progress response.
     Control(Box<WatchAnswer>),
     Events(EventsItem),
 }
@@ -42,16 +42,16 @@ struct State {
     items: VecDeque<(Item, usize)>,
     answers: usize,
     bytes: usize,
-    /// The shell has been woken and has not yet found the queue empty.
+    /// The stream's task has been woken, and has not yet found the queue empty.
     woken: bool,
 }
 
 pub(super) struct Queue {
     state: Mutex<State>,
     wake: Arc<dyn Fn() + Send + Sync>,
-    /// Watchers of the stream.
+    /// The number of watchers on the stream.
     pub watchers: AtomicUsize,
-    /// Those that are behind.
+    /// How many of them are catching up.
     pub behind: AtomicUsize,
 }
 
@@ -75,7 +75,7 @@ impl Queue {
         }
     }
 
-    /// Queues events; true if the shell has to be woken.
+    /// Queues events. Returns true if the caller must wake the stream.
     pub fn push_events(&self, item: EventsItem) -> Result<bool, Full> {
         let mut state = self.state.lock();
         if state.answers >= MOST_ANSWERS + 2 * self.watchers.load(Ordering::Relaxed) || state.bytes >= MOST_BYTES {
@@ -85,12 +85,13 @@ impl Queue {
         Ok(!std::mem::replace(&mut state.woken, true))
     }
 
-    /// Queues events that were read for a stream whose queue was empty. The stream is awake.
+    /// Queues the events of a catch-up step, ignoring the limits. The queue was empty before the step, and the stream
+    /// is being polled.
     pub fn push_anyway(&self, item: EventsItem) {
         self.state.lock().push(item);
     }
 
-    /// Queues anything else; true if the shell has to be woken.
+    /// Queues a control response. Returns true if the caller must wake the stream.
     pub fn push(&self, answer: WatchAnswer) -> bool {
         let mut state = self.state.lock();
         state.items.push_back((Item::Control(Box::new(answer)), 0));
@@ -117,13 +118,13 @@ impl Queue {
         })
     }
 
-    /// There is something to do besides the queue; true if the shell has to be woken.
+    /// Requests a poll without queuing anything. Returns true if the caller must wake the stream.
     pub fn stir(&self) -> bool {
         !std::mem::replace(&mut self.state.lock().woken, true)
     }
 
-    /// Takes what waits: up to `most` items, not many more than `bytes` bytes. `None` if there is nothing and no
-    /// watcher is behind either: then the next push will wake.
+    /// Takes up to `max_items` items, and stops once they reach `max_bytes`. Returns `None` if the queue is empty and
+    /// no watcher lags. The next push then wakes the stream.
     pub fn take(&self, most: usize, bytes: usize) -> Option<Vec<Item>> {
         let mut state = self.state.lock();
         let (mut taken, mut size) = (Vec::new(), 0);
@@ -143,7 +144,7 @@ impl Queue {
         Some(taken)
     }
 
-    /// Empties the queue; gives the number of events that were in it.
+    /// Empties the queue, and returns the number of events that it held.
     pub fn drain(&self) -> u64 {
         let items = std::mem::take(&mut self.state.lock().items);
         let events = items.iter().map(|(item, _)| {

@@ -1,8 +1,8 @@
-//! Which members (watchers, by number) a key concerns.
+//! Maps a key to the watchers whose key or range matches it.
 //!
-//! Members that watch the same key or the same range form a group: an event is matched with groups, and whatever is
-//! made for a group serves all its members. A member is in one group only, and knows its place there: taking it out
-//! costs the same however many others there are.
+//! Watchers of the same key or range are the *members* of one group, identified by number. Events are matched against
+//! groups, and an event list built for a group serves all of its members. A member is in exactly one group, and its
+//! position there is recorded, so removing it does not depend on the size of the group.
 
 use std::collections::HashMap;
 
@@ -11,16 +11,16 @@ use bytes::Bytes;
 use super::intervals::{Intervals, Upper};
 use super::slots::Slots;
 
-/// What a watcher watches.
+/// A watched key or key range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
     pub key: Bytes,
-    /// `None`: the key alone.
+    /// `None` for a single key.
     pub until: Option<Upper>,
 }
 
 impl Target {
-    /// Whether it holds a key that is not below its own.
+    /// Whether the target contains `key`. Requires `key >= self.key`.
     pub fn holds(&self, key: &[u8]) -> bool {
         match &self.until {
             None => key == self.key.as_ref(),
@@ -28,7 +28,7 @@ impl Target {
         }
     }
 
-    /// As a request says it.
+    /// The `range_end` of a request for this target.
     pub fn range_end(&self) -> Bytes {
         match &self.until {
             None => Bytes::new(),
@@ -44,7 +44,7 @@ struct Group {
     members: Vec<u32>,
 }
 
-/// Where a member is.
+/// A member's group, and its index in that group.
 #[derive(Clone, Copy, Debug, Default)]
 struct Seat {
     group: u32,
@@ -54,9 +54,9 @@ struct Seat {
 #[derive(Debug, Default)]
 pub(super) struct Router {
     groups: Slots<Group>,
-    /// By member; means something only for those that are in a group.
+    /// Indexed by member. The entries of absent members are stale.
     seats: Vec<Seat>,
-    // Never walked through: the order of a hash map would make runs of a simulation differ.
+    // Never iterated, because a hash map's order would make simulations nondeterministic.
     keys: HashMap<Bytes, u32>,
     ranges: Intervals,
 }
@@ -87,7 +87,7 @@ impl Router {
         group
     }
 
-    /// Removes a member that is there.
+    /// Removes a member, which must be present.
     pub fn remove(&mut self, member: u32) {
         let Seat { group, place } = self.seats[member as usize];
         let members = &mut self.groups.at_mut(group).members;
@@ -109,7 +109,7 @@ impl Router {
             Some(until) => self.ranges.remove(&target.key, until),
         }
         if self.groups.len() == 0 {
-            // What so many took is not kept for the next few.
+            // Release the capacity that earlier watchers needed.
             *self = Router::default();
         }
     }
@@ -121,7 +121,7 @@ impl Router {
         }
     }
 
-    /// Calls `visit` with every group that a key concerns.
+    /// Calls `visit` with every group that matches `key`.
     pub fn groups_of(&self, key: &[u8], visit: &mut dyn FnMut(u32)) {
         if let Some(group) = self.keys.get(key) {
             visit(*group);
@@ -133,12 +133,12 @@ impl Router {
         &self.groups.at(group).members
     }
 
-    /// How many groups there are.
+    /// The number of groups.
     pub fn len(&self) -> usize {
         self.groups.len()
     }
 
-    /// All groups with what they watch.
+    /// All groups with their targets.
     pub fn groups(&self) -> impl Iterator<Item = (u32, &Target)> {
         self.groups.iter().map(|(number, group)| (number, &group.target))
     }

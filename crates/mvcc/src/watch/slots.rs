@@ -1,6 +1,6 @@
-//! Things with numbers: a number is free for the next one once its thing is gone.
+//! A slab: values addressed by slot numbers, which are reused after removal.
 
-/// How often anything in any slots was looked at by this thread: what tests hold growth against.
+/// Counts this thread's slot accesses, so that tests can check how the cost scales.
 #[cfg(test)]
 pub(super) mod looks {
     use std::cell::Cell;
@@ -45,32 +45,31 @@ impl<T> Slots<T> {
         slot
     }
 
-    /// Removes a thing that is there.
+    /// Panics if the slot is empty.
     pub fn remove(&mut self, slot: u32) -> T {
         let thing = self.slots[slot as usize].take().expect("removing from an empty slot");
         self.free.push(slot);
         if self.len() == 0 {
-            // What so many took is not kept for the next few.
+            // Release the capacity that earlier values needed.
             *self = Slots::default();
         }
         thing
     }
 
-    /// The thing, if there is one.
     pub fn get(&self, slot: u32) -> Option<&T> {
         #[cfg(test)]
         looks::one();
         self.slots.get(slot as usize)?.as_ref()
     }
 
-    /// The thing, which has to be there.
+    /// Panics if the slot is empty.
     pub fn at(&self, slot: u32) -> &T {
         #[cfg(test)]
         looks::one();
         self.slots[slot as usize].as_ref().expect("slot is empty")
     }
 
-    /// The thing, which has to be there.
+    /// Panics if the slot is empty.
     pub fn at_mut(&mut self, slot: u32) -> &mut T {
         #[cfg(test)]
         looks::one();

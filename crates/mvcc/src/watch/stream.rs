@@ -1,4 +1,4 @@
-//! One client's watch stream: its requests, and the answers on their way out.
+//! One client's watch stream: handles its requests, and produces its responses.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,29 +15,29 @@ use super::queue::{EventsItem, Item, Queue};
 use super::router::Target;
 use super::{History, HistoryError, NO_WATCHER, WatchAnswer};
 
-/// About how many bytes of events one poll gives: what a client leaves lying when it stops to read.
+/// The approximate bytes of events per poll, which bounds what is buffered when a client stops reading.
 const POLL_BYTES: usize = 64 << 10;
-/// Most queued answers that one poll gives.
+/// The maximum number of queued responses per poll.
 const POLL_ANSWERS: usize = 256;
 
-/// Why a create request is refused: etcd's own words.
+/// etcd's messages for rejected create requests.
 mod refusal {
     pub const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
     pub const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
     pub const NEGATIVE_REVISION: &str = "etcdserver: mvcc: required revision has been compacted";
 }
 
-/// What [`WatchStream::poll`] says.
+/// The result of [`WatchStream::poll`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Polled {
-    /// More may be ready: poll again when these answers are written.
+    /// More may be ready. Poll again after writing these responses.
     More,
-    /// Nothing else: wait for the wake-up.
+    /// Nothing is ready. Wait for the wake callback.
     Idle,
 }
 
-/// One watch stream of a client. Dropping it cancels its watchers. All methods take `&self` and may be called from two
-/// tasks (one for requests, one for answers).
+/// One watch stream of a client. Dropping it cancels its watchers. All methods take `&self`, so one task can handle
+/// requests while another polls for responses.
 pub struct WatchStream {
     hub: Arc<WatchHub>,
     number: u32,
@@ -49,8 +49,8 @@ impl WatchStream {
         WatchStream { hub, number, queue }
     }
 
-    /// Does what a request says; what it answers comes out of [`WatchStream::poll`]. Permission is checked before
-    /// ([`WatchStream::refuse`]), unless the start revision is negative: that is refused first.
+    /// Handles a request. Its response comes from [`WatchStream::poll`]. The caller checks permissions first (see
+    /// [`WatchStream::refuse`]), except for a negative start revision, whose rejection takes precedence.
     pub fn handle(&self, request: WatchRequest) {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create),
@@ -60,8 +60,7 @@ impl WatchStream {
         }
     }
 
-    /// The key and range end that a create request is about, for the permission check: an empty key means the smallest
-    /// one.
+    /// The key and range end of a create request, for the permission check. An empty key means the smallest key, 0x00.
     pub fn permission_range(request: &WatchCreateRequest) -> (Bytes, Bytes) {
         let key = if request.key.is_empty() {
             Bytes::from_static(&[0])
@@ -71,20 +70,20 @@ impl WatchStream {
         (key, request.range_end.clone())
     }
 
-    /// Answers a create request that is not permitted.
+    /// Rejects a create request that failed the permission check.
     pub fn refuse(&self, reason: &str) {
         self.hub.pump();
         let revision = self.hub.state.lock().routed;
         self.wake_if(self.queue.push_refusal(revision, reason));
     }
 
-    /// Answers waiting; when there are many the server should stop reading requests.
+    /// The number of queued responses. The server should stop reading requests while it is high.
     pub fn backlog(&self) -> usize {
         self.queue.len()
     }
 
-    /// Whether the next [`WatchStream::poll`] may have to read history: that belongs on a thread that may take its
-    /// time.
+    /// Whether a watcher lags. The next [`WatchStream::poll`] may then read the database, so it belongs on a thread
+    /// that may block.
     pub fn is_behind(&self) -> bool {
         self.queue.behind.load(Ordering::Relaxed) > 0
     }
@@ -94,7 +93,7 @@ impl WatchStream {
     pub fn give_back(&self) {}
 
     fn create(&self, request: WatchCreateRequest) {
-        // All that is appended counts as seen: the watcher starts above it.
+        // Without a start revision, the watcher starts after all appended events, whether or not they are routed yet.
         if !self.hub.is_wide() {
             self.hub.pump();
         }
@@ -116,7 +115,7 @@ impl WatchStream {
         self.wake_if(wake);
     }
 
-    /// Adds a watcher, with `head` as the newest revision, and gives its id.
+    /// Adds a watcher and returns its ID. `head` is the store's current revision.
     fn admit(&self, state: &mut State, request: WatchCreateRequest, head: i64) -> Result<i64, &'static str> {
         if request.start_revision < 0 {
             return Err(refusal::NEGATIVE_REVISION);
@@ -168,8 +167,7 @@ impl WatchStream {
         Ok(id)
     }
 
-    /// What the watchers of the stream watch: id, key and range end, as they were asked for. Not those that are
-    /// compacted: they have ended.
+    /// The ID, key and range end of each watcher, except those that a compaction has cancelled.
     pub fn watched(&self) -> Vec<(i64, Bytes, Bytes)> {
         let state = self.hub.state.lock();
         let watchers = state.streams.at(self.number).ids.values().map(|number| state.watchers.at(*number));
@@ -177,7 +175,7 @@ impl WatchStream {
             .filter(|watcher| watcher.place != Place::Compacted)
             .map(|watcher| (watcher.id, watcher.target.key.clone(), watcher.target.range_end()))
             .collect();
-        // Not in the order of a hash map.
+        // Hide the hash map's order.
         watched.sort_unstable_by_key(|(id, ..)| *id);
         watched
     }
@@ -199,7 +197,7 @@ impl WatchStream {
         Some((watcher.target.key.clone(), u64::try_from(state.routed + 1 - next).ok()?))
     }
 
-    /// Ends a watcher that the client did not cancel, and says why. Events that are queued for it come out before that.
+    /// Cancels a watcher on the server's initiative. Its queued events are delivered before the cancellation.
     pub fn revoke(&self, watch_id: i64, reason: &str) {
         self.end(watch_id, reason);
     }
@@ -227,7 +225,7 @@ impl WatchStream {
         self.wake_if(wake);
     }
 
-    /// Removes a watcher from wherever it is.
+    /// Removes a watcher from the hub and updates the counters. The caller removes its ID from the stream.
     fn forget(&self, state: &mut State, number: u32) {
         let watcher = state.watchers.remove(number);
         self.queue.watchers.fetch_sub(1, Ordering::Relaxed);
@@ -243,7 +241,7 @@ impl WatchStream {
         state.streams.at_mut(self.number).ended(watcher.start);
     }
 
-    /// A progress request: answered for all watchers of the stream at once, if all are synced, and else not at all.
+    /// Responds to a progress request for the whole stream. The request is ignored unless all watchers are synced.
     fn request_progress(&self) {
         self.hub.pump();
         let mut state = self.hub.state.lock();
@@ -256,7 +254,8 @@ impl WatchStream {
         self.wake_if(wake);
     }
 
-    /// The stream's progress interval has passed: tells every idle, synced watcher that asked for it how far it is.
+    /// Sends a progress notification to every idle, synced watcher that requested them. Call it once per progress
+    /// interval.
     pub fn notify_progress(&self) {
         self.hub.pump();
         let mut state = self.hub.state.lock();
@@ -282,11 +281,11 @@ impl WatchStream {
         self.wake_if(wake);
     }
 
-    /// Appends ready answers to `out`: about 1 MiB at most, but always some if there are any. Reads history when the
-    /// stream is behind. For one task at a time.
+    /// Appends ready responses to `out`: about 64 KiB of events, but at least one response if any is ready. Reads the
+    /// database if a watcher lags. Only one task may poll at a time.
     ///
     /// # Errors
-    /// History cannot be read: end the stream.
+    /// The database cannot be read. The caller must close the stream.
     pub fn poll(
         &self,
         history: &dyn History,
@@ -346,14 +345,14 @@ impl WatchStream {
     }
 }
 
-/// Whether a watcher has seen everything up to `routed`, so that this can be told to the client. Not before the
-/// revision it starts from: the client would go on from below it.
+/// Whether `routed` may be reported as this watcher's progress. It must not be below the start revision, because the
+/// client would resume from there.
 fn is_synced(watcher: &Watcher, routed: i64) -> bool {
     watcher.place == Place::Synced && watcher.start <= routed
 }
 
 impl Stream {
-    /// Whether it has watchers, and [`is_synced`] holds for all of them.
+    /// Whether the stream has watchers, and [`is_synced`] holds for all of them.
     fn is_synced(&mut self, routed: i64) -> bool {
         while self.to_come.first_key_value().is_some_and(|(start, _)| *start <= routed) {
             self.to_come.pop_first();
@@ -362,7 +361,7 @@ impl Stream {
         !self.ids.is_empty() && behind == 0 && self.compacted == 0 && self.to_come.is_empty()
     }
 
-    /// A watcher that was to begin there has ended.
+    /// Updates `future_starts` for a removed watcher.
     fn ended(&mut self, start: i64) {
         if let Some(count) = self.to_come.get_mut(&start) {
             *count -= 1;
@@ -372,7 +371,7 @@ impl Stream {
         }
     }
 
-    /// The id a watcher gets: the client's if it chose one, else the next free one. `None` if it is taken.
+    /// The requested ID, or the next free one if that is 0. `None` if the requested ID is in use.
     fn choose_id(&mut self, wanted: i64) -> Option<i64> {
         if wanted != 0 {
             return (!self.ids.contains_key(&wanted)).then_some(wanted);
@@ -389,7 +388,7 @@ impl Drop for WatchStream {
     fn drop(&mut self) {
         let ids = std::mem::take(&mut self.hub.state.lock().streams.at_mut(self.number).ids);
         let mut numbers: Vec<u32> = ids.into_values().collect();
-        // Not in the order of a hash map: the next watchers get these numbers.
+        // The order of removal determines which slots later watchers get, so it must not be the hash map's.
         numbers.sort_unstable();
         let mut state = self.hub.state.lock();
         for (at, number) in numbers.into_iter().enumerate() {

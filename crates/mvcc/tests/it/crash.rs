@@ -1,5 +1,5 @@
-//! The power goes at every call that changes the disk, also in the middle of a compaction; what was committed is there,
-//! what belongs together is there together, and the next start finishes the compaction.
+//! Injects a power cut or an I/O error at every call that changes the disk, also during a compaction. Commits must be
+//! durable and atomic, and the next startup must finish the compaction.
 
 use crate::common;
 
@@ -19,7 +19,7 @@ const ENTRIES: u64 = 60;
 /// Keys and their encoded pairs.
 type Contents = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// The request of a log entry: every entry has an effect that tells it from the others.
+/// Applies the request for this Raft index. Each entry has a distinguishable effect.
 fn apply(writer: &mut mvcc::Writer, index: u64) -> Option<mvcc::CompactJob> {
     let key = |n: u64| format!("key{:02}", n % 7).into_bytes();
     let job = match index {
@@ -54,8 +54,8 @@ fn small_slices() -> StoreOptions {
     }
 }
 
-/// Applies entries from the one after the consistent index on, committing and compacting now and then, until the end or
-/// the power goes. Gives the newest index that a commit has answered for.
+/// Applies the entries after the consistent index, with random commits and compaction steps, until the end or a disk
+/// failure. Returns the consistent index of the last successful commit.
 fn run(disk: &SimDisk, seed: u64) -> u64 {
     let mut chance = SplitMix(seed);
     let Ok((backend, mut committer)) = Backend::open(&disk.dyn_disk(), Path::new(DB), options()) else {
@@ -85,7 +85,7 @@ fn run(disk: &SimDisk, seed: u64) -> u64 {
     safe
 }
 
-/// What the same entries give on a disk that never fails: by index, revision and hash of everything readable.
+/// The revision and the contents after each entry, on a disk that never fails.
 fn expected() -> Vec<(i64, Contents)> {
     let mut member = Member::new();
     let mut states = vec![(1, Vec::new())];
@@ -122,7 +122,7 @@ fn check(disk: &SimDisk, safe: u64, states: &[(i64, Contents)], at: &str) {
     let (revision, content) = &states[index as usize];
     assert_eq!(store.revision(), *revision, "{at}: index {index}");
     assert_eq!(contents(&store), *content, "{at}: index {index}");
-    // A compaction that the entries so far have asked for is finished or goes on.
+    // A scheduled compaction is either finished or resumable.
     if let Some(mut job) = writer.resume_compaction() {
         while job.step().unwrap() == Step::More {}
     }
@@ -132,7 +132,7 @@ fn check(disk: &SimDisk, safe: u64, states: &[(i64, Contents)], at: &str) {
     if let Some(key) = scheduled {
         let (compacted, _) = Revision::from_key(&key).unwrap();
         assert_eq!(store.compact_revision(), compacted.main, "{at}");
-        // What is left at or below it is one entry a key at most.
+        // At most one record per key remains at or below the compact revision.
         let mut left = 0;
         let end = Revision::new(compacted.main + 1, 0).to_key();
         view.scan(Bucket::Key, &[], &end, &mut |_, _| {
@@ -142,7 +142,7 @@ fn check(disk: &SimDisk, safe: u64, states: &[(i64, Contents)], at: &str) {
         .unwrap();
         assert!(left <= 7, "{at}: {left} entries below the compaction");
     }
-    // The rest of the log leads to the same end.
+    // Applying the remaining entries leads to the same final state.
     for index in index + 1..=ENTRIES {
         if let Some(mut job) = apply(&mut writer, index) {
             while job.step().unwrap() == Step::More {}
@@ -152,7 +152,7 @@ fn check(disk: &SimDisk, safe: u64, states: &[(i64, Contents)], at: &str) {
     assert_eq!(contents(&store), states[ENTRIES as usize].1, "{at}");
 }
 
-/// A disk with the member's folder, safely there.
+/// A disk on which the member's directory is durable.
 fn empty_disk() -> SimDisk {
     let disk = SimDisk::with_page_size(4096);
     let home = Path::new("/member/snap");

@@ -1,4 +1,4 @@
-//! Databases with content that no etcd writes: errors that say where, and no panic.
+//! A corrupt database must cause an error that names the location, never a panic.
 
 use crate::common;
 
@@ -45,7 +45,7 @@ fn a_start_names_what_is_wrong() {
     assert_eq!(text, "bucket meta, key scheduledCompactRev: not a revision");
 }
 
-/// Found by fuzzing: each ended the process in the index.
+/// Found by fuzzing: each case panicked in the key index.
 #[test]
 fn revisions_that_cannot_be_are_refused() {
     let kv = |create_revision, version| {
@@ -104,7 +104,7 @@ fn a_value_that_is_gone_is_an_error() {
         assert!(matches!(error, MvccError::Missing(_)), "{error}");
         assert_eq!(error.api(), None);
     }
-    // What the index knows by itself is still there.
+    // A keys-only read needs only the index, so it still works.
     let keys = RangeRequest { keys_only: true, ..range };
     assert_eq!(member.store.range(&keys).unwrap().count, 1);
 }

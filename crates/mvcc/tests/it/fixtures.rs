@@ -1,4 +1,4 @@
-//! Databases that real etcd left behind: the same keys, revisions, leases and hashes as Go finds in them.
+//! Opens databases written by etcd, and expects the keys, revisions, leases and hashes that etcd reports for them.
 
 use crate::common;
 
@@ -74,7 +74,7 @@ fn number(value: &Value) -> i64 {
     value.as_str().map_or(0, |text| text.parse().unwrap())
 }
 
-/// Nothing in the log after these databases changes a key, so Go shows at its start what is in them.
+/// No later WAL entry in these data directories changes a key, so etcd's state after startup equals the database.
 #[test]
 fn keys_and_hashes() {
     for name in ["3.5.33-clean", "3.7.1-clean", "3.7.1-alarm-nospace", "3.7.1-restored-bump"] {
@@ -83,14 +83,14 @@ fn keys_and_hashes() {
         let go = fixture.want["go_start"][version].clone();
         if let Some(job) = fixture.writer.resume_compaction() {
             assert_eq!(name, "3.7.1-restored-bump");
-            // As `etcdutl hashkv` answers, which never runs it.
+            // `etcdutl hashkv` does not resume the compaction, so compare its hash first.
             let hash = fixture.store.hash_kv(0).unwrap();
             let etcdutl = &fixture.want["at_rest"]["etcdutl_hashkv_of_db"];
             assert_eq!(u64::from(hash.hash), etcdutl["hash"]);
             assert_eq!(hash.compact_revision, etcdutl["compactRevision"].as_i64().unwrap());
             let mut job = job;
             while job.step().unwrap() == Step::More {}
-            // It was interrupted, in a way: its hash says nothing.
+            // The hash of a resumed compaction is not stored.
             assert!(fixture.store.compaction_hashes().is_empty());
         }
         let store = &fixture.store;

@@ -1,4 +1,4 @@
-//! The recorded histories of a real etcd 3.7.1: every answer and every hash must be the same.
+//! Replays histories recorded from etcd 3.7.1. Every response and every hash must match.
 
 use crate::common;
 
@@ -24,7 +24,7 @@ fn from_json<M: Message + Default>(kind: &str, json: &Value) -> M {
     M::decode(&protojson::decode(message, value).unwrap()[..]).unwrap()
 }
 
-/// What the store answers, in Go's words if it refuses.
+/// The store's response, or its error as etcd's gRPC status.
 type Answer = Result<Box<dyn PartialMessage>, Status>;
 
 trait PartialMessage {
@@ -142,7 +142,7 @@ fn call(member: &mut Member, method: &str, request: &Value) -> Option<(&'static 
     })
 }
 
-/// The recorded answer with nothing in its header but the revision.
+/// The recorded response, with only the revision in its headers.
 fn expected(kind: &str, response: &Value) -> Vec<u8> {
     fn strip(value: &mut Value) {
         match value {
@@ -176,7 +176,7 @@ fn json(kind: &str, answer: &[u8]) -> Value {
     serde_json::from_slice(&text).unwrap()
 }
 
-/// Keys alone name their leases here, as up to etcd 3.6; 3.7 leaves those out.
+/// Quorate's keys-only responses include the lease, as up to etcd 3.6. etcd 3.7 omits it.
 fn without_leases(mut answer: Value) -> Value {
     match &mut answer {
         Value::Object(fields) => {
@@ -189,18 +189,17 @@ fn without_leases(mut answer: Value) -> Value {
     answer
 }
 
-/// Replays a history, committing (and starting again) at moments that the seed chooses. Gives the answers compared.
+/// Replays a history with random commits and restarts. Returns the number of responses compared.
 fn replay(path: &str, seed: u64, commit_one_in: u64, restart_one_in: u64) -> usize {
     let mut member = Member::new();
     let mut chance = SplitMix(seed);
     let mut compared = 0;
-    // Compactions whose hash was remembered before a restart: afterwards HashKV computes it anew, under another compact
-    // revision.
+    // Revisions whose compaction hash was lost in a restart. HashKV then recomputes it under another compact revision.
     let mut forgotten = Vec::new();
     let text = gunzip(path);
     for line in text.split(|b| *b == b'\n').filter(|line| !line.is_empty()) {
         let line: Value = serde_json::from_slice(line).unwrap();
-        // That limit is the server's own.
+        // The server enforces this limit, not the store.
         if line["error"]["message"] == "etcdserver: request is too large" {
             continue;
         }
@@ -238,7 +237,7 @@ fn replay(path: &str, seed: u64, commit_one_in: u64, restart_one_in: u64) -> usi
     compared
 }
 
-/// Stops after a commit and starts again on the same disk.
+/// Commits, then reopens the store on the same disk.
 fn restart(mut member: Member) -> Member {
     member.committer.commit().unwrap();
     let Member {

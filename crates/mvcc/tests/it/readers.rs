@@ -1,4 +1,4 @@
-//! Readers on other threads, while entries are applied, committed and compacted; and ranges in chunks.
+//! Tests reads that run concurrently with applies, commits and compactions, chunked ranges, and snapshot installs.
 
 use crate::common;
 
@@ -11,7 +11,7 @@ use mvcc::{MvccError, NoLeases, RangeAnswer, RangeStream, Step, Store, kv::Kv};
 use world::Rng;
 use world::os::SplitMix;
 
-/// Keys alive at every revision: each transaction deletes one and puts another.
+/// The number of keys at every revision: each transaction deletes one and puts another.
 const ALIVE: i64 = 50;
 
 fn everything() -> pb::RangeRequest {
@@ -34,7 +34,7 @@ fn put(n: u64, value: u64) -> pb::PutRequest {
     }
 }
 
-/// Moves the value of one key to a key that does not exist, in one transaction.
+/// Deletes one key and creates another, in one transaction.
 fn swap(member: &mut Member, alive: &mut [u64], chance: &mut SplitMix, index: u64) {
     let at = chance.below(alive.len() as u64) as usize;
     let to = loop {
@@ -73,7 +73,7 @@ fn look(store: &Store, chance: &mut SplitMix, looks: &AtomicU64, lost: &AtomicU6
     let all = store.range(&everything()).unwrap();
     let newest = all.kvs.iter().map(|kv| Kv::parse(kv).unwrap().mod_revision).max().unwrap();
     assert_eq!(newest, all.revision, "the newest change is seen, and nothing newer");
-    // The same revision again, if it is still there.
+    // Read the same revision again, unless it has been compacted.
     let again = pb::RangeRequest {
         revision: all.revision,
         ..everything()
@@ -176,7 +176,7 @@ fn chunks_make_the_range() {
     assert_eq!(kvs, store.range(&limited).unwrap().kvs);
     assert_eq!((end.count, end.more), (300, true));
 
-    // Nothing to send: one message all the same.
+    // An empty result still has one chunk.
     for request in [
         pb::RangeRequest {
             count_only: true,
@@ -193,7 +193,7 @@ fn chunks_make_the_range() {
     }
 }
 
-/// A long answer may be made in two goes: what comes first is its beginning, byte for byte, and its length is known.
+/// A partial result also knows the length of the full response.
 #[test]
 fn an_answer_begins_as_it_is_in_whole() {
     let mut member = Member::new();
@@ -244,7 +244,7 @@ fn chunks_keep_their_revision() {
     member.finish();
     kvs.extend(stream.next().unwrap().unwrap().kvs);
     assert_eq!(kvs, whole.kvs[..30]);
-    // A compaction past it ends the stream.
+    // A compaction past its revision ends the stream.
     member.writer.compact(member.writer.revision()).unwrap();
     member.finish();
     assert!(matches!(stream.next(), Some(Err(MvccError::Compacted))));
@@ -263,7 +263,7 @@ fn large_pairs_make_small_chunks() {
         member.finish();
     }
     let (sizes, kvs, _) = chunks(member.store.range_stream(everything()));
-    // 4 MB are over twice 1.5 MiB: halved; 2 MB are between half and twice: kept.
+    // 4 MB is more than twice 1.5 MiB, so the limit is halved. 2 MB is between half and twice, so it stays.
     assert_eq!(sizes, [10, 5, 5, 5, 5, 5, 5]);
     assert_eq!(kvs.len(), 40);
 }
@@ -276,7 +276,7 @@ fn a_snapshot_replaces_everything() {
         member.finish();
     }
     let reader = member.store.clone();
-    // Another member that is ahead, has compacted half way, and has a key on a lease.
+    // Another member that is ahead, with an unfinished compaction and a key with a lease.
     let mut ahead = Member::new();
     ahead.lessor.leases.entry(7).or_default();
     for n in 0..50 {
@@ -316,7 +316,7 @@ fn a_snapshot_replaces_everything() {
     assert_eq!(job.revision(), 20);
     while job.step().unwrap() == Step::More {}
     assert!(member.writer.resume_compaction().is_none());
-    // It goes on from there.
+    // Writes continue from the snapshot's revision.
     let answer = member.writer.put(&put(90, 1), &mut NoLeases).unwrap();
     member.index = 51;
     member.finish();

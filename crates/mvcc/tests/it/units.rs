@@ -1,4 +1,4 @@
-//! The parts that stand by themselves: Go's sort, the stored form of a pair, the checks of requests.
+//! Tests Go's sort, the stored form of a pair, request validation and operation counts.
 
 use api::Error;
 use api::pb::etcdserverpb as pb;
@@ -14,7 +14,7 @@ use world::os::SplitMix;
 
 use crate::common;
 
-/// A rank, and where it stood before.
+/// A rank and its original position.
 type Item = (u32, u32);
 
 fn crc(items: &[Item]) -> u32 {
@@ -39,7 +39,7 @@ fn ranks(kind: &str, n: usize, distinct: usize, seed: u64) -> Vec<Item> {
     (0..n).map(rank).zip(0..).map(|(rank, place)| (rank as u32, place)).collect()
 }
 
-/// McIlroy's adversary: gives elements their ranks while they are compared, so that every pivot is a bad one.
+/// McIlroy's quicksort adversary: assigns ranks during the comparisons, so that every pivot is a bad one.
 fn killer(n: u32) -> Vec<Item> {
     let mut ranks = vec![n; n as usize];
     let (mut solid, mut candidate) = (0, 0);
@@ -121,7 +121,7 @@ proptest! {
 
     #[test]
     fn no_bytes_make_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
-        // What one takes the other takes, and they read the same.
+        // If both parsers accept the input, they must agree.
         if let Ok(kv) = Kv::parse(&bytes) {
             let message = KeyValue::decode(&bytes[..]);
             if let Ok(message) = message {
@@ -151,14 +151,14 @@ proptest! {
             overlap |= ops[..i].iter().any(|(other, k, _)| *other && *put && k == key);
             overlap |= ops.iter().any(|(other, from, end)| !*other && match end {
                 None => from == key,
-                // "From this key on" is not noticed by Go either.
+                // etcd does not detect an overlap with an unbounded delete either.
                 Some(9) => false,
                 Some(end) => from <= key && key < end,
             });
         }
         let txn = branch(requests);
         prop_assert_eq!(check::txn(&txn, 128).err(), overlap.then_some(Error::DuplicateKey));
-        // The same one level down, and beside an empty branch.
+        // The same in a nested transaction.
         let nested = branch(vec![Request::RequestTxn(txn.into())]);
         prop_assert_eq!(check::txn(&nested, 128).err(), overlap.then_some(Error::DuplicateKey));
     }
@@ -197,7 +197,7 @@ fn branches_of_one_nested_transaction_may_put_the_same_key() {
 
 #[test]
 fn nested_transactions_share_the_limit() {
-    // Levels of one op each: the limit is used up by the levels above.
+    // Each level has one operation, and uses up one of the limit.
     let mut txn = branch(vec![put("a")]);
     for level in 2..=6 {
         txn = branch(vec![Request::RequestTxn(txn.into())]);
@@ -206,7 +206,7 @@ fn nested_transactions_share_the_limit() {
     }
 }
 
-/// What etcd 3.7.4's metrics counted: ranges, puts, deletes, transactions.
+/// The expected values are from etcd 3.7.4's metrics: ranges, puts, deletes, transactions.
 #[test]
 fn work_is_counted_as_by_etcd() {
     let mut member = common::Member::new();

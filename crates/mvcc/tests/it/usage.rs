@@ -1,4 +1,4 @@
-//! The sizes by prefix equal a scan of the database, whatever happened to the store.
+//! The sizes by prefix must equal a scan of the database after any sequence of operations.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

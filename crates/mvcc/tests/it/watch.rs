@@ -1,6 +1,6 @@
-//! The recorded watch history of a real etcd 3.7.1, replayed on the store: every watcher gets the same events in the
-//! same order, and every request the same answer. How events are spread over answers is not part of the contract, and
-//! yet nearly always the same.
+//! Replays watch scenarios recorded from etcd 3.7.1. Every watcher must get the same events in the same order, and
+//! every request the same response. The batching of events into responses is not part of the contract, but nearly
+//! always matches too.
 
 use crate::common;
 
@@ -28,7 +28,8 @@ fn from_json<M: Message + Default>(kind: &str, json: &Value) -> M {
     M::decode(&protojson::decode(message, value).unwrap()[..]).unwrap()
 }
 
-/// Long values stand in answers as `#sha256:<length>:<hex>`: puts those back that were written.
+/// Recorded responses abbreviate long values as `#sha256:<length>:<hex>`. Replaces those with the values that were
+/// written.
 fn fill_in(json: &mut Value, long: &HashMap<String, Value>) {
     match json {
         Value::String(text) if text.starts_with("#sha256:") => *json = long[text.as_str()].clone(),
@@ -72,7 +73,7 @@ fn call(member: &mut Member, method: &str, request: &Value, long: &mut HashMap<S
     member.store.watch_hub().pump();
 }
 
-/// What the server fills in of a header.
+/// The header fields that the server supplies.
 fn server_header() -> pb::ResponseHeader {
     pb::ResponseHeader {
         cluster_id: 1244642971953999066,
@@ -93,7 +94,7 @@ fn receive(member: &Member, stream: &WatchStream) -> Vec<pb::WatchResponse> {
     answers.iter().map(decode).collect()
 }
 
-/// What does not depend on how events are spread: per watcher the events, and the other answers as they are.
+/// Responses without their batching: the events per watcher, and the other responses unchanged.
 type Essence = (BTreeMap<i64, Vec<Event>>, Vec<pb::WatchResponse>);
 
 fn essence(answers: &[pb::WatchResponse]) -> Essence {
@@ -105,7 +106,7 @@ fn essence(answers: &[pb::WatchResponse]) -> Essence {
             essence.0.entry(answer.watch_id).or_default().extend(answer.events.iter().cloned());
         }
     }
-    // Go's maps have no order: neither have answers to several watchers about the same moment.
+    // etcd iterates over Go maps, so responses to several watchers at one revision have no defined order.
     essence
         .1
         .sort_by_key(|answer| (answer.header.as_ref().map(|header| header.revision), answer.watch_id));
@@ -128,7 +129,7 @@ fn recorded_by_etcd() {
         let scenario: Value = serde_json::from_str(line).unwrap();
         let mut stream = None;
         scenarios += 1;
-        // In two scenarios etcd's own answers came too late for the step, or out of step with those to requests.
+        // In two scenarios, etcd's events arrived after their step, or out of order with the control responses.
         let loose = scenario["only_event_order_is_stable"] == true;
         let (mut all, mut all_expected) = (Vec::new(), Vec::new());
         for (at, step) in scenario["steps"].as_array().unwrap().iter().enumerate() {

@@ -1,4 +1,4 @@
-//! The index against a model that keeps etcd's generations in the plainest way.
+//! Tests the key index against a naive model of etcd's generations.
 
 mod versions;
 
@@ -67,9 +67,9 @@ impl ModelKey {
         state
     }
 
-    /// Compacts; gives the revision kept and whether it is a closing tombstone.
+    /// Returns the revision that is kept, and whether it is a tombstone.
     fn compact(&mut self, at: i64) -> Option<(Revision, bool)> {
-        // Unlike Go, the tombstone of `at` itself gives way to a pair put after it in the same transaction.
+        // Unlike in etcd, a tombstone at `at` is dropped if the same transaction put the key again.
         while self.generations.len() > 1
             && (self.generations[0].revisions.last().unwrap().main < at
                 || self.generations[1].revisions.first().is_some_and(|r| r.main <= at))
@@ -135,7 +135,7 @@ fn collect(index: &KeyIndex, range: KeyRange<'_>, at: i64, limit: usize) -> Vec<
     found
 }
 
-/// Keys in few families, so that they share prefixes and heads and are prefixes of one another.
+/// Keys from a few families, so that they share prefixes and heads, and are prefixes of one another.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     let family = prop_oneof![
         Just(b"".to_vec()),
@@ -244,13 +244,13 @@ proptest! {
                 prop_assert_eq!(again.get(key, at), history.get(at));
             }
         }
-        // A tombstone alone does not say the version of what it ended.
+        // A lone tombstone does not record the version of the generation that it ended.
         let lone = model.keys.values().any(|m| m.generations.len() > 1 && m.generations[0].revisions.len() == 1);
         prop_assert!(lone || again.equal(&index));
     }
 }
 
-/// An index built from what the database holds of the model's history.
+/// Restores an index from the records that the database would hold for the model.
 fn restored(model: &Model) -> KeyIndex {
     let mut entries = BTreeMap::new();
     for (key, history) in &model.keys {
@@ -272,7 +272,7 @@ fn restored(model: &Model) -> KeyIndex {
     index
 }
 
-/// Deterministic noise.
+/// A linear congruential generator.
 fn noise(state: &mut u64) -> u64 {
     *state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
     *state >> 33
@@ -319,7 +319,7 @@ fn a_tree_of_several_levels_stays_in_order() {
     );
     index.state.read().tree.check();
     check(&live);
-    // Nearly all gone: the tree has to shrink.
+    // Delete nearly all keys, so that the tree shrinks.
     for key in live.keys().skip(20).cloned().collect::<Vec<_>>() {
         main += 1;
         index.tombstone(&key, Revision::new(main, 0)).unwrap();
@@ -345,7 +345,7 @@ fn ascending_keys_fill_the_leaves() {
     }
     index.state.read().tree.check();
     assert_eq!(index.count(KeyRange::of(b"key-00001", b"key-00002"), 20_001), 1000);
-    // Half of them were not there yet.
+    // Half of the keys did not exist yet.
     assert_eq!(index.count(KeyRange::of(b"", b"\0"), 10_001), 10_000);
     assert_eq!(index.count(KeyRange::of(b"key-00019000", b"\0"), 19_501), 500);
 }
@@ -383,7 +383,7 @@ fn what_a_restart_may_find() {
         leased: true,
     };
     let entries: [(&[u8], Revision, Stored); 4] = [
-        // A value lost its bytes to a revision bump: key "" (`docs/data-directory.md#revisions`).
+        // A revision bump leaves an empty record, which parses as key "" (`docs/data-directory.md#revisions`).
         (b"", Revision::new(3, 0), put(0, 0)),
         (b"gone", Revision::new(4, 0), Stored::Tombstone),
         (b"gone", Revision::new(5, 0), Stored::Tombstone),

@@ -1,4 +1,4 @@
-//! Lives of one key, and how they are kept.
+//! Tests the generations of one key, and their inline and boxed forms.
 
 use api::Revision;
 

@@ -1,9 +1,9 @@
-//! Whether a tree is in order, for tests.
+//! The tree's invariant check, for tests.
 
 use super::{Child, Node, Tree};
 
 impl Tree {
-    /// Panics unless the tree is in order.
+    /// Panics unless the key order, live counts and leaf depths are consistent.
     pub(in crate::index) fn check(&self) {
         fn walk(
             child: &Child,

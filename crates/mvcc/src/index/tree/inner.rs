@@ -1,9 +1,9 @@
-//! The inner nodes of the tree: where a key is below them, and how they split and merge.
+//! The inner nodes of the B+tree: child lookup, splits and merges.
 
 use super::{Act, Child, Inner, MERGED, Mend, Node, WIDTH};
 
 impl Inner {
-    /// The child that holds `key`, if any does.
+    /// The index of the child whose key range contains `key`.
     pub fn child_of(&self, key: &[u8]) -> usize {
         match self.separators.search(key) {
             Ok(at) => at + 1,
@@ -42,7 +42,7 @@ impl Inner {
         )
     }
 
-    /// After compaction of the children `first..end`: takes out empty ones and merges small neighbours.
+    /// Removes empty children and merges small neighbors, after `first..end` were compacted.
     pub fn tidy(&mut self, first: usize, end: usize) {
         for at in (first..end).rev() {
             if self.children[at].node.width() == 0 {
@@ -59,7 +59,7 @@ impl Inner {
         }
     }
 
-    /// Merges child `at + 1` into child `at` if both together are small.
+    /// Merges child `at + 1` into child `at`, if their combined width allows it.
     fn merge(&mut self, at: usize) {
         if self.children[at].node.width() + self.children[at + 1].node.width() > MERGED {
             return;

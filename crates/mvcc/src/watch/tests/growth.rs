@@ -1,10 +1,10 @@
-//! What watching costs, counted at two sizes: no more than in proportion to the job.
+//! Tests how the cost of watching scales, by counting database reads and slot accesses at several sizes.
 
 use super::*;
 use crate::watch::router::{Router, Target};
 use crate::watch::slots::looks;
 
-/// A store that counts the entries that were read of its history.
+/// A store that counts the records read from its database.
 struct Counted {
     store: Store,
     read: AtomicUsize,
@@ -32,7 +32,7 @@ fn name(n: usize) -> Bytes {
     Bytes::from(format!("key{n:06}"))
 }
 
-/// A store that has just been opened, with `events` puts of so many keys behind it.
+/// A freshly opened store with `events` puts over `keys` keys, none of them in the watch history.
 fn with_past(events: usize, keys: usize) -> Counted {
     let mut store = Store::new(1 << 20);
     for n in 0..events {
@@ -53,7 +53,7 @@ fn from_the_start(key: Bytes) -> WatchCreateRequest {
     }
 }
 
-/// Polls all in turn until all are idle; gives the number of events that came.
+/// Polls the clients round-robin until all are idle. Returns the number of events received.
 fn drain(store: &Counted, clients: &[Client]) -> usize {
     let (mut events, mut idle) = (0, 0);
     while idle < clients.len() {
@@ -79,7 +79,7 @@ fn watchers_of_one_stream_share_the_reading_of_the_past() {
         }
         looks::take();
         assert_eq!(drain(&store, &[client]), EVENTS);
-        // What ends a piece is read twice.
+        // The first record after each chunk is read twice.
         let read = store.read.into_inner();
         assert!(read < EVENTS + EVENTS / 10, "{watchers} watchers: {read} entries read");
         let looked = looks::take();
@@ -87,7 +87,7 @@ fn watchers_of_one_stream_share_the_reading_of_the_past() {
     }
 }
 
-/// They come while others have been reading for a while.
+/// Each watcher is created after the earlier ones have begun to catch up.
 #[test]
 fn latecomers_read_the_past_together() {
     const EVENTS: usize = 10_000;
@@ -102,7 +102,7 @@ fn latecomers_read_the_past_together() {
     drain(&store, &[client]);
     let read = store.read.load(Ordering::Relaxed);
     assert!(read < EVENTS * 2, "{read} entries read");
-    // What nobody has read for a while is not kept.
+    // An idle cache is evicted.
     (0..2).for_each(|_| store.store.hub.tidy());
     let client = store.store.stream();
     client.create(from_the_start(name(0)));
@@ -110,7 +110,7 @@ fn latecomers_read_the_past_together() {
     assert!(store.read.into_inner() >= read + EVENTS);
 }
 
-/// Each answer costs the same whatever is in it.
+/// Each response has a fixed cost, whatever it contains.
 #[test]
 fn many_watchers_get_their_past_in_few_answers() {
     let store = with_past(20_000, 1000);
@@ -175,7 +175,7 @@ fn progress_costs_the_same_whoever_watches() {
     }
 }
 
-/// A transaction that is larger than the log may be stays no longer than it has to, and is read again from history.
+/// A later watcher reads the transaction from the database.
 #[test]
 fn a_huge_transaction_is_not_kept() {
     let mut store = with_past(0, 1).store;
@@ -197,7 +197,6 @@ fn a_huge_transaction_is_not_kept() {
     }
 }
 
-/// Members find their place again whoever left before them.
 #[test]
 fn members_keep_their_seats() {
     let mut router = Router::default();

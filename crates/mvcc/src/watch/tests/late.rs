@@ -1,4 +1,4 @@
-//! Streams, pumps and stores that come late, and many watchers at once.
+//! Tests delivery with slow streams, late dispatch, snapshot installs and many watchers.
 
 use super::*;
 
@@ -18,7 +18,7 @@ fn a_slow_stream_falls_behind_and_catches_up() {
     let metrics = store.hub.metrics();
     assert_eq!((metrics.slow_watchers, metrics.watchers, metrics.events_total), (1, 4, 20_000));
     assert!(slow.stream.backlog() < 300, "bounded");
-    // The other watcher of the slow stream is not concerned, but its queue is full.
+    // The slow stream's other watcher has missed nothing so far, but shares the full queue.
     store.put(b"x", b"1");
     let answers = slow.receive(&store);
     let seen: Vec<_> = answers
@@ -69,7 +69,7 @@ fn a_pump_that_comes_late() {
     for _ in 0..10_000 {
         store.write(&[(b"a", Some(b"v"))]);
     }
-    // The log has moved on: history has to serve.
+    // The oldest events were evicted, so they must come from the database.
     store.hub.pump();
     assert_eq!(client.wakes(), 1 + 1);
     let revisions: Vec<_> = client
@@ -92,7 +92,7 @@ fn a_snapshot_from_the_leader() {
         ..watch(b"a", b"")
     });
     client.receive(&store);
-    // The leader got further while this member was cut off.
+    // The leader advanced while this member was partitioned.
     let hub = store.hub.clone();
     store.hub = WatchHub::new(store.revision, -1, 0);
     for n in 3..=10 {
@@ -109,7 +109,7 @@ fn a_snapshot_from_the_leader() {
         shorts(&client.receive(&store)),
         ["0 a=11@11 rev 11", "1 a=12@12 rev 12", "0 a=12@12 rev 12"]
     );
-    // And once more, compacted beyond what the watchers have seen.
+    // A second snapshot, compacted beyond the watchers' position.
     let hub = store.hub.clone();
     store.hub = WatchHub::new(store.revision, -1, 0);
     for _ in 0..5 {
@@ -181,7 +181,7 @@ fn events_are_encoded_once() {
 fn what_a_created_key_was_before_is_not_told() {
     let mut store = Store::new(1 << 20);
     store.put(b"a", b"old");
-    // Deleted and put again in one transaction: for the client the key is new.
+    // Deleted and put again in one transaction, so the client sees a new key.
     store.write(&[(b"a", None), (b"a", Some(b"new"))]);
     let restarted = WatchHub::new(store.revision, store.compacted, 1 << 20);
     for hub in [store.hub.clone(), restarted] {

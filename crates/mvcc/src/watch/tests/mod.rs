@@ -1,4 +1,4 @@
-//! Watch against a small store that keeps its history in a map.
+//! The harness of the watch tests: a small store that keeps its revisions in a map, and a client.
 
 mod growth;
 mod late;
@@ -22,7 +22,7 @@ use prost::Message;
 
 use super::*;
 
-/// A store as watch sees it.
+/// The part of a store that watch needs.
 struct Store {
     hub: Arc<WatchHub>,
     history: BTreeMap<Revision, (bool, Bytes)>,
@@ -51,7 +51,7 @@ impl Store {
         self.keys.get(key)?.values().next_back()?.as_ref()
     }
 
-    /// Writes without pumping.
+    /// Writes without dispatching the events.
     fn write(&mut self, changes: &[Change<'_>]) -> i64 {
         let main = self.revision + 1;
         let mut events = Vec::new();
@@ -108,7 +108,7 @@ impl Store {
         revision
     }
 
-    /// Compacts: only the newest version at or below `revision` stays of every key.
+    /// Of each key's versions at or below `revision`, keeps only the newest.
     fn compact(&mut self, revision: i64) {
         self.compacted = revision;
         self.hub.compacted(revision);
@@ -214,7 +214,7 @@ impl Client {
         (answers.iter().map(decode).collect(), polled)
     }
 
-    /// All that is ready.
+    /// Polls until the stream is idle.
     fn receive(&self, store: &Store) -> Vec<WatchResponse> {
         self.receive_from(store)
     }
@@ -244,7 +244,7 @@ fn watch(key: &'static [u8], range_end: &'static [u8]) -> WatchCreateRequest {
     }
 }
 
-/// Events in short: `k=v@rev`, `k-@rev`, with the value before in parentheses.
+/// Formats a put as `k=v@rev` and a delete as `k-@rev`, with the previous value in parentheses.
 fn short(events: &[EventPb]) -> Vec<String> {
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     let one = |event: &EventPb| {
@@ -260,7 +260,7 @@ fn short(events: &[EventPb]) -> Vec<String> {
     events.iter().map(one).collect()
 }
 
-/// Answers in short: id, what they are, and their events.
+/// Formats each response as its watch ID, flags, events and revision.
 fn shorts(answers: &[WatchResponse]) -> Vec<String> {
     let one = |answer: &WatchResponse| {
         let mut parts = vec![answer.watch_id.to_string()];

@@ -1,23 +1,23 @@
-//! Random writes, compactions, slow and impatient streams: every watcher sees every event that concerns it exactly
-//! once, in order, transactions whole, up to the moment it is cancelled; and the router agrees with a plain look at
-//! every watcher.
+//! Model-based tests with random writes, compactions, cancellations and slow streams. Until it is cancelled, every
+//! watcher must receive each matching event exactly once, in order, and in whole transactions. The interval tree must
+//! agree with a linear scan.
 
 use proptest::prelude::*;
 
 use super::*;
 use crate::watch::intervals::{Intervals, Upper};
 
-/// What one watcher should see and has seen.
+/// What one watcher should receive, and has received.
 struct Expectation {
     stream: usize,
     id: i64,
     request: WatchCreateRequest,
-    /// First revision it is due.
+    /// The first revision that it should receive.
     next: i64,
     seen: Vec<EventPb>,
-    /// The client knows of it.
+    /// The client has received the create response.
     created: bool,
-    /// The client has cancelled it; answers before that still count.
+    /// The client has cancelled it. Earlier responses are still checked.
     cancelled: bool,
     compacted: bool,
 }
@@ -32,7 +32,7 @@ impl Expectation {
         within && !self.request.filters.contains(&i32::from(delete))
     }
 
-    /// All events due from the whole history.
+    /// All events that the watcher should receive.
     fn due(&self, truth: &[EventPb]) -> Vec<EventPb> {
         let due = truth.iter().filter(|event| {
             let kv = event.kv.as_ref().unwrap();
@@ -45,7 +45,7 @@ impl Expectation {
 #[derive(Clone, Debug)]
 enum Act {
     Write(Vec<(u8, bool)>),
-    /// Many small ones, so that queues fill and logs move on.
+    /// Many small writes, which fill the queues.
     Burst(u16),
     Pump,
     Compact(u8),
@@ -215,7 +215,7 @@ impl World {
         for answer in answers {
             let revision = answer.header.as_ref().unwrap().revision;
             if answer.watch_id == NO_WATCHER {
-                // Progress of all: nothing up to there may be missing.
+                // A progress notification for the stream: all events up to its revision must have arrived.
                 for watcher in self.watchers.iter().filter(|w| w.stream == stream && w.created && !w.cancelled) {
                     let due = watcher.due(&self.truth);
                     let due = due.iter().filter(|event| event.kv.as_ref().unwrap().mod_revision <= revision);

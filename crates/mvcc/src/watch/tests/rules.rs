@@ -1,4 +1,4 @@
-//! Every rule of watch, one by one.
+//! Tests the semantics of the Watch API, one rule at a time.
 
 use super::*;
 
@@ -206,11 +206,11 @@ fn compaction_cancels_those_that_need_what_is_gone() {
             "0 created rev 9",
             "1 created rev 9",
             "0 canceled compacted 6 rev 0",
-            // What was before revision 6 cannot be asked for any more.
+            // The event at revision 6 has no `prev_kv`, because revision 5 is compacted.
             "1 a=4@6 a=5@7(4) a=6@8(5) a=7@9(6) rev 9",
         ]
     );
-    // Its id stays taken until the client lets go of it.
+    // The compacted watcher stays on the stream, and suppresses progress, until the client cancels it.
     client.progress();
     client.create(WatchCreateRequest {
         watch_id: 1,
@@ -321,7 +321,7 @@ fn fragments() {
     );
     let together: Vec<_> = cut.iter().flat_map(|answer| answer.events.clone()).collect();
     assert_eq!(together, whole[0].events);
-    // An event too large by itself goes alone.
+    // An oversized event gets a fragment of its own.
     store.write(&[(b"k000", Some(&vec![b'y'; 600 << 10])), (b"k001", Some(b"z"))]);
     store.hub.pump();
     let answers: Vec<_> = client.receive(&store).into_iter().filter(|answer| answer.watch_id == 0).collect();

@@ -1,5 +1,5 @@
-//! Real threads: one writes, pumps and compacts, others watch, each asleep until it is woken. Finds lost wake-ups, and
-//! events lost or doubled between falling behind, catching up and routing.
+//! One thread writes and dispatches, while others watch and sleep until they are woken. This finds lost wakeups, and
+//! events that are lost or duplicated as watchers fall behind and catch up.
 
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
@@ -25,7 +25,7 @@ impl History for RwLock<Store> {
     }
 }
 
-/// Watches from the beginning and from now on, and opens further watchers on the way, until all have seen the last
+/// Watches from the first revision, and periodically adds watchers of new events, until all have seen the last
 /// revision.
 fn read(store: &RwLock<Store>, number: usize) {
     let (sender, woken): (_, Receiver<()>) = channel();
@@ -71,7 +71,7 @@ fn read(store: &RwLock<Store>, number: usize) {
             return;
         }
         if number % 2 == 1 {
-            // A slow one.
+            // Every other reader is slow.
             std::thread::sleep(Duration::from_millis(3));
         }
         if polled == Polled::Idle {

@@ -1,4 +1,4 @@
-//! One member's store on a disk in memory, with a lessor that does just enough.
+//! The test harness: one member's store on a simulated disk, with a minimal lessor.
 #![allow(dead_code, reason = "each test uses a part")]
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -46,7 +46,7 @@ pub struct Member {
     pub writer: Writer,
     pub lessor: Lessor,
     pub index: u64,
-    /// Attachments that the start reported.
+    /// The lease attachments that `Store::open` reported.
     pub attached: BTreeMap<Bytes, i64>,
 }
 
@@ -91,13 +91,12 @@ impl Member {
         }
     }
 
-    /// Ends a log entry.
+    /// Ends the batch at the next Raft index.
     pub fn finish(&mut self) {
         self.index += 1;
         self.writer.finish(RaftIndex(self.index), Term(2));
     }
 
-    /// Runs a compaction to its end.
     pub fn run(&mut self, mut job: CompactJob) {
         while job.step().unwrap() == Step::More {}
     }

@@ -1,4 +1,4 @@
-//! Random requests.
+//! Proptest strategies for random requests.
 
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::compare::TargetUnion;
@@ -15,7 +15,7 @@ pub enum Op {
     Range(pb::RangeRequest),
     Txn(pb::TxnRequest),
     Revoke(i64),
-    /// So many revisions below the newest.
+    /// Compacts this many revisions below the current one.
     Compact(i64),
     Commit,
     Step,

@@ -1,5 +1,5 @@
-//! The store against a small reference: whole maps, one for every revision. Two members run each case, one of which
-//! commits, restarts and finishes its compactions at other moments: answers and hashes must not show it.
+//! Tests the store against a reference that keeps a full map per revision. Two members run each case. One of them
+//! commits, restarts and compacts at other times, which must not affect any response or hash.
 
 use crate::common;
 mod generate;
@@ -18,7 +18,7 @@ use reference::{Open, Reference, Refused};
 struct Lagging {
     member: Member,
     jobs: Vec<CompactJob>,
-    /// Entries since the last commit, to be applied again after a power cut.
+    /// The entries since the last commit, which are replayed after a crash.
     since_commit: Vec<Op>,
     leases: Vec<i64>,
 }
@@ -69,14 +69,14 @@ impl Lagging {
         self.member = Member::open(disk, small_slices());
         self.grant();
         self.jobs.extend(self.member.writer.resume_compaction());
-        // The log gives again what the database had not got yet.
+        // Replay the uncommitted entries, as the WAL would.
         for op in std::mem::take(&mut self.since_commit) {
             self.apply(&op);
         }
         assert_eq!(self.member.index, index);
     }
 
-    /// Applies what goes through the log; gives its answer as text.
+    /// Applies an operation that goes through the Raft log, and returns its result as text.
     fn apply(&mut self, op: &Op) -> String {
         self.since_commit.push(op.clone());
         let member = &mut self.member;
@@ -112,17 +112,17 @@ fn small_slices() -> StoreOptions {
     }
 }
 
-/// The two members and what they are held against.
+/// The two members and their reference.
 struct Play {
     reference: Reference,
-    /// Commits and compacts at once.
+    /// Commits and compacts immediately.
     prompt: Lagging,
-    /// Does so when the case says it.
+    /// Commits and compacts only when the test case says so.
     lagging: Lagging,
 }
 
 impl Play {
-    /// Has both apply what goes through the log.
+    /// Applies an operation on both members, and checks the results.
     fn apply(&mut self, op: &Op, want: &str) {
         assert_eq!(self.prompt.apply(op), want, "{op:?}");
         assert_eq!(self.lagging.apply(op), want, "{op:?}");
@@ -130,7 +130,7 @@ impl Play {
         self.prompt.commit();
     }
 
-    /// The same for a write, which `reference` makes first.
+    /// Applies a write to the reference, and then to both members.
     fn write(&mut self, op: Op, reference: impl FnOnce(&mut Open, &[i64]) -> String) {
         let mut open = self.reference.open();
         let want = reference(&mut open, &self.lagging.leases);
@@ -212,7 +212,7 @@ impl Play {
 
     fn hash(&self, at: i64) {
         let [prompt, lagging] = self.stores();
-        // Remembered hashes have another compact revision, and the second member has not computed them yet.
+        // A stored compaction hash has another compact revision, and the lagging member may not have computed it yet.
         if prompt.compaction_hashes().iter().any(|h| h.revision == at) {
             return;
         }
@@ -235,7 +235,7 @@ fn run(ops: Vec<Op>) {
     while play.lagging.step() {}
     let (a, b) = (&play.prompt.member, &play.lagging.member);
     assert_eq!(a.store.hash_kv(0).unwrap(), b.store.hash_kv(0).unwrap());
-    // Everything is compacted alike now, so the whole databases are equal too.
+    // Both members have finished all compactions, so their databases are equal too.
     assert_eq!(a.backend.view().hash().unwrap(), b.backend.view().hash().unwrap());
     assert_eq!(a.lessor.keys, b.lessor.keys);
 }
@@ -249,8 +249,8 @@ proptest! {
     }
 }
 
-/// A delete without an end may be followed by a put of the same key in one transaction: the checks of requests do not
-/// see it. A compaction to just that revision has to keep the pair, and not the tombstone before it.
+/// Request validation allows an unbounded delete followed by a put of the same key in one transaction. A compaction at
+/// exactly that revision must keep the put, not the tombstone before it.
 #[test]
 fn deleted_and_put_in_the_revision_compacted_to() {
     let put = |key: &'static str| pb::PutRequest {

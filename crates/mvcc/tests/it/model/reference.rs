@@ -1,4 +1,4 @@
-//! What the answers should be: a whole map for every revision.
+//! The reference implementation, which keeps a full map of the keys for every revision.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,6 @@ use mvcc::{Store, gosort};
 
 pub type Keys = BTreeMap<Bytes, KeyValue>;
 
-/// The reference: what there was at every revision.
 pub struct Reference {
     /// `history[r]` is the state at revision `r`; 0 is not used.
     pub history: Vec<Keys>,
@@ -100,7 +99,7 @@ impl Open<'_> {
             kvs.clear();
         }
         let filters = [r.min_mod_revision, r.max_mod_revision, r.min_create_revision, r.max_create_revision];
-        // Without order and filters Go reads no further than one more than the limit, and sorts that.
+        // Without an order and filters, etcd reads only one key more than the limit, and sorts those.
         if r.limit > 0 && r.sort_order == 0 && filters == [0; 4] {
             kvs.truncate(r.limit as usize + 1);
         }
