@@ -1,4 +1,4 @@
-//! Tells whether a message is in its canonical encoding, without decoding or copying it.
+//! Checks whether a message is in its canonical encoding, without decoding or copying it.
 //!
 //! The canonical encoding is the one that etcd proposes: known fields in ascending order, each once, with the shortest
 //! varints and without default values. Every etcd release decodes that alike, which is not true of other valid encodings:

@@ -1,4 +1,4 @@
-//! The gRPC error table: one name, code and text for each error that etcd's API gives, checked against the contract.
+//! The gRPC error table: the name, code and message of each error in etcd's API. A test compares it with etcd's.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -27,7 +27,7 @@ pub enum Code {
 }
 
 impl Code {
-    /// The code of a number from the wire; numbers that gRPC does not know are `Unknown`.
+    /// Converts a wire value. Undefined numbers become `Unknown`.
     pub fn from_number(number: u32) -> Code {
         use Code::*;
         const ALL: [Code; 17] = [
@@ -53,12 +53,12 @@ impl Code {
     }
 }
 
-/// What a request ends with when it fails: a gRPC code and its text.
+/// The error of a failed request: a gRPC code and a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     pub code: Code,
     pub message: Cow<'static, str>,
-    /// This member goes away and has done nothing of the request: another one can take it as if it were new.
+    /// This member is leaving and has not processed the request, so the client can safely retry it on another member.
     pub unprocessed: bool,
 }
 
@@ -71,13 +71,13 @@ impl Status {
         }
     }
 
-    /// The same, of a request that certainly left no trace.
+    /// Marks the request as having had no effect, and so as safe to retry.
     #[must_use]
     pub fn unprocessed(self) -> Status {
         Status { unprocessed: true, ..self }
     }
 
-    /// Whether a member has refused something for this reason.
+    /// Whether this status is `error`. Only the message is compared.
     pub fn is(&self, error: Error) -> bool {
         self.message == error.message()
     }
@@ -123,7 +123,8 @@ macro_rules! errors {
                 match self { $(Error::$name => Code::$code,)* }
             }
 
-            /// The code that a client sees: two errors travel as `Unknown`, because Go's server maps them to the client's own kind.
+            /// The code that a client sees. Two errors are sent as `Unknown`, because etcd's server maps them to the
+            /// client-side error type.
             pub fn wire_code(self) -> Code {
                 match self { $(Error::$name => Code::$wire,)* }
             }

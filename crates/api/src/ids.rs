@@ -23,11 +23,11 @@ macro_rules! number {
 }
 
 number! {
-    /// A position in the raft log; the first entry has index 1.
+    /// A position in the Raft log. The first entry has index 1.
     RaftIndex(u64)
 }
 number! {
-    /// A raft term.
+    /// A Raft term.
     Term(u64)
 }
 number! {
@@ -69,9 +69,9 @@ pub struct Revision {
 }
 
 impl Revision {
-    /// Length of the database key of a put: main, `_`, sub.
+    /// The length of a put's database key: big-endian `main`, `_`, big-endian `sub`.
     pub const KEY_LEN: usize = 17;
-    /// Length of the database key of a tombstone: as a put, then `t`.
+    /// The length of a tombstone's database key: a put's key followed by `t`.
     pub const TOMBSTONE_LEN: usize = 18;
 
     pub const fn new(main: i64, sub: i64) -> Revision {
@@ -94,7 +94,7 @@ impl Revision {
         key
     }
 
-    /// Reads a key of the `key` bucket; the flag says "tombstone". `None` if it has neither form.
+    /// Parses a key of the `key` bucket. The flag is true for a tombstone. Returns `None` if the key is malformed.
     pub fn from_key(key: &[u8]) -> Option<(Revision, bool)> {
         let tombstone = match key.len() {
             Revision::KEY_LEN => false,

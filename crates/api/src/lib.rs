@@ -1,4 +1,4 @@
-//! Wire types, ids and newtypes, the gRPC error table, limits. No logic, no I/O.
+//! Wire types and their decoding, IDs, the gRPC error table and limits. No I/O.
 //!
 //! The messages under [`pb`] are compiled from `proto/` by `cargo xtask codegen` and committed. Their `bytes` fields
 //! are [`bytes::Bytes`], so that decoding a request copies nothing.
@@ -19,7 +19,7 @@ pub const SERVER_VERSION: &str = "3.7.4";
 /// The oldest cluster version this server can join.
 pub const MIN_CLUSTER_VERSION: &str = "3.0.0";
 
-/// The compiled protobuf messages, one module a package.
+/// The compiled protobuf messages, one module per package.
 #[allow(clippy::all, missing_docs)]
 pub mod pb {
     pub mod authpb {
@@ -58,7 +58,7 @@ pub mod pb {
     pub mod walpb {
         include!("gen/walpb.rs");
     }
-    /// All of `proto/` as one `google.protobuf.FileDescriptorSet`, for whoever needs names and numbers at run time (the
-    /// JSON gateway).
+    /// All of `proto/` as one `google.protobuf.FileDescriptorSet`, for code that needs field names and numbers at run
+    /// time, such as the JSON gateway.
     pub const DESCRIPTORS: &[u8] = include_bytes!("gen/descriptors.bin");
 }

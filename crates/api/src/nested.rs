@@ -1,8 +1,8 @@
-//! Messages inside messages of their own kind: transactions in transactions, as deep as a client sends them.
+//! Recursive messages: transactions nested in transactions.
 //!
-//! A member takes thousands of levels ([`MESSAGE_LEVELS`]), which no thread's stack holds. So the way into a nested
-//! transaction leads through [`Nested`] alone, and that one sees to the stack: for who walks through it, and for
-//! decoding, encoding, copying, comparing, printing and dropping.
+//! A member accepts thousands of levels ([`MESSAGE_LEVELS`]), which would overflow any thread's stack. A nested
+//! transaction is therefore reachable only through [`Nested`], which grows the stack for callers that traverse it, and
+//! for decoding, encoding, cloning, comparing, formatting and dropping.
 
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -15,38 +15,37 @@ use crate::limits::MESSAGE_LEVELS;
 use crate::wire::take_field;
 use crate::{Code, Status};
 
-/// What a level may take before the next one looks again.
+/// The stack that one level may use before the next check.
 const ROOM: usize = 256 * 1024;
-/// Stack that is added when there is less.
+/// The size of the new stack segment, allocated when less than the red zone remains.
 const MORE: usize = 4 * 1024 * 1024;
 
-/// Runs `go` with enough stack for one level of any work on messages.
+/// Runs `f` with enough stack for one nesting level of any operation on messages.
 pub fn with_room<R>(go: impl FnOnce() -> R) -> R {
     stacker::maybe_grow(ROOM, MORE, go)
 }
 
-/// A message inside one of its own kind.
+/// A message nested in one of its own type.
 #[derive(Default)]
 pub struct Nested<M: Default> {
     inner: M,
-    /// Its length when encoded, once it was asked for; 0 before. Every level writes the lengths of all below it:
-    /// counted anew each time, that would take the square of the depth.
+    /// The cached encoded length, or 0 if unknown. Each level encodes the length of everything below it, so without the
+    /// cache, encoding would be quadratic in the depth.
     len: AtomicUsize,
 }
 
 impl<M: Default> Nested<M> {
-    /// Goes down into it.
+    /// Calls `f` on the message, growing the stack if needed.
     pub fn enter<'a, R>(&'a self, go: impl FnOnce(&'a M) -> R) -> R {
         with_room(|| go(&self.inner))
     }
 
-    /// Goes down into it, to change it.
+    /// As [`Nested::enter`], but mutable. Invalidates the cached length.
     pub fn enter_mut<'a, R>(&'a mut self, go: impl FnOnce(&'a mut M) -> R) -> R {
         *self.len.get_mut() = 0;
         with_room(|| go(&mut self.inner))
     }
 
-    /// Takes it out.
     pub fn into_inner(mut self) -> M {
         std::mem::take(&mut self.inner)
     }
@@ -91,7 +90,7 @@ impl<M: Message + Default> Message for Nested<M> {
         self.enter(|inner| inner.encode_raw(buf));
     }
 
-    /// Prost's own limit of 100 levels begins anew here: it is about the stack, which is seen to.
+    /// Resets prost's recursion limit of 100 levels. It protects the stack, which `enter_mut` grows instead.
     fn merge_field(
         &mut self,
         tag: u32,
@@ -118,11 +117,11 @@ impl<M: Message + Default> Message for Nested<M> {
     }
 }
 
-/// Refuses a transaction that goes deeper than all members of 3.7 read, told from its bytes: decoded, a level takes
-/// many times its size. For doors; what is in the log has passed one.
+/// Rejects a transaction that is nested deeper than every 3.7 member can decode. It checks the encoded bytes, because a
+/// decoded level takes many times its encoded size. Call it only at the API: Raft log entries have already passed it.
 ///
 /// # Errors
-/// In Go's words.
+/// The transaction is too deep. The message is Go's.
 pub fn check_depth(txn: &[u8]) -> Result<(), Status> {
     match is_too_deep(txn) {
         true => {
@@ -133,16 +132,17 @@ pub fn check_depth(txn: &[u8]) -> Result<(), Status> {
     }
 }
 
-/// What is malformed is left to the decoder.
+/// Returns false for malformed input, which the decoder rejects later.
 fn is_too_deep(txn: &[u8]) -> bool {
     #[derive(Clone, Copy)]
     enum Message {
         Txn,
         Op,
     }
-    // In the log, the transaction stands in a message itself. (Go's door lets that level in, and Go's members end.)
+    // In the Raft log, the enclosing request takes one more level. etcd's API does not allow for that, and its members
+    // then crash.
     let most = MESSAGE_LEVELS - 1;
-    // A level takes a tag and a length.
+    // Each level takes at least two bytes: a tag and a length.
     if txn.len() / 2 < most {
         return false;
     }
@@ -182,7 +182,7 @@ mod tests {
         }
     }
 
-    /// A put under so many transactions.
+    /// A put inside `levels` transactions.
     fn nested(levels: usize) -> TxnRequest {
         (1..levels).fold(around(Request::RequestPut(PutRequest::default())), |txn, _| {
             around(Request::RequestTxn(txn.into()))

@@ -1,6 +1,8 @@
-//! Reads messages as protobuf-go reads them, and with it every member of 3.7. It passes over more than prost does:
-//! groups as deep as messages nest, and fields that travel as another type than theirs. What one member has put into
-//! the log, all have to read.
+//! Decodes messages as leniently as protobuf-go, and therefore etcd 3.7, because every member must be able to decode
+//! what any member has put into the Raft log.
+//!
+//! protobuf-go skips two things that prost rejects: groups nested as deeply as messages may be, and known fields with
+//! the wrong wire type.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -13,15 +15,15 @@ use prost_types::{FieldDescriptorProto, FileDescriptorSet};
 
 use crate::limits::MESSAGE_LEVELS;
 
-/// A field as it travels.
+/// An encoded field.
 pub struct Field<'a> {
     pub tag: u32,
     pub wire_type: WireType,
-    /// The value, if it has a length.
+    /// The payload of a length-delimited field.
     pub bytes: Option<&'a [u8]>,
 }
 
-/// Takes the next field off the front of a message; nothing if it is malformed.
+/// Consumes the next field of `message`. Returns `None` if it is malformed.
 pub fn take_field<'a>(message: &mut &'a [u8]) -> Option<Field<'a>> {
     let (tag, wire_type) = decode_key(message).ok()?;
     let mut bytes = None;
@@ -51,10 +53,10 @@ fn skip_group(tag: u32, message: &mut &[u8]) -> Option<()> {
     Some(())
 }
 
-/// Decodes a message.
+/// Decodes a message. If prost rejects it, retries without the fields that protobuf-go would skip.
 ///
 /// # Errors
-/// Where Go finds one too.
+/// protobuf-go would reject the message too.
 pub fn decode<M: Message + Name + Default>(message: Bytes) -> Result<M, DecodeError> {
     M::decode(message.clone()).or_else(|error| {
         let mut plain = message.to_vec();
@@ -63,7 +65,7 @@ pub fn decode<M: Message + Name + Default>(message: Bytes) -> Result<M, DecodeEr
     })
 }
 
-/// The fields of all messages, by their messages' names.
+/// The fields of every message type, by its full name.
 static FIELDS: LazyLock<HashMap<String, Vec<FieldDescriptorProto>>> = LazyLock::new(|| {
     let set = FileDescriptorSet::decode(crate::pb::DESCRIPTORS).expect("compiled with this crate");
     let files = set.file.into_iter();
@@ -77,7 +79,7 @@ static FIELDS: LazyLock<HashMap<String, Vec<FieldDescriptorProto>>> = LazyLock::
         .collect()
 });
 
-/// Overwrites what a message has no field for by fields that prost passes over; nothing if it is malformed.
+/// Overwrites unknown and mistyped fields with padding that prost skips. Returns `None` if the message is malformed.
 fn hide_unknown(name: &str, message: &mut [u8]) -> Option<()> {
     let mut open = vec![(FIELDS.get(name)?, 0..message.len())];
     while let Some((fields, mut left)) = open.pop() {
@@ -109,14 +111,15 @@ fn travels_as(field: &FieldDescriptorProto, wire_type: WireType) -> bool {
         Type::Group => WireType::StartGroup,
         _ => WireType::Varint,
     };
-    // Numbers of a list may stand together.
+    // Repeated scalars may be packed.
     wire_type == own || wire_type == WireType::LengthDelimited && field.label() == Label::Repeated
 }
 
-/// No message has this field. (A test sees to it.)
+/// A field number that no message uses, which a test checks.
 const UNUSED: u8 = 15;
 
-/// Fills the place of a field, two bytes at least, with numbers of the unused field: the lengths around it stay true.
+/// Overwrites a field of at least two bytes with zero varints of field [`UNUSED`], so that the enclosing lengths stay
+/// valid.
 fn hide(field: &mut [u8]) {
     for pair in field.chunks_mut(2) {
         pair.copy_from_slice(&[UNUSED << 3, 0][..pair.len()]);
@@ -124,7 +127,7 @@ fn hide(field: &mut [u8]) {
     if let [.., a, b, c] = field
         && *c == UNUSED << 3
     {
-        // An odd one: a zero of two bytes.
+        // For an odd length, the last zero is encoded in two bytes.
         (*a, *b, *c) = (UNUSED << 3, 0x80, 0);
     }
 }
@@ -136,7 +139,7 @@ mod tests {
         AuthUserDeleteRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request,
     };
 
-    /// Field 9, groups in groups.
+    /// Nested groups of field 9.
     fn groups(levels: usize) -> Vec<u8> {
         [vec![9 << 3 | 3; levels], vec![9 << 3 | 4; levels]].concat()
     }
@@ -154,7 +157,8 @@ mod tests {
     fn what_has_no_field_is_passed_over() {
         let unknown = [
             groups(5_000),
-            // The key and the value as numbers of two and three bytes, the lease as a text, and as four bytes.
+            // Wrong wire types: key and value as varint fields of two and three bytes, the lease as a string and as
+            // fixed32.
             vec![1 << 3, 5],
             vec![2 << 3, 0x85, 1],
             vec![3 << 3 | 2, 2, b'n', b'o'],
@@ -163,7 +167,7 @@ mod tests {
         for unknown in unknown {
             let message = [unknown.clone(), put().encode_to_vec(), unknown.clone()].concat();
             assert_eq!(decode::<PutRequest>(message.clone().into()), Ok(put()), "{unknown:?}");
-            // The same at the bottom of a transaction, whose lengths stay as they are.
+            // The same inside a transaction, whose lengths must stay valid.
             let op = [vec![2 << 3 | 2], length(message.len()), message].concat();
             let txn = [vec![2 << 3 | 2], length(op.len()), op].concat();
             let expected = TxnRequest {

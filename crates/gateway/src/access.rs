@@ -1,8 +1,8 @@
-//! Who may ask: the origins of `--cors` and the hosts of `--host-whitelist`.
+//! The allowlists of origins (`--cors`) and hosts (`--host-whitelist`).
 
 use std::collections::BTreeSet;
 
-/// `--cors` and `--host-whitelist`. An empty list, or one with `*`, lets everybody in.
+/// `--cors` and `--host-whitelist`. A list that is empty or contains `*` allows everything.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     pub origins: BTreeSet<String>,
@@ -22,13 +22,13 @@ impl Access {
         origin.filter(|o| self.origins.contains(*o)).map(str::to_owned)
     }
 
-    /// Whether a plain-HTTP request for this host (as in the `Host` header, port included) is let in.
+    /// Whether a plaintext request for `host` is allowed. `host` is the `Host` header, which may include a port.
     pub fn host_allowed(&self, host: &str) -> bool {
         listed(&self.hosts, host_name(host))
     }
 }
 
-/// The host without its port; the whole text when it is no host:port pair.
+/// Strips the port. Returns `host` unchanged if it is not a `host:port` pair.
 pub(crate) fn host_name(host: &str) -> &str {
     let Some((name, port)) = host.rsplit_once(':') else {
         return host;

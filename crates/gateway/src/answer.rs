@@ -1,4 +1,4 @@
-//! Answers as Go's `net/http` shapes them.
+//! Builds responses and parses queries as Go's `net/http` does.
 
 use std::borrow::Cow;
 
@@ -11,7 +11,7 @@ const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 pub(super) const NO_SNIFF: (HeaderName, HeaderValue) =
     (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
 
-/// A body of a known type.
+/// A 200 response with the given content type.
 pub fn ok(content_type: &'static str, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     response
@@ -20,7 +20,7 @@ pub fn ok(content_type: &'static str, body: Body) -> Response<Body> {
     response
 }
 
-/// Plain text with 200, as it is.
+/// A 200 response in plain text. Unlike [`error`], it appends no newline.
 pub(super) fn text(text: String) -> Response<Body> {
     ok("text/plain; charset=utf-8", Body::full(text))
 }
@@ -38,7 +38,7 @@ pub fn not_found() -> Response<Body> {
     error(StatusCode::NOT_FOUND, "404 page not found")
 }
 
-/// The refusal of a method other than GET.
+/// Returns a 405 response unless the method is GET.
 pub(super) fn only_get(request: &Request<()>) -> Option<Response<Body>> {
     if request.method() == Method::GET {
         return None;
@@ -48,7 +48,7 @@ pub(super) fn only_get(request: &Request<()>) -> Option<Response<Body>> {
     Some(response)
 }
 
-/// Text with its percent escapes read; as it is when they are broken or hide what is no UTF-8.
+/// Returns `text` unchanged if an escape is malformed or the result is not UTF-8.
 pub(super) fn decoded(text: &str) -> Cow<'_, str> {
     if !text.contains('%') {
         return Cow::Borrowed(text);
@@ -72,7 +72,7 @@ pub(super) fn decoded(text: &str) -> Cow<'_, str> {
     String::from_utf8(out).map_or(Cow::Borrowed(text), Cow::Owned)
 }
 
-/// The values of a name in the query; a name without a value has an empty one.
+/// All values of the query parameter `name`. A parameter without `=` has an empty value.
 pub(super) fn query(request: &Request<()>, name: &str) -> Vec<String> {
     let mut values = Vec::new();
     for pair in request.uri().query().unwrap_or_default().split('&') {

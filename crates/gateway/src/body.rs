@@ -1,4 +1,4 @@
-//! Bodies that HTTP/1.1 or a stream of answers needs, beside those that the transport brings.
+//! Bodies of unknown length, which HTTP/1.1 sends with chunked transfer encoding.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -8,15 +8,15 @@ use http_body::Frame;
 use http2::{Body, BoxError};
 use tokio::sync::mpsc;
 
-/// Where the chunks of a body come from. An error cuts the connection; its text is for the log, a client never sees it.
+/// Feeds a [`channel`] body. An error aborts the response; its text is for the log and never reaches the client.
 pub type Chunks = mpsc::Sender<Result<Bytes, BoxError>>;
 
-/// Bytes whose length is not announced, as Go sends what outgrows its buffer.
+/// A body without `Content-Length`, which is how Go sends a response that exceeds its buffer.
 pub fn chunked(bytes: impl Into<Bytes>) -> Body {
     Body::stream(Chunked(Some(bytes.into())))
 }
 
-/// A body of unknown length: ends when the sender is dropped.
+/// A streaming body that ends when the sender is dropped.
 pub fn channel(capacity: usize) -> (Chunks, Body) {
     let (sender, receiver) = mpsc::channel(capacity);
     (sender, Body::stream(Channel(receiver)))

@@ -1,6 +1,6 @@
-//! The JSON gateway: `/v3/...` paths, JSON in, JSON out, as grpc-gateway 2.29 does it with etcd's settings.
+//! The JSON gateway: serves the `/v3/...` paths as grpc-gateway 2.29 does with etcd's settings.
 //!
-//! Only this file knows which path is which method; types come from the descriptors. Never looks into a message.
+//! Only this file maps paths to gRPC methods. Message types come from the descriptors, and no message is interpreted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::{Body, Call, Http, Metadata, Peer, long, stream, timeout, websocket};
 
-/// Paths and their methods, by path. All are POST with the message as the body.
+/// HTTP paths and their gRPC methods, sorted by path for binary search. All take the request message as a POST body.
 #[rustfmt::skip]
 pub(super) const PATHS: &[(&str, &str)] = &[
     ("/v3/auth/authenticate", "/etcdserverpb.Auth/Authenticate"),
@@ -72,16 +72,15 @@ pub(super) const PATHS: &[(&str, &str)] = &[
     ("/v3/watch", "/etcdserverpb.Watch/Watch"),
 ];
 
-/// A JSON text is larger than the bytes it stands for: base64, names, quotes.
+/// How many times larger than its message a JSON text may be, to allow for base64, field names and quotes.
 const JSON_GROWTH: usize = 8;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
-/// The HTTP status for a gRPC code.
 pub(super) fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
-        // "Client closed request": nginx's number, which has no name.
+        // nginx's "Client Closed Request", for which `http` has no constant.
         Code::Canceled => StatusCode::from_u16(499).expect("three digits"),
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
         Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
@@ -96,7 +95,7 @@ pub(super) fn http_status(code: Code) -> StatusCode {
     }
 }
 
-/// `{"code":3,"message":"..."}`
+/// Appends `{"code":3,"message":"..."}`.
 pub(super) fn status_json(status: &Status, escape: Escape, out: &mut Vec<u8>) {
     out.extend_from_slice(format!("{{\"code\":{}", status.code as u8).as_bytes());
     if !status.message.is_empty() {
@@ -120,7 +119,7 @@ fn failure(status: &Status) -> Response<Body> {
     response
 }
 
-/// What every answer that has a message carries: the gRPC side's headers.
+/// Sets the headers of a response that carries a message, including the gRPC header that grpc-gateway forwards.
 pub(super) fn succeed(response: &mut Response<Body>) {
     response.headers_mut().insert(header::CONTENT_TYPE, JSON);
     response
@@ -135,13 +134,11 @@ pub(super) async fn handle(http: &Arc<Http>, peer: &Peer, path: &str, request: R
     call(http, peer, path, request).await
 }
 
-/// Which method a path leads to.
 pub(super) fn find(path: &str) -> Option<&'static str> {
     let found = PATHS.binary_search_by_key(&path, |(path, _)| path).ok()?;
     Some(PATHS[found].1)
 }
 
-/// Whether a path's calls take messages as long as they last.
 pub(super) fn takes_many(path: &str) -> bool {
     find(path).and_then(protojson::method).is_some_and(|types| types.client_streams)
 }
@@ -191,11 +188,12 @@ pub(super) async fn call(http: &Arc<Http>, peer: &Peer, path: &str, request: Req
     }
 }
 
-/// Calls of one answer that may wait for other clients as long as those like.
+/// Unary methods that can wait indefinitely for other clients.
 const WAITING: &[&str] = &["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"];
 
-/// What ends a call from outside: its time, or that its client has closed its side. A client may do so and read on,
-/// so a call that is answered soon goes on.
+/// Cancels a call at its deadline, or when the client closes its write side.
+///
+/// A client may half-close and still read the response, so that cancels only streams and [`BLOCKING_METHODS`].
 pub(super) struct Cut {
     deadline: Option<Instant>,
     hung_up: Option<watch::Receiver<bool>>,
@@ -211,7 +209,7 @@ impl Cut {
         }
     }
 
-    /// Waits for it; how the call ends then.
+    /// Waits until the call must be cancelled, and returns its status.
     pub async fn made(&mut self) -> Status {
         let over = async {
             match self.deadline {
@@ -249,7 +247,7 @@ pub(super) fn too_large(size: usize, limit: usize) -> Status {
     )
 }
 
-/// The longest JSON text of a message.
+/// The JSON size limit that corresponds to a message size limit.
 pub(super) fn longest_text(limit: usize) -> usize {
     limit.saturating_mul(JSON_GROWTH)
 }
@@ -258,7 +256,7 @@ pub(super) fn values(limit: usize) -> Values {
     Values::new(longest_text(limit))
 }
 
-/// One JSON value into a message.
+/// Converts one JSON value to a protobuf message of at most `limit` bytes.
 pub(super) fn message(
     value: protojson::Value<'_>,
     kind: protojson::MessageType,
@@ -278,7 +276,7 @@ pub(super) fn scan_status(error: &ScanError, limit: usize) -> Status {
     }
 }
 
-/// The message of a body: of its first JSON value, or the empty one when there is none. What follows is not looked at.
+/// Decodes the body's first JSON value and discards the rest. A body without a value is the empty message.
 async fn one(mut body: Body, kind: protojson::MessageType, limit: usize) -> Result<Bytes, Status> {
     let mut values = values(limit);
     let mut found = None;
@@ -302,7 +300,7 @@ async fn one(mut body: Body, kind: protojson::MessageType, limit: usize) -> Resu
     }
 }
 
-/// Headers that gRPC metadata carries on under `grpcgateway-`.
+/// grpc-gateway's "permanent" HTTP headers, which become gRPC metadata with the prefix `grpcgateway-`.
 const PERMANENT: &[&str] = &[
     "accept",
     "accept-charset",
@@ -329,13 +327,13 @@ const PERMANENT: &[&str] = &[
     "warning",
 ];
 
-/// The call's metadata out of the HTTP headers.
+/// Derives a call's metadata and timeout from the HTTP headers.
 fn annotate(path: &'static str, headers: &HeaderMap, uri: &http::Uri, peer: &Peer) -> Result<Call, Status> {
     let wait = match headers.get("grpc-timeout").map(HeaderValue::as_bytes) {
         None | Some(b"") => None,
         Some(text) => {
             let text = String::from_utf8_lossy(text);
-            // Zero is no timeout, as in Go.
+            // As in Go, zero means no timeout. It is filtered out below.
             let wait = timeout::parse(&text);
             Some(wait.ok_or_else(|| Status::new(Code::InvalidArgument, format!("invalid grpc-timeout: {text}")))?)
         }
@@ -388,7 +386,7 @@ fn annotate(path: &'static str, headers: &HeaderMap, uri: &http::Uri, peer: &Pee
     })
 }
 
-/// `grpc-metadata-x` as `Grpc-Metadata-X`.
+/// Go's canonical form of a header name: `grpc-metadata-x` becomes `Grpc-Metadata-X`.
 fn canonical(name: &str) -> String {
     let part = |part: &str| {
         let (head, rest) = part.split_at(part.len().min(1));

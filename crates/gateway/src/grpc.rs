@@ -5,7 +5,7 @@ use http2::{CallEvent, MethodId, Route};
 use member::methods::METHODS;
 use telemetry::metrics::Metrics;
 
-/// Where a path leads, by the one list of methods.
+/// Looks a method up in `METHODS`. Its index there is its `MethodId`.
 pub fn route(service: &str, method: &str) -> Route {
     let mut known_service = false;
     for (number, entry) in METHODS.iter().enumerate() {
@@ -29,7 +29,7 @@ pub fn route(service: &str, method: &str) -> Route {
     }
 }
 
-/// Counts an event of a call, over gRPC or the JSON gateway.
+/// Records an event of a gRPC or JSON gateway call. `index` is the method's position in `METHODS`.
 pub fn count(metrics: &Metrics, number: usize, event: CallEvent) {
     let counters = metrics.grpc.at(number);
     match event {

@@ -1,4 +1,4 @@
-//! `/health`, `/livez`, `/readyz` and their single checks.
+//! `/health`, `/livez`, `/readyz` and the endpoints of their individual checks.
 
 use std::collections::BTreeSet;
 
@@ -41,7 +41,7 @@ impl Check {
     }
 }
 
-/// The checks of a page; Go runs them in random order.
+/// The checks of an endpoint. etcd runs them in random order.
 fn checks(page: &str) -> Option<&'static [Check]> {
     match page {
         "livez" => Some(&[Check::SerializableRead]),
@@ -62,7 +62,7 @@ fn excluded(request: &Request<()>) -> BTreeSet<String> {
         .collect()
 }
 
-/// `/health`: alarms, leader, a read; the first that fails is the reason.
+/// `/health`: checks the alarms, the leader and a read, in that order, and reports the first failure.
 pub(super) async fn health(http: &Http, request: &Request<()>) -> Response<Body> {
     if let Some(refused) = answer::only_get(request) {
         log::warn("/health error", &[field("status-code", 405i64)]);
@@ -77,12 +77,12 @@ pub(super) async fn health(http: &Http, request: &Request<()>) -> Response<Body>
     verdict(reason.as_deref())
 }
 
-/// The answer of a health page: well, or why not.
+/// The response of `/health`: 200 if `reason` is `None`, otherwise 503.
 pub fn verdict(reason: Option<&str>) -> Response<Body> {
     let mut json = format!("{{\"health\":\"{}\",\"reason\":", reason.is_none()).into_bytes();
     compat::protojson::encode_text(reason.unwrap_or_default(), compat::protojson::Escape::Html, &mut json);
     json.push(b'}');
-    // Made of UTF-8 above.
+    // `json` is valid UTF-8, so nothing is replaced.
     let json = String::from_utf8_lossy(&json).into_owned();
     if reason.is_none() {
         return answer::text(json);
@@ -124,7 +124,7 @@ async fn unhealthy(http: &Http, excluded: &BTreeSet<String>, serializable: bool)
     None
 }
 
-/// `/livez`, `/readyz` and `/readyz/data_corruption`; none when the path is no such page.
+/// Serves `/livez`, `/readyz` and individual checks such as `/readyz/data_corruption`. Returns `None` for other paths.
 pub(super) async fn check(http: &Http, path: &str, request: &Request<()>) -> Option<Response<Body>> {
     let path = path.strip_prefix('/')?;
     let (page, single) = match path.split_once('/') {

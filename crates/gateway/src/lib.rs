@@ -1,9 +1,10 @@
-//! The HTTP side of the client port: JSON gateway, health pages, version, metrics, debug pages, CORS and host check.
+//! The HTTP side of the client port: the JSON gateway, the health, version, metrics and debug endpoints, CORS and the
+//! host check.
 //!
-//! One transport-free door, [`Http::handle`], takes an [`http::Request`] and gives an [`http::Response`]. HTTP/1.1
-//! comes in through [`serve`], HTTP/2 through the gRPC transport. It turns JSON into the bytes of the gRPC message and
-//! hands them to the same entry as the gRPC transport. Never touches the store, never decodes a message into Rust
-//! types.
+//! [`Http::handle`] maps an [`http::Request`] to an [`http::Response`], whatever the transport. HTTP/1.1 requests
+//! arrive through [`serve`], HTTP/2 requests through the gRPC transport. The gateway converts JSON to protobuf bytes
+//! and calls the same handlers as the gRPC transport. This crate never accesses the store or decodes a message into
+//! Rust types.
 
 mod access;
 pub mod answer;
@@ -40,29 +41,29 @@ use tokio::sync::watch;
 
 use telemetry::metrics::Metrics;
 
-/// Which pages a listener shows.
+/// Determines which endpoints a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Doors {
-    /// A client listener: every page, the gateway, CORS and the host check.
+    /// A client listener: all endpoints and the gateway, with CORS and the host check.
     Client,
-    /// `--listen-metrics-urls`: `/metrics` and the health pages, without CORS or host check.
+    /// `--listen-metrics-urls`: `/metrics`, `/diagnostics` and the health endpoints, without CORS or the host check.
     Metrics,
 }
 
-/// What the flags say about the HTTP pages.
+/// The flags that affect the HTTP endpoints.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// `--enable-grpc-gateway`.
     pub gateway: bool,
     /// `--enable-pprof`, or `--log-level=debug`.
     pub pprof: bool,
-    /// `--log-level=debug`: `/debug/requests` and `/debug/events`.
+    /// Serves `/debug/requests` and `/debug/events`. Set by `--log-level=debug`.
     pub trace_pages: bool,
     /// `--cors` and `--host-whitelist`.
     pub access: Access,
     /// `--client-cert-auth`.
     pub client_cert_auth: bool,
-    /// Largest gRPC message that is taken, in bytes (`--max-request-bytes` and the overhead).
+    /// The maximum size of a request message: `--max-request-bytes` plus the gRPC overhead.
     pub max_message_bytes: usize,
 }
 
@@ -79,21 +80,21 @@ impl Default for Options {
     }
 }
 
-/// What the transport knows of a connection.
+/// The client's end of a connection.
 #[derive(Clone, Debug, Default)]
 pub struct Peer {
-    /// Where the client is.
+    /// `None` on a Unix socket.
     pub address: Option<SocketAddr>,
-    /// True when the connection is TLS: the host check is left out.
+    /// Whether the connection uses TLS, which exempts it from the host check.
     pub tls: bool,
     /// The common name of the client's certificate, when there is one.
     pub common_name: Option<String>,
-    /// Turns true when the client has closed its side: it may be gone, or read on. None where the transport ends the
-    /// calls of those who are gone.
+    /// Becomes true when the client closes its write side, after which it may still be reading. `None` if the transport
+    /// itself cancels the calls of a disconnected client.
     pub hung_up: Option<watch::Receiver<bool>>,
 }
 
-/// The HTTP pages of one member.
+/// A member's HTTP endpoints.
 pub struct Http {
     pub(crate) rpc: Arc<dyn Rpc>,
     pub(crate) pages: Arc<dyn Pages>,
@@ -111,14 +112,14 @@ impl Http {
         })
     }
 
-    /// Answers one request. A streaming answer goes on after this has returned, until the stream ends or its body is
+    /// Handles one request. A streaming response continues after this returns, until the stream ends or its body is
     /// dropped.
     pub async fn handle(self: &Arc<Self>, doors: Doors, peer: &Peer, request: Request<Body>) -> Response<Body> {
         routes::handle(self, doors, peer, request).await
     }
 }
 
-/// What answers requests on a listener: a member's pages, or a proxy's.
+/// Handles a listener's HTTP requests. Implemented for a member and for the gRPC proxy.
 pub trait Site: Send + Sync + 'static {
     fn handle(self: Arc<Self>, doors: Doors, peer: Peer, request: Request<Body>) -> BoxFuture<Response<Body>>;
 }

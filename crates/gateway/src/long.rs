@@ -1,5 +1,5 @@
-//! Answers of the gateway as JSON. Long ones are turned into it by a thread that may take its time, and go out piece by
-//! piece, so that nobody waits for them and nothing has to be kept for a client that does not read.
+//! Encodes and sends gateway responses. A large one is encoded on another thread, so that it delays no other request.
+//! It is sent in chunks, and counts against the response budget while the client does not read.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,15 +15,15 @@ use tokio::sync::oneshot;
 use super::body::Chunks;
 use super::{Body, Http};
 
-/// Messages from this size on are long.
+/// The size at which a response counts as large.
 const LONG_BYTES: usize = 64 << 10;
-/// Length of the pieces; the transport takes some of them at a time.
+/// The transport buffers only a few chunks at a time.
 const PIECE_BYTES: usize = 16 << 10;
 
-/// An answer's message as the body that a client of the gateway gets.
+/// Converts a unary call's response message to a JSON body.
 ///
 /// # Errors
-/// What can't be said in JSON.
+/// The message cannot be encoded as JSON, or the encoding of a large one could not be scheduled.
 pub(super) async fn body(http: &Arc<Http>, types: Method, answer: Encoded) -> Result<Body, Status> {
     if answer.len() < LONG_BYTES {
         return Ok(Body::full(json(types, answer)?));
@@ -50,7 +50,7 @@ pub(super) async fn body(http: &Arc<Http>, types: Method, answer: Encoded) -> Re
     }))
 }
 
-/// Sends a line of a stream, piece by piece if it is long; false when the client is gone.
+/// Sends one line of a streaming response, in chunks if it is large. Returns false if the response cannot continue.
 pub(super) async fn send(line: Vec<u8>, lines: &Chunks) -> bool {
     if line.len() < LONG_BYTES {
         return lines.send(Ok(line.into())).await.is_ok();
@@ -60,7 +60,7 @@ pub(super) async fn send(line: Vec<u8>, lines: &Chunks) -> bool {
         let mut line = match std::future::poll_fn(|cx| waiting.poll(cx)).await {
             Ok(line) => line,
             Err(status) => {
-                // Cuts the connection: what was sent is no line.
+                // The line is incomplete, so abort the response.
                 let _ = lines.send(Err(status.message.into())).await;
                 return false;
             }
@@ -92,7 +92,7 @@ async fn json_elsewhere(http: Arc<Http>, types: Method, message: Encoded) -> Res
     json.map(Encoded::from)
 }
 
-/// A long text on its way.
+/// A large JSON body, produced one chunk at a time.
 struct Long {
     waiting: Waiting,
     left: usize,

@@ -1,4 +1,4 @@
-//! `/version`, `/metrics`, and the pages under `/debug`.
+//! `/version`, `/metrics`, `/diagnostics` and the endpoints under `/debug`.
 
 use std::io::Write as _;
 
@@ -32,7 +32,7 @@ pub(super) fn diagnostics(http: &Http, request: &Request<()>) -> Response<Body> 
     })
 }
 
-/// What `/version` says, to clients and to other members.
+/// The body of `/version`, on client and peer listeners.
 pub fn version_json(versions: &Versions) -> String {
     format!(
         "{{\"etcdserver\":{},\"etcdcluster\":{},\"storage\":{}}}",
@@ -42,7 +42,7 @@ pub fn version_json(versions: &Versions) -> String {
     )
 }
 
-/// `/debug/vars`: what Go's expvar shows. `memstats` has the names that mean something here.
+/// `/debug/vars`, in the format of Go's expvar. `memstats` has only the fields that have an equivalent here.
 pub(super) fn variables(http: &Http, request: &Request<()>) -> Response<Body> {
     if let Some(refused) = answer::only_get(request) {
         return refused;
@@ -108,11 +108,11 @@ pub(super) fn metrics(http: &Http, request: &Request<()>) -> Response<Body> {
     response
 }
 
-/// One element of a header that is a list.
+/// One element of an `Accept` or `Accept-Encoding` header.
 struct Element {
     kind: String,
     parameters: Vec<(String, String)>,
-    /// How much it is wished for.
+    /// The quality value: a higher one is preferred.
     q: f64,
 }
 
@@ -144,7 +144,7 @@ fn elements(headers: &HeaderMap, name: header::HeaderName) -> Vec<Element> {
 }
 
 fn wants_gzip(headers: &HeaderMap) -> bool {
-    // As it is comes first: gzip has to be wished for more than that.
+    // `identity` wins a tie.
     let list = elements(headers, header::ACCEPT_ENCODING);
     let wish = |name: &str| {
         list.iter()
@@ -184,7 +184,7 @@ fn negotiate(headers: &HeaderMap) -> (Format, String) {
     )
 }
 
-/// `/debug/requests` and `/debug/events`: pages of a Go tracing library, of which only the shell is here.
+/// `/debug/requests` and `/debug/events`: placeholders for the output of Go's tracing library.
 pub(super) fn trace(path: &str) -> Response<Body> {
     let body = format!(
         "<html><head><title>{path}</title></head><body>Quorate does not trace requests here; see the \
@@ -193,8 +193,8 @@ pub(super) fn trace(path: &str) -> Response<Body> {
     answer::ok("text/html; charset=utf-8", Body::full(body))
 }
 
-/// `/debug/pprof/...`: profiles of Go's runtime, which is not here. What collects them for a report gets profiles
-/// without samples; what wants to measure is told that it can't.
+/// `/debug/pprof/...`. There is no Go runtime to profile. Tools that collect a support bundle get profiles without
+/// samples; requests for a CPU profile or an execution trace get 501.
 pub fn profile(command_line: &[String], name: &str, request: &Request<()>) -> Response<Body> {
     let mut response = match name {
         "" => {
@@ -229,7 +229,7 @@ fn no_samples(name: &str, request: &Request<()>) -> Response<Body> {
     {
         return answer::ok("text/plain; charset=utf-8", body(format!("{name} profile: total 0\n").into_bytes()));
     }
-    // A profile is a gzipped message; this one has no fields.
+    // A profile is a gzipped protobuf message, here the empty one.
     let empty = GzEncoder::new(Vec::new(), Compression::fast())
         .finish()
         .expect("memory takes all that is written to it");

@@ -1,8 +1,9 @@
-//! Plays the recorded steps of etcd 3.7.4 (`tests/data/golden/gateway.jsonl.gz`) over HTTP/1.1 against fakes of the
+//! Replays requests recorded from etcd 3.7.4 (`tests/data/golden/gateway.jsonl.gz`) over HTTP/1.1 against a fake
 //! member.
 //!
-//! The fake gives back what was recorded, as bytes or status, so what is tested is all between the socket and the gRPC
-//! entry: routes, texts, headers, JSON both ways. What the gateway must refuse by itself may not reach the fake.
+//! The fake returns the recorded message or status, so this tests everything between the socket and [`Rpc`]: routes,
+//! error texts, headers and JSON in both directions. A request that the gateway must reject itself may not reach the
+//! fake.
 
 use std::io::Read as _;
 use std::sync::Arc;
@@ -20,14 +21,14 @@ use tokio::sync::{mpsc, watch};
 
 use super::{Access, Alarm, BoxFuture, Call, Doors, Http, Options, Pages, Peer, Rpc, Versions, serve};
 
-/// What the fake is to do.
+/// How the fake responds to a call.
 #[derive(Clone, Debug)]
 enum Play {
-    /// The gateway refuses by itself.
+    /// The gateway must reject the request itself.
     NotCalled,
     Answer(Bytes),
     Fail(Status),
-    /// Messages, then an end, or none.
+    /// The messages and the final status. `None` keeps the stream open.
     Stream(Vec<Bytes>, Option<Result<(), Status>>),
 }
 
@@ -122,7 +123,7 @@ fn steps() -> Vec<Json> {
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// `%A*3%` as `AAA`, and a value for each name that stands for one.
+/// Expands repetitions (`%A*3%` becomes `AAA`) and placeholders such as `$SELF`.
 fn expand(text: &str) -> String {
     let mut out = String::new();
     let mut rest = text;
@@ -176,7 +177,7 @@ fn status(json: &Json) -> Status {
     )
 }
 
-/// Texts that are the gateway's own.
+/// Whether an error message comes from the gateway rather than from a handler.
 fn by_gateway(message: &str) -> bool {
     let own = [
         "proto: ",
@@ -190,7 +191,7 @@ fn by_gateway(message: &str) -> bool {
     own.iter().any(|own| message.starts_with(own))
 }
 
-/// What the fake has to do for a step.
+/// Derives the fake's behaviour from a step's recorded response.
 fn play(step: &Json) -> Play {
     let path = text(step, "path").replace("/v3beta/", "/v3/");
     let Some((_, method)) = super::gateway::PATHS.iter().find(|(p, _)| *p == path.split('?').next().unwrap()) else {
@@ -284,7 +285,8 @@ impl Answer {
     }
 }
 
-/// Reads an answer, of which the body is taken to be over when it has this many bytes.
+/// Reads one response. If `min_body_len` is not 0, a chunked body is returned once it has that many bytes, because the
+/// stream stays open.
 async fn read_answer(io: &mut DuplexStream, head_only: bool, enough: usize) -> Answer {
     let mut raw = Vec::new();
     let mut answer: Option<(Answer, usize)> = None;
@@ -355,7 +357,7 @@ fn open(http: &Arc<Http>, doors: Doors) -> (DuplexStream, watch::Sender<bool>) {
     (client, stop)
 }
 
-/// The alarms that were on at a step of `maintenance`.
+/// The alarms that were active when a step of the `maintenance` section was recorded.
 fn alarms(id: &str) -> Vec<i32> {
     let Some(number) = id.strip_prefix("maintenance.").and_then(|n| n.parse::<u32>().ok()) else {
         return Vec::new();
@@ -446,7 +448,7 @@ fn check_body(step: &Json, answer: &Answer, want: &str) -> Result<(), String> {
         have = have.split("\n\nTo fix this").next().unwrap().to_owned();
         return same("answer", &have, head);
     }
-    // Lines of checks come in any order, and the recording has them sorted.
+    // etcd prints the checks in random order, and the golden file has them sorted.
     if text(step, "path").contains("/readyz") {
         let sorted = |text: &str| {
             let mut lines: Vec<&str> = text.lines().collect();

@@ -1,4 +1,4 @@
-//! From a request to its page: host check, CORS, redirects, and the table of paths.
+//! Request routing: the host check, CORS, redirects, and dispatch by path.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ pub(super) async fn handle(http: &Arc<Http>, doors: Doors, peer: &Peer, mut requ
                     old_prefix(&mut request);
                     route(http, doors, peer, request).await
                 };
-                // Browsers ask nobody whether a page may use a WebSocket.
+                // Browsers do not apply CORS to WebSockets.
                 if let Some(origin) = allowed.filter(|_| response.status() != StatusCode::SWITCHING_PROTOCOLS) {
                     add_cors(response.headers_mut(), &origin);
                 }
@@ -39,7 +39,7 @@ pub(super) async fn handle(http: &Arc<Http>, doors: Doors, peer: &Peer, mut requ
     response
 }
 
-/// An answer to HEAD: what GET would have said of the length, and no body.
+/// Turns a response into one for HEAD: no body, but the `Content-Length` of the body that it had.
 fn bodiless(response: &mut Response<Body>) {
     if let Some(length) = http_body::Body::size_hint(response.body()).exact() {
         response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(length));
@@ -47,19 +47,18 @@ fn bodiless(response: &mut Response<Body>) {
     *response.body_mut() = Body::empty();
 }
 
-/// `/v3beta/` is an old name of `/v3/`.
+/// `/v3beta/` is an alias of `/v3/`.
 fn old_prefix(request: &mut Request<Body>) {
     let Some(rest) = request.uri().path_and_query().and_then(|p| p.as_str().strip_prefix("/v3beta/")) else {
         return;
     };
     let path = format!("/v3/{rest}");
     let mut parts = request.uri().clone().into_parts();
-    // What was a path stays one with another beginning.
     parts.path_and_query = Some(path.parse().expect("a path"));
     *request.uri_mut() = http::Uri::from_parts(parts).expect("a changed path leaves a URI whole");
 }
 
-/// The host a request is for: of its target when that is absolute (or HTTP/2), else of its `Host` header.
+/// The URI's authority if it has one (absolute form or HTTP/2), otherwise the `Host` header.
 fn host(request: &Request<Body>) -> &str {
     let target = request.uri().authority().map(http::uri::Authority::as_str);
     target.unwrap_or_else(|| {
@@ -71,7 +70,8 @@ fn host(request: &Request<Body>) -> &str {
     })
 }
 
-/// The host check (against DNS rebinding, CVE-2018-5702), and the client certificates that the gateway can't carry on.
+/// Returns an error response for a plaintext request to an unlisted host (DNS rebinding, CVE-2018-5702), and for a
+/// gateway request whose client certificate names a user, because the gateway cannot forward that identity.
 fn refuse(http: &Http, peer: &Peer, request: &Request<Body>) -> Option<Response<Body>> {
     if !peer.tls {
         let host = host(request);
@@ -130,7 +130,8 @@ async fn route(http: &Arc<Http>, doors: Doors, peer: &Peer, request: Request<Bod
     if gateway && path.starts_with("/v3/") {
         return gateway::handle(http, peer, &path, request).await;
     }
-    // No page reads its body; it is kept until the page is done, because a transport may take its end for the client's.
+    // No endpoint reads the body. Keep it until the response is ready, because a transport may treat its drop as a
+    // disconnect.
     let (head, _body) = request.into_parts();
     let request = Request::from_parts(head, ());
     match path.as_str() {
@@ -155,7 +156,7 @@ async fn route(http: &Arc<Http>, doors: Doors, peer: &Peer, request: Request<Bod
     }
 }
 
-/// The path without empty, `.` and `..` parts; a slash at the end stays.
+/// Removes empty and `.` segments, and resolves `..`. Keeps a trailing slash.
 fn clean(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/') {
@@ -172,7 +173,7 @@ fn clean(path: &str) -> String {
 }
 
 fn redirect(request: &Request<Body>, path: &str) -> Response<Body> {
-    // The path is escaped once more, as it is in Go.
+    // Go escapes the path a second time.
     let mut to = path.replace('%', "%25");
     if let Some(query) = request.uri().query() {
         to.push('?');

@@ -1,5 +1,5 @@
-//! What the HTTP pages ask of the member: [`Rpc`] for the gateway, [`Pages`] for the health pages. Implemented by the
-//! shell.
+//! The interface to the member, which `service` implements: [`Rpc`] for the gateway, and [`StatusSource`] for the
+//! health and debug endpoints.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send + 'static>>;
 
-/// gRPC metadata of a request: lower-case names, in the order they came. Values of `-bin` names are decoded.
+/// A request's gRPC metadata, in order of arrival. Names are lowercase, and the values of `-bin` names are decoded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Metadata {
     pairs: Vec<(String, Bytes)>,
@@ -22,7 +22,7 @@ pub struct Metadata {
 }
 
 impl Metadata {
-    /// Of a request that came from there.
+    /// Empty metadata for a request from `remote`.
     pub fn from(remote: Option<SocketAddr>) -> Metadata {
         Metadata {
             remote,
@@ -30,7 +30,7 @@ impl Metadata {
         }
     }
 
-    /// Of a request on this connection.
+    /// Empty metadata for a request on the connection of `peer`.
     pub(crate) fn of(peer: &crate::Peer) -> Metadata {
         Metadata {
             certificate: peer.common_name.clone(),
@@ -43,25 +43,25 @@ impl Metadata {
         self.certificate.as_deref()
     }
 
-    /// The other end of the request's connection.
+    /// The client's address.
     pub fn remote(&self) -> Option<SocketAddr> {
         self.remote
     }
 
     /// # Panics
-    /// When the name has an upper-case letter.
+    /// If the name has an uppercase letter.
     pub fn push(&mut self, name: impl Into<String>, value: impl Into<Bytes>) {
         let name = name.into();
         assert!(!name.bytes().any(|b| b.is_ascii_uppercase()), "metadata names are lower case");
         self.pairs.push((name, value.into()));
     }
 
-    /// The first value under a (lower-case) name.
+    /// The first value for `name`, which must be lowercase.
     pub fn get(&self, name: &str) -> Option<&Bytes> {
         self.pairs.iter().find(|(n, _)| n == name).map(|(_, v)| v)
     }
 
-    /// The first value under a name, when it is text.
+    /// The first value for `name`, if it is UTF-8.
     pub fn text(&self, name: &str) -> Option<&str> {
         self.get(name).and_then(|v| std::str::from_utf8(v).ok())
     }
@@ -71,26 +71,24 @@ impl Metadata {
     }
 }
 
-/// One call: everything but the messages.
+/// A call without its messages.
 #[derive(Clone, Debug)]
 pub struct Call {
-    /// `/etcdserverpb.KV/Range`
+    /// The gRPC path, such as `/etcdserverpb.KV/Range`.
     pub path: &'static str,
     pub metadata: Metadata,
-    /// What the client gave as `grpc-timeout`. The gateway ends the call by itself when it is over; a handler may use
-    /// it to plan.
+    /// The client's `grpc-timeout`. The gateway enforces it, so it is only a hint for handlers.
     pub timeout: Option<Duration>,
 }
 
-/// The entry that the gRPC transport and the gateway share: messages are protobuf bytes.
+/// The handlers that the gRPC transport and the gateway share. Messages are protobuf bytes.
 ///
 /// Dropping a returned future cancels the call.
 pub trait Rpc: Send + Sync + 'static {
-    /// A call of one request and one answer.
     fn unary(&self, call: Call, request: Bytes) -> BoxFuture<Result<Encoded, Status>>;
 
-    /// A streaming call. `requests` ends when the client has sent its last; `answers` is bounded, so a slow client is
-    /// felt by whoever sends. The future ends with the call's status after the last answer was sent.
+    /// Runs a streaming call. `requests` closes after the client's last message. `responses` is bounded, so a slow
+    /// client applies backpressure. The future yields the call's status after the last response was sent.
     fn stream(
         &self,
         call: Call,
@@ -98,19 +96,19 @@ pub trait Rpc: Send + Sync + 'static {
         answers: mpsc::Sender<Bytes>,
     ) -> BoxFuture<Result<(), Status>>;
 
-    /// The gateway has refused a call for its caller's certificate.
+    /// Reports a call that the gateway rejected because of the client's certificate.
     fn denied(&self, _call: Call, _reason: &'static str) {}
 
-    /// Has a long answer worked on by a thread that may take its time.
+    /// Runs `work`, the encoding of a large response, on a thread where it blocks no connection.
     fn take_time(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<Result<(), Status>>;
 }
 
-/// What `/version` says.
+/// The versions that `/version` reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Versions {
-    /// `3.7.0`; none before the cluster has decided.
+    /// Such as `3.7.0`. `None` until the cluster version is decided.
     pub cluster: Option<String>,
-    /// `3.7.0`; none when the database does not say.
+    /// Such as `3.7.0`. `None` if the database records no storage version.
     pub storage: Option<String>,
 }
 
@@ -118,19 +116,19 @@ pub struct Versions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Alarm {
     pub member: MemberId,
-    /// The number of `etcdserverpb.AlarmType`: 1 NOSPACE, 2 CORRUPT, anything else by hand.
+    /// An `etcdserverpb.AlarmType`: 1 is NOSPACE, 2 is CORRUPT. A client can also activate any other number.
     pub kind: i32,
 }
 
-/// What the health and debug pages ask of the member.
+/// The member's state, as the health and debug endpoints need it.
 pub trait Pages: Send + Sync + 'static {
     fn versions(&self) -> Versions;
     fn has_leader(&self) -> bool;
     fn is_learner(&self) -> bool;
     fn auth_enabled(&self) -> bool;
     fn alarms(&self) -> Vec<Alarm>;
-    /// A read of one key through the read index (or, if `serializable`, from what is here). "Not allowed" by auth
-    /// counts as healthy. The error is the text that the page prints.
+    /// Reads one key, after a read index unless `serializable`. An authorization failure counts as healthy. The
+    /// endpoint prints the error.
     fn read(&self, serializable: bool) -> BoxFuture<Result<(), String>>;
     /// The value of `raft.status` in `/debug/vars`: a JSON object.
     fn raft_status(&self) -> String;

@@ -1,4 +1,4 @@
-//! Serves a [`Site`] over HTTP/1.1, with hyper: one call for one connection. Listeners, TLS and limits are the shell's.
+//! Serves a [`Site`] on one HTTP/1.1 connection, with hyper. The caller handles listeners, TLS and connection limits.
 
 use std::convert::Infallible;
 use std::io;
@@ -21,13 +21,13 @@ use tokio::sync::watch;
 use super::turn::{Line, Turn};
 use super::{Body, BoxFuture, Doors, Peer, Site};
 
-/// Go's server sends what is longer than this in chunks, because it has begun to send before it knows the length.
+/// Go's server sends a longer body chunked, because it starts sending before it knows the length.
 const ANNOUNCED_BYTES: u64 = 2048;
 
-/// What a connection does after HTTP; it is told of the stop.
+/// Runs a connection after a protocol upgrade. Its argument is the shutdown signal.
 type Session = Box<dyn FnOnce(watch::Receiver<bool>) -> BoxFuture<()> + Send>;
 
-/// Where whoever answers a request for another protocol leaves what the connection does then.
+/// A request extension in which the handler of an upgrade stores the session to run once hyper is done.
 #[derive(Clone, Default)]
 pub(super) struct Afterwards(Arc<Mutex<Option<Session>>>);
 
@@ -40,10 +40,10 @@ impl Afterwards {
     }
 }
 
-/// Serves one connection until it ends, or until `stop` says true and the request at hand is answered.
+/// Serves one connection until it closes, or until `stop` becomes true and the request in flight has completed.
 ///
 /// # Errors
-/// What broke the connection; for the log at debug level.
+/// The connection failed. Callers log this at debug level.
 pub async fn connection<S>(
     http: Arc<dyn Site>,
     doors: Doors,
@@ -78,7 +78,7 @@ where
     builder.timer(TokioTimer::new()).header_read_timeout(None).title_case_headers(true);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(line), service).with_upgrades());
     let stopped = async {
-        // An error means that nobody can say stop any more.
+        // The sender was dropped, so no shutdown can be signalled.
         if stop.wait_for(|stop| *stop).await.is_err() {
             std::future::pending::<()>().await;
         }
@@ -98,7 +98,7 @@ where
     Ok(())
 }
 
-/// The body of an answer. The turn is over when it is gone.
+/// A response body that marks the response as complete when hyper drops it.
 struct Answer {
     body: Body,
     turn: Arc<Turn>,
@@ -131,12 +131,12 @@ impl Drop for Answer {
     }
 }
 
-/// A request's body as it comes from hyper, for tests that serve by themselves.
+/// Wraps hyper's request body, for tests that run their own server.
 pub fn body(incoming: Incoming) -> Body {
     Body::stream(FromHyper(incoming, Turn::new()))
 }
 
-/// Hyper's body with our error.
+/// Adapts hyper's request body to [`BoxError`], and reports its progress to the [`Exchange`].
 struct FromHyper(Incoming, Arc<Turn>);
 
 impl http_body::Body for FromHyper {

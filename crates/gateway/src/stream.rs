@@ -1,4 +1,4 @@
-//! Streaming calls of the gateway: JSON values of the body become messages, messages become lines of the answer.
+//! Streaming gateway calls: each JSON value in the request body becomes a message, and each response message one line.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -14,18 +14,19 @@ use super::body::{self, Chunks};
 use super::gateway::{self, Cut, http_status};
 use super::{Body, BoxFuture, Call, Http, long};
 
-/// Messages that wait between the gateway and a handler, each way: what a client that does not read costs.
+/// Messages buffered between the gateway and a handler in each direction. Bounds the cost of a client that does not
+/// read.
 const QUEUE: usize = 1;
 
-/// What the client sends.
+/// The request side of a call.
 pub(super) enum Input {
-    /// JSON values, as long as the body goes on.
+    /// Client streaming: JSON values until the body ends.
     Many(Body),
     /// One message, already read.
     One(Bytes),
 }
 
-/// Answers once there is something to answer with: the first message, or the end of the call.
+/// Starts the call, and returns the response headers at its first message or its end, which determines the status.
 pub(super) async fn run(http: &Arc<Http>, call: Call, types: Method, input: Input, cut: Cut) -> Response<Body> {
     let (to_handler, requests) = mpsc::channel(QUEUE);
     let (answers, from_handler) = mpsc::channel(QUEUE);
@@ -43,7 +44,7 @@ pub(super) async fn run(http: &Arc<Http>, call: Call, types: Method, input: Inpu
             tokio::spawn(feed(body, types, limit, to_handler, broken));
         }
         Input::One(message) => {
-            // The queue is empty: there is room. With the sender gone, the handler sees the end of the client's side.
+            // The queue is empty, so this fits. Dropping the sender ends the handler's request stream.
             let _ = to_handler.try_send(message);
             drop((to_handler, broken));
         }
@@ -69,7 +70,7 @@ pub(super) async fn run(http: &Arc<Http>, call: Call, types: Method, input: Inpu
     response
 }
 
-/// A line, and whether the answer ends with it.
+/// A line of the response, and whether more can follow.
 enum Line {
     More(Vec<u8>),
     Last(Vec<u8>),
@@ -94,7 +95,7 @@ fn line(types: Method, message: &[u8]) -> Line {
     }
 }
 
-/// Sends line after line. Ends with the call, or when the client is gone; then the call is dropped, which cancels it.
+/// Sends response lines until the call ends or the client disconnects. A disconnect drops the call, which cancels it.
 async fn forward(mut running: Running, types: Method, first: Line, lines: Chunks) {
     let mut next = first;
     loop {
@@ -104,7 +105,7 @@ async fn forward(mut running: Running, types: Method, first: Line, lines: Chunks
         };
         let sent = tokio::select! {
             sent = long::send(text, &lines) => sent,
-            // The handler knows what to do while a client does not read.
+            // Keep polling the handler, which has its own policy for a client that does not read.
             never = running.go_on() => match never {},
         };
         if !sent || last {
@@ -122,8 +123,8 @@ async fn forward(mut running: Running, types: Method, first: Line, lines: Chunks
     }
 }
 
-/// Reads JSON values and hands them on. A value that can't be read ends the client's side of the call without a word:
-/// so it is in Go. One that is too large ends the call.
+/// Decodes the body's JSON values and sends them to the handler. As in Go, an invalid value silently ends the request
+/// stream. An oversized value fails the call.
 async fn feed(mut body: Body, types: Method, limit: usize, to: mpsc::Sender<Bytes>, broken: oneshot::Sender<Status>) {
     let mut values = gateway::values(limit);
     let mut ended = false;
@@ -172,7 +173,7 @@ enum Event {
     End(Result<(), Status>),
 }
 
-/// A call and what comes out of it.
+/// A streaming call in flight.
 struct Running {
     call: Option<BoxFuture<Result<(), Status>>>,
     answers: mpsc::Receiver<Bytes>,
@@ -182,7 +183,7 @@ struct Running {
 }
 
 impl Running {
-    /// Lets the handler work without taking anything from it.
+    /// Polls the handler without consuming its messages.
     async fn go_on(&mut self) -> Infallible {
         if let Some(call) = &mut self.call {
             self.ended = Some(call.await);
@@ -191,11 +192,11 @@ impl Running {
         std::future::pending().await
     }
 
-    /// The next message, or the end after the last of them.
+    /// The next message, or the call's result after the last one.
     async fn next(&mut self) -> Event {
         loop {
             let Some(call) = &mut self.call else {
-                // Nothing is sent after the end, so what is there is all there is.
+                // The call has ended, so only buffered messages remain.
                 if let Ok(message) = self.answers.try_recv() {
                     return Event::Message(message);
                 }

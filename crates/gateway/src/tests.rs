@@ -1,4 +1,4 @@
-//! What the recording does not show: calls that are cut off, limits, metadata, certificates, formats of the metrics.
+//! Cases that the golden file does not cover: cancellation, limits, metadata, certificates and metrics formats.
 
 use std::io::Read as _;
 use std::sync::Arc;
@@ -15,15 +15,15 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{Alarm, Body, BoxFuture, Call, Doors, Http, Options, Pages, Peer, Rpc, Versions, gateway, serve};
 
-/// Remembers what came; never ends a call whose messages it has not all got.
+/// Records calls and requests. A stream ends only after its last request.
 #[derive(Default)]
 struct Fake {
     calls: Mutex<Vec<Call>>,
     requests: Arc<Mutex<Vec<Bytes>>>,
-    /// Told when a call that waits for ever is dropped.
+    /// Dropped together with the next call, so that a test can observe the cancellation.
     dropped: Mutex<Option<oneshot::Sender<()>>>,
     stuck: bool,
-    /// Messages of a stream.
+    /// The messages that a stream sends.
     answers: Vec<Bytes>,
     not_ready: bool,
 }
@@ -175,7 +175,7 @@ async fn time_of_a_stream_is_over() {
     );
 }
 
-/// A client that goes away, before or after the first message, takes its call with it.
+/// The client disconnects before or after the first message.
 #[tokio::test]
 async fn client_gone() {
     for answers in [Vec::new(), vec![Bytes::new()]] {
@@ -199,7 +199,6 @@ async fn client_gone() {
     }
 }
 
-/// An idle connection ends when the server stops; an answer under way is finished first.
 #[tokio::test]
 async fn stop() {
     let (http, _) = http(Fake::default(), Options::default());
@@ -252,7 +251,7 @@ async fn too_large() {
         text(response).await,
         format!("{{\"error\":{{\"code\":8,\"message\":\"{message}\"}}}}\n")
     );
-    // A body that can only be too large is not read to its end.
+    // An incomplete value is rejected as soon as it exceeds the JSON size limit.
     let response = ask(&http, post("/v3/kv/range", Body::full(format!("{{\"key\":\"{}", "A".repeat(1000))))).await;
     assert_eq!(response.status(), 429);
 }
@@ -375,7 +374,7 @@ async fn metrics_formats() {
         let response = ask(&http, get("accept-encoding", refused)).await;
         assert!(!response.headers().contains_key("content-encoding"), "{refused}");
     }
-    // As Prometheus 3 asks.
+    // The `Accept` header of Prometheus 3.
     let accept = "application/openmetrics-text;version=1.0.0;escaping=allow-utf-8;q=0.6,text/plain;version=0.0.4;q=0.2,*/*;q=0.1";
     let response = ask(&http, get("accept", accept)).await;
     assert_eq!(

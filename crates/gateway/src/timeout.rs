@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// What a `Grpc-Timeout` asks for; none when it is none. A negative one is over at once.
+/// Returns `None` if `text` is malformed. A negative value yields zero.
 pub(super) fn parse(text: &str) -> Option<Duration> {
     let unit = match text.bytes().last()? {
         b'H' => 3_600_000_000_000,
@@ -15,7 +15,7 @@ pub(super) fn parse(text: &str) -> Option<Duration> {
     };
     let number = &text[..text.len() - 1];
     let count: i64 = number.parse().ok()?;
-    // Go multiplies without a look at overflow, so that a very long time is a random one. Here it is just long.
+    // Go lets this multiplication overflow, which turns a very long timeout into an arbitrary one.
     Some(Duration::from_nanos(u64::try_from(count).unwrap_or(0).saturating_mul(unit)))
 }
 

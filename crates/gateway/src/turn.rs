@@ -1,8 +1,10 @@
-//! Whose turn it is on an HTTP/1.1 connection, which hyper does not tell from the bytes alone.
+//! Tracks the request and response on an HTTP/1.1 connection, to add three behaviours that hyper lacks:
 //!
-//! A client may close its side when it has said all (`nc -N`) and read on: hyper takes that for the end of the
-//! connection. It may be silent between its requests for as long as it likes, but not within the head of one. And it
-//! sees the answer that it got before its request was read only if what it still sends is taken in.
+//! - A client may half-close after its request (`nc -N`) and still read the response. hyper would treat the EOF as a
+//!   disconnect, so it is withheld until the response is flushed.
+//! - A client may be idle between requests indefinitely, but request headers have a timeout.
+//! - After an early response, the rest of the request is drained (lingering close). Otherwise the client might never
+//!   see that response.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
@@ -15,42 +17,40 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio::time::Sleep;
 
-/// How long the head of a request may take: etcd's `ReadHeaderTimeout`.
+/// etcd's `ReadHeaderTimeout`.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5 * 60);
-/// How long the rest of a request that was not read is taken in after the answer.
+/// How long an unread request body is drained after the response.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// How far the request at hand is.
+/// The progress of the current request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// There is none, or its head comes in.
+    /// Idle, or reading request headers.
     Asking,
-    /// Its body comes in.
     Telling,
-    /// It is there; its answer is not made.
+    /// The request has been read, and the response is not complete.
     Answering,
-    /// Its answer is made and goes out.
+    /// The response is complete, but not flushed.
     Answered,
-    /// This is no HTTP any more.
+    /// The connection has switched to another protocol.
     Free,
 }
 
 struct State {
     stage: Stage,
-    /// A part of the last request was not read.
     has_more: bool,
-    /// The client has closed its side.
+    /// The client has closed its write side.
     has_ended: bool,
-    /// It did so before its request was there.
+    /// The EOF came before the end of the request body.
     is_cut: bool,
-    /// Hyper, which waits for more while the client has closed its side.
+    /// hyper's read, pending while the EOF is withheld.
     reader: Option<Waker>,
-    /// Whoever waits for more of the request's body.
+    /// The task that waits for more of the request body.
     listener: Option<Waker>,
 }
 
 impl State {
-    /// Whether hyper may not know yet that the client has closed its side.
+    /// Whether the EOF must still be hidden from hyper.
     fn holds_end(&self) -> bool {
         match self.stage {
             Stage::Telling => !self.is_cut,
@@ -66,7 +66,7 @@ impl State {
     }
 }
 
-/// What the service knows of the turns, for the connection.
+/// The state of a connection's current request, shared by its [`TrackedStream`] and the request and response bodies.
 pub(super) struct Turn {
     state: Mutex<State>,
     hung_up: watch::Sender<bool>,
@@ -87,12 +87,12 @@ impl Turn {
         })
     }
 
-    /// Turns true when the client has closed its side.
+    /// Becomes true when the client closes its write side.
     pub fn hung_up(&self) -> watch::Receiver<bool> {
         self.hung_up.subscribe()
     }
 
-    /// A request's head is there, and perhaps all of it.
+    /// Called when request headers have arrived. `is_complete` means that no body follows.
     pub fn begin(&self, is_whole: bool) {
         let mut state = self.state.lock();
         state.stage = if is_whole { Stage::Answering } else { Stage::Telling };
@@ -100,7 +100,7 @@ impl Turn {
         state.is_cut = false;
     }
 
-    /// The request's body was read to its end, or nobody wants the rest.
+    /// Called when the request body has been read to its end, or dropped.
     pub fn heard(&self, to_its_end: bool) {
         let mut state = self.state.lock();
         if state.stage == Stage::Telling {
@@ -109,8 +109,8 @@ impl Turn {
         state.has_more &= !to_its_end;
     }
 
-    /// More of the request's body is waited for. When the client has closed its side, all that came was handed on:
-    /// there will be no more.
+    /// Called when a read of the request body is pending. After an EOF, all received bytes have been delivered by then,
+    /// so the body is truncated and hyper must see the EOF.
     pub fn starved(&self, listener: &Waker) {
         let mut state = self.state.lock();
         if state.stage != Stage::Telling {
@@ -124,7 +124,7 @@ impl Turn {
         }
     }
 
-    /// The last of the answer is made.
+    /// Called when hyper has dropped the response body.
     pub fn answered(&self) {
         let mut state = self.state.lock();
         if state.stage != Stage::Free {
@@ -132,17 +132,16 @@ impl Turn {
         }
     }
 
-    /// The connection leaves HTTP behind.
     pub fn free(&self) {
         self.state.lock().stage = Stage::Free;
     }
 }
 
-/// A connection whose client takes turns with us.
+/// A connection that applies the rules of this module to hyper's reads and its shutdown.
 pub(super) struct Line<S> {
     stream: S,
     turn: Arc<Turn>,
-    /// Runs while a head comes in, and while the rest of a request is taken in.
+    /// The header timeout, or the linger timeout during shutdown.
     clock: Option<Pin<Box<Sleep>>>,
 }
 
@@ -151,7 +150,7 @@ impl<S> Line<S> {
         Line { stream, turn, clock: None }
     }
 
-    /// Ready when the clock, which is started if it stands, has run out.
+    /// Starts the timer unless it is running, and polls it.
     fn run_out(&mut self, limit: Duration, cx: &mut Context<'_>) -> Poll<()> {
         let clock = self.clock.get_or_insert_with(|| Box::pin(tokio::time::sleep(limit)));
         clock.as_mut().poll(cx)
@@ -175,7 +174,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Line<S> {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(()) if buffer.filled().len() > before => {
                     if is_asking {
-                        // Not looked at before nothing more comes.
+                        // Only starts the timer. Its expiry matters once a read is pending.
                         let _ = this.run_out(HEAD_TIMEOUT, cx);
                     }
                     return Poll::Ready(Ok(()));
@@ -188,7 +187,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Line<S> {
         state.has_ended = true;
         if state.holds_end() {
             state.reader = Some(cx.waker().clone());
-            // Has it look whether something is left for it.
+            // The body's reader polls again, and so detects a truncated body.
             if let Some(listener) = state.listener.take() {
                 listener.wake();
             }
@@ -215,7 +214,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Line<S> {
         self.stream.is_write_vectored()
     }
 
-    /// Hyper flushes when it has written all that it had.
+    /// hyper flushes once it has written all buffered output, so a flush after the response completes the exchange.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
         ready!(Pin::new(&mut this.stream).poll_flush(cx))?;
@@ -235,7 +234,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Line<S> {
             let state = this.turn.state.lock();
             state.has_ended || !state.has_more
         };
-        // What is left unread when a socket is closed has the system break the connection, and the answer with it.
+        // Closing a socket with unread data makes the kernel reset the connection, which can discard the response.
         let mut rest = [0; 8192];
         while !has_ended && this.run_out(LINGER, cx).is_pending() {
             let mut buffer = ReadBuf::new(&mut rest);

@@ -1,10 +1,8 @@
-//! Calls of the gateway over a WebSocket: what the client says becomes the request's body, each line of the answer a
-//! message.
+//! Gateway calls over a WebSocket: the client's messages form the request body, and each response line is one message.
 //!
-//! By the rules of the proxy that etcd has in front of its gateway (grpc-websocket-proxy): every path of the gateway
-//! can be called so, the call is a POST, and a token comes as a subprotocol or a cookie, because a browser can send
-//! no other header. Beyond them, calls that take one message are answered once it is there, and the end is told by a
-//! close frame.
+//! This follows grpc-websocket-proxy, which etcd puts in front of its gateway: every gateway path accepts an upgrade,
+//! the call is a POST, and a token comes in a subprotocol or a cookie, because browsers cannot set other headers.
+//! Unlike there, a call with a single request starts as soon as that message arrives, and a close frame marks the end.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,18 +31,18 @@ use super::body::{self, Chunks};
 use super::serve::Afterwards;
 use super::{Body, Http, Peer, answer, gateway};
 
-/// What a session holds while nothing comes.
+/// Kept small, because every idle session holds one.
 const READ_BYTES: usize = 4 << 10;
-/// How long a client may take to answer our close frame.
+/// How long to wait for the client's reply to a close frame.
 const LAST_WORD: Duration = Duration::from_secs(1);
-/// What a server adds to the client's key (RFC 6455, 1.3).
+/// Appended to the client's key to compute `Sec-WebSocket-Accept` (RFC 6455, 1.3).
 const KEY_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// The subprotocol that carries a token.
 const BEARER: &str = "Bearer";
 
 type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
-/// Whether a list among the headers of that name has the word.
+/// Whether the comma-separated header `name` contains `token`, ignoring case.
 fn lists(headers: &HeaderMap, name: &HeaderName, word: &str) -> bool {
     let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
     values
@@ -57,7 +55,7 @@ pub(super) fn is_asked_for(request: &Request<Body>) -> bool {
     lists(headers, &header::CONNECTION, "upgrade") && lists(headers, &header::UPGRADE, "websocket")
 }
 
-/// Answers the handshake. The call begins once the connection is the WebSocket's.
+/// Responds to the opening handshake. The call starts after the upgrade.
 pub(super) fn accept(http: &Arc<Http>, peer: &Peer, path: &str, mut request: Request<Body>) -> Response<Body> {
     if request.method() != Method::GET {
         return refusal(StatusCode::METHOD_NOT_ALLOWED);
@@ -115,7 +113,7 @@ fn accepted(key: &HeaderValue) -> HeaderValue {
     HeaderValue::from_str(&STANDARD.encode(hash)).expect("base64 fits into a header")
 }
 
-/// The `Authorization` that a session stands for: of its cookie `token`, or of the subprotocols `Bearer, TOKEN`.
+/// A session's `Authorization` header, from the cookie `token` or else from the subprotocols `Bearer, TOKEN`.
 fn token(headers: &HeaderMap) -> Option<HeaderValue> {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let cookies = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
@@ -126,7 +124,7 @@ fn token(headers: &HeaderMap) -> Option<HeaderValue> {
         Some((_, token)) => format!("{BEARER} {}", token.trim_matches('"')),
         None => match text(header::SEC_WEBSOCKET_PROTOCOL)?.split_once("Bearer,") {
             Some((_, token)) => format!("{BEARER} {}", token.trim_matches(' ')),
-            // Other subprotocols are no token; that is told as an empty one.
+            // Other subprotocols yield an empty `Authorization` header.
             None => String::new(),
         },
     };
@@ -166,7 +164,7 @@ impl Session {
             end = listen(&mut from_client, values, takes_many, stop.clone()) => end,
             end = answering => end,
         };
-        // Clients connect again after the one, and not after the other.
+        // Clients reconnect after "going away", but not after a normal close.
         let end = end.map(|code| if *stop.borrow() { CloseCode::Away } else { code });
         let mut socket = to_client.reunite(from_client).expect("the halves of one socket");
         if let Some(code) = end {
@@ -179,14 +177,13 @@ impl Session {
                 while socket.next().await.transpose()?.is_some() {}
                 Ok::<_, Error>(())
             };
-            // A client that does not answer is left.
             let _ = tokio::time::timeout(LAST_WORD, closing).await;
         }
         let _ = socket.get_mut().shutdown().await;
     }
 }
 
-/// Hands on what the client says. Ends when it has gone (`None`), or has said what can't be taken.
+/// Forwards the client's messages to the request body. Returns the close code to send, or `None` after a disconnect.
 async fn listen(
     from_client: &mut SplitStream<Socket>,
     values: Chunks,
@@ -197,7 +194,7 @@ async fn listen(
     loop {
         let message = tokio::select! {
             message = from_client.next() => message?,
-            // Nobody waits for a call that has not begun.
+            // Shutdown does not wait for a call whose request has not arrived.
             _ = stop.wait_for(|stop| *stop), if !takes_many && values.is_some() => return Some(CloseCode::Away),
         };
         let value = match message {
@@ -211,7 +208,7 @@ async fn listen(
             }
             Err(_) => return None,
         };
-        // Whatever comes after the last value that is wanted is not looked at.
+        // Messages are discarded once the call accepts no more.
         let Some(to_call) = values.take() else { continue };
         let is_taken =
             to_call.send(Ok(value)).await.is_ok() && to_call.send(Ok(Bytes::from_static(b"\n"))).await.is_ok();
@@ -219,7 +216,7 @@ async fn listen(
     }
 }
 
-/// Sends each line of an answer as a message. Each is one frame, because minimal clients do not reassemble fragments.
+/// Sends each response line as a message. Each is one frame, because minimal clients do not reassemble fragments.
 async fn answer_with(response: Response<Body>, to_client: &mut SplitSink<Socket, Message>) -> Option<CloseCode> {
     let mut body = response.into_body();
     let mut text = Vec::new();

@@ -1,8 +1,8 @@
-//! Serves who has come in by a client or metrics listener: with HTTP/2 and gRPC, or with HTTP/1.1, as its first bytes
-//! say.
+//! Serves the connections of client and metrics listeners. A connection's first bytes select HTTP/2, including gRPC, or
+//! HTTP/1.1.
 //!
-//! Every core has a thread with a runtime of its own; a connection lives on one of them
-//! from beginning to end, so that its requests never change threads before they are proposed.
+//! Each worker thread has its own runtime. A connection stays on one thread, so that its requests never change threads
+//! before they are proposed.
 
 use std::io;
 use std::sync::Arc;
@@ -16,16 +16,17 @@ use tokio::sync::{mpsc, watch};
 
 use crate::{Doors, Peer, Site};
 
-/// Less than any time-out of a request.
+/// Shorter than any request timeout.
 const NEAR_TIMER: Duration = Duration::from_secs(1);
 
-/// What a listener serves.
+/// The services, endpoints and handshake rules of one listener.
 #[derive(Clone)]
 pub struct Door<S> {
     pub services: Arc<S>,
     pub http: Arc<dyn Site>,
+    /// The kind of listener, which selects the HTTP endpoints.
     pub doors: Doors,
-    /// Pages and gateway are served here.
+    /// Whether to serve the HTTP endpoints and the gateway.
     pub pages: bool,
     pub admission: Admission,
     pub config: Arc<http2::Config>,
@@ -47,10 +48,10 @@ pub struct Workers<S> {
 }
 
 impl<S: http2::Service + Clone> Workers<S> {
-    /// Starts `count` threads. When `shutdown` turns true, clients are told to go away.
+    /// Starts `count` threads. Their connections close gracefully once `shutdown` becomes true.
     ///
     /// # Errors
-    /// When a thread or its runtime cannot be made.
+    /// A thread or its runtime cannot be created.
     pub fn start(count: usize, shutdown: watch::Receiver<bool>) -> io::Result<Workers<S>> {
         Workers::start_with(count, shutdown, || ())
     }
@@ -58,7 +59,7 @@ impl<S: http2::Service + Clone> Workers<S> {
     /// As [`Workers::start`]. Each thread first calls `on_start` inside its runtime.
     ///
     /// # Errors
-    /// When a thread or its runtime cannot be made.
+    /// A thread or its runtime cannot be created.
     pub fn start_with(count: usize, shutdown: watch::Receiver<bool>, on_start: fn()) -> io::Result<Workers<S>> {
         let open = Arc::new(AtomicUsize::new(0));
         let (mut queues, mut runtimes) = (Vec::new(), Vec::new());
@@ -96,7 +97,7 @@ impl<S: http2::Service + Clone> Workers<S> {
         })
     }
 
-    /// Of each thread its own.
+    /// One runtime per thread.
     pub fn runtimes(&self) -> &[tokio::runtime::Handle] {
         &self.runtimes
     }
@@ -106,13 +107,13 @@ impl<S: http2::Service + Clone> Workers<S> {
         let hand_over = |arrival| {
             let worker = self.next.fetch_add(1, Ordering::Relaxed) % self.queues.len();
             let door = door.clone();
-            // A worker lives as long as its queue.
+            // Cannot fail: a worker runs until its queue's sender is dropped.
             let _ = self.queues[worker].send(Arrived { arrival, door });
         };
         accept::accept(listener, places, self.shutdown.clone(), hand_over).await;
     }
 
-    /// Waits until all connections have ended, or the time is up.
+    /// Waits until all connections have closed, for at most `limit`.
     pub async fn drained(&self, limit: Duration) {
         let deadline = tokio::time::Instant::now() + limit;
         while self.open.load(Ordering::Relaxed) > 0 && tokio::time::Instant::now() < deadline {
@@ -121,15 +122,15 @@ impl<S: http2::Service + Clone> Workers<S> {
     }
 }
 
-/// tokio wakes its own thread through the kernel for a timer that is nearer than all others, as each request's time-out
-/// is on an idle thread. A timer that is always nearer saves two system calls a request.
+/// tokio wakes its own thread through the kernel when a new timer expires before all others, as every request's timeout
+/// does on an idle thread. Keeping an earlier timer pending saves two system calls per request.
 async fn keep_a_timer_near() {
     loop {
         tokio::time::sleep(NEAR_TIMER).await;
     }
 }
 
-/// Counts an open connection.
+/// Counts a connection as open until it is dropped.
 struct Open(Arc<AtomicUsize>);
 
 impl Open {
@@ -175,10 +176,10 @@ async fn converse<S: http2::Service>(
     if stream.is_tls_handshake() {
         return hang_up(stream).await;
     }
-    // Without gRPC, HTTP/2 is what TLS has agreed on, or nothing.
+    // A listener without gRPC serves HTTP/2 only over TLS.
     if stream.is_http2() && (door.config.grpc || peer.tls) {
         let stop = async move {
-            // A closed channel means the same: the process ends.
+            // A dropped sender also means shutdown.
             let _ = shutdown.wait_for(|stop| *stop).await;
         };
         let pages = Arc::new(PagesOverHttp2 {
@@ -204,8 +205,8 @@ async fn converse<S: http2::Service>(
     Ok(())
 }
 
-/// Ends a connection whose other side speaks TLS to a plain port: it would take an answer in plain words for garbage.
-/// What it says is read to its end, or else it would see the connection break instead of end.
+/// Closes a connection that attempts TLS on a plaintext port. No error is sent, because the client could not parse it.
+/// Its input is drained, so that it sees EOF instead of a reset.
 async fn hang_up(mut stream: Stream) -> io::Result<()> {
     stream.shutdown().await?;
     let mut rest = tokio::io::sink();
@@ -213,7 +214,7 @@ async fn hang_up(mut stream: Stream) -> io::Result<()> {
     Ok(())
 }
 
-/// Requests over HTTP/2 that are not gRPC.
+/// Handles HTTP/2 requests that are not gRPC.
 struct PagesOverHttp2 {
     http: Arc<dyn Site>,
     doors: Doors,

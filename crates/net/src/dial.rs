@@ -1,4 +1,4 @@
-//! Connections to other members: from a peer URL to a stream, plain or TLS.
+//! Connects to peer URLs, with or without TLS.
 
 use std::io;
 use std::net::IpAddr;
@@ -16,21 +16,21 @@ use crate::tls::{ClientTls, TlsError, TlsSettings, Trust};
 /// rustls alone reads 4 KiB per system call.
 const TLS_READ_BYTES: usize = 32 << 10;
 
-/// A connection, whatever lies under it.
+/// A connection over any transport.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// What [`Dialler::dial`] gives.
+/// The connection that [`Dialler::dial`] returns.
 pub type BoxStream = Box<dyn Stream>;
 
-/// Makes connections to members.
+/// Connects to other members.
 pub struct Dialler {
     settings: TlsSettings,
     trust: Trust,
-    /// Where connections come from; the system's choice without.
+    /// The source address. With `None`, the kernel chooses.
     local: Option<IpAddr>,
-    /// Made for the first member that speaks TLS: a cluster without needs no certificates at all.
+    /// Built on first use, so that a cluster without TLS needs no certificates.
     tls: OnceLock<Result<Arc<ClientTls>, TlsError>>,
 }
 
@@ -44,26 +44,26 @@ impl Dialler {
         }
     }
 
-    /// Has all connections come from this address of the machine.
+    /// Binds all connections to this source address.
     pub fn from_address(self, local: Option<IpAddr>) -> Dialler {
         Dialler { local, ..self }
     }
 
-    /// The TLS of all connections of this member.
+    /// The TLS configuration that all connections share.
     ///
     /// # Errors
-    /// Why the flags' files can't be used.
+    /// The configured certificate, key or CA files are unusable.
     pub fn tls(&self) -> Result<Arc<ClientTls>, TlsError> {
         self.tls
             .get_or_init(|| ClientTls::new(self.settings.clone(), self.trust).map(Arc::new))
             .clone()
     }
 
-    /// Connects to a peer URL. The name that the member's certificate has to be for is the URL's host; nothing is said
-    /// about the protocol (Go's members offer HTTP/2 there and do not speak it).
+    /// Connects to a peer URL. The peer's certificate must be valid for the configured server name, or else for the
+    /// URL's host. No ALPN protocol is offered, because etcd members advertise HTTP/2 on this port but do not serve it.
     ///
     /// # Errors
-    /// Of the connection or the handshake; [`crate::tls::reason`] says it in Go's words.
+    /// The connection or the handshake fails. [`crate::tls::reason`] gives Go's message for the error.
     pub async fn dial(&self, url: &Url) -> io::Result<BoxStream> {
         if url.is_unix() {
             let socket = UnixStream::connect(url.address()).await?;
@@ -81,10 +81,10 @@ impl Dialler {
         self.secure(url, socket).await
     }
 
-    /// The same, within a time.
+    /// As [`Dialler::dial`], with a timeout.
     ///
     /// # Errors
-    /// Also when the time is up.
+    /// As [`Dialler::dial`], or `TimedOut`.
     pub async fn dial_within(&self, url: &Url, limit: Duration) -> io::Result<BoxStream> {
         tokio::time::timeout(limit, self.dial(url))
             .await

@@ -1,6 +1,6 @@
-//! Single HTTP/1.1 requests to other members, over connections that are kept for the next one.
+//! HTTP/1.1 requests to other members, over pooled connections.
 //!
-//! Never retries a request that may have been received, never follows a redirect, never reads an answer without end.
+//! The client never retries a request that may have been received, follows no redirects, and limits the response size.
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -20,26 +20,26 @@ use parking_lot::Mutex;
 
 use super::dial::Dialler;
 
-/// The longest answer that is read: the keys of a lease can be many.
+/// Generous, because a response can list all keys of a lease.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
 
 /// The pool finishes a dial in the background if another connection becomes free first.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why there is no answer.
+/// Why a request got no usable response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// No connection, or it broke.
+    /// The connection could not be established, or it failed.
     #[error("{0}")]
     Connection(String),
     #[error("context deadline exceeded")]
     TimedOut,
-    /// An answer that can't be what was asked for.
+    /// The response is invalid or too large, or the request's path is invalid.
     #[error("{0}")]
     Answer(String),
 }
 
-/// A whole answer.
+/// A response with its complete body.
 #[derive(Clone, Debug)]
 pub struct Answer {
     pub status: StatusCode,
@@ -48,7 +48,7 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// The body as text, for messages.
+    /// The body as text, for error messages.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).trim_end().to_owned()
     }
@@ -82,7 +82,7 @@ impl Call {
     }
 }
 
-/// Asks members.
+/// An HTTP/1.1 client with one connection pool per peer URL.
 pub struct Client {
     dialler: Arc<Dialler>,
     pools: Mutex<HashMap<String, Arc<Pool<Body>>>>,
@@ -96,20 +96,20 @@ impl Client {
         }
     }
 
-    /// Sends one request and reads its answer, all within `limit`.
+    /// Sends one request and reads its response, all within `limit`.
     ///
     /// # Errors
-    /// `CallError`; an answer with an unpleasant status is none.
+    /// See [`CallError`]. An HTTP error status is not an error here.
     pub async fn call(&self, url: &Url, call: &Call, limit: Duration) -> Result<Answer, CallError> {
         tokio::time::timeout(limit, self.exchange(url, call))
             .await
             .unwrap_or(Err(CallError::TimedOut))
     }
 
-    /// Sends one request and reads the head of its answer alone, all within `limit`.
+    /// Sends one request and reads only the response's status and headers, all within `limit`.
     ///
     /// # Errors
-    /// As those of `call`.
+    /// As [`Client::call`].
     pub async fn head(&self, url: &Url, call: &Call, limit: Duration) -> Result<(StatusCode, HeaderMap), CallError> {
         let sent = tokio::time::timeout(limit, self.send(url, call)).await;
         let response = sent.unwrap_or(Err(CallError::TimedOut))?;
@@ -173,7 +173,7 @@ fn broken(url: &Url, error: &(dyn Error + 'static)) -> CallError {
     CallError::Connection(format!("{url}: {}", explain(error)))
 }
 
-/// The innermost reason, in Go's words.
+/// Go's message for the first I/O error in the chain of causes, or else the error's own text.
 fn explain(error: &(dyn Error + 'static)) -> String {
     let mut cause = Some(error);
     while let Some(error) = cause {

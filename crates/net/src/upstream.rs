@@ -1,6 +1,6 @@
-//! Connections to another etcd as its client: to the discovery service, and from the proxy to its cluster.
+//! Builds clients of an etcd cluster, for discovery and for the gRPC proxy.
 //!
-//! Adds this server's TLS (files read anew when they change) to the client library. Never chooses what is sent.
+//! Adds this crate's TLS, which reloads changed files, to the client library.
 
 use std::io;
 
@@ -10,10 +10,10 @@ use rustls::pki_types::ServerName;
 
 use crate::tls::{ClientTls, TlsError, TlsSettings, Trust};
 
-/// A client of these endpoints. With `tls`, those without a scheme are reached by it too.
+/// Creates a client of `endpoints`. If `tls` is set, endpoints without a scheme also use TLS.
 ///
 /// # Errors
-/// An endpoint that is none, or files that can't be used; in words for whoever gave them.
+/// There is no endpoint, an endpoint is invalid, or the TLS settings are unusable. The message is for the operator.
 pub fn client(
     endpoints: &[String],
     tls: Option<(TlsSettings, Trust)>,
@@ -52,7 +52,7 @@ pub enum UpstreamError {
     Tls(#[from] TlsError),
 }
 
-/// Makes each connection with what the files say then, to a server of this name if there is one.
+/// Connects with the current contents of the TLS files. The second field overrides the server name.
 struct Reloading(ClientTls, Option<ServerName<'static>>);
 
 impl Connector for Reloading {

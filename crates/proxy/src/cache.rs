@@ -1,7 +1,8 @@
-//! Answers to reads, kept for a moment: whoever asks for the same again and again does not reach the cluster each time.
+//! A short-lived cache of Range responses, so that repeated reads do not all reach the cluster.
 //!
-//! Only serializable reads are answered from here, and never with what a write through this proxy has changed. Answers
-//! belong to the token that they were given to. An answer lives for a second, since others may write too.
+//! Only serializable reads are served from it, and only to the token that received the response. A Put, DeleteRange or
+//! Txn through this proxy invalidates the entries that it overlaps. Entries expire after a second, because other writes
+//! are not seen.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -12,12 +13,11 @@ use parking_lot::Mutex;
 use prost::Message;
 
 const MAX_AGE: Duration = Duration::from_secs(1);
-/// Most answers.
 const MAX_ENTRIES: usize = 2048;
-/// The longest answer that is kept, in bytes.
+/// Larger responses are not cached.
 const MAX_BYTES: usize = 64 << 10;
 
-/// Keys from the first on, up to the second: alone if that is empty, without an end if it is a zero byte.
+/// `(key, range_end)` as in etcd: an empty end means a single key, and a zero byte means no upper bound.
 pub type Interval = (Bytes, Bytes);
 
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -28,13 +28,13 @@ struct Question {
 
 struct Entry {
     interval: Interval,
-    /// Who will fill it in, and when it began.
+    /// The ID of the only [`Ticket`] that may fill this entry.
     ticket: u64,
     begun: Instant,
     answer: Option<Bytes>,
 }
 
-/// The right to fill in an answer, unless a write comes between.
+/// Permits filling an entry, unless a write invalidates it or a later read replaces it first.
 pub struct Ticket {
     question: Question,
     number: u64,
@@ -42,7 +42,7 @@ pub struct Ticket {
 
 pub enum Found {
     Answer(Bytes),
-    /// Nobody knows it; the answer is to be handed to [`Cache::fill`].
+    /// The caller forwards the read, and passes the response to [`Cache::fill`].
     Missing(Ticket),
 }
 
@@ -58,9 +58,9 @@ struct State {
 }
 
 impl Cache {
-    /// Looks for a read's answer.
+    /// Returns the cached response, or reserves an entry for it. A linearizable read always misses.
     pub fn look(&self, token: &[u8], request: &RangeRequest) -> Found {
-        // What is true for a linearizable read is good enough for a serializable one.
+        // The response to a linearizable read can serve later serializable ones, so both use the same key.
         let same = RangeRequest {
             serializable: true,
             ..request.clone()
@@ -101,7 +101,7 @@ impl Cache {
         }
     }
 
-    /// Forgets what a write may have changed, also where the answer is still on its way.
+    /// Removes the entries that overlap `written`, including those whose response is still in flight.
     pub fn forget(&self, written: &[Interval]) {
         let mut state = self.state.lock();
         let touched = |entry: &Entry| written.iter().any(|interval| overlap(&entry.interval, interval));

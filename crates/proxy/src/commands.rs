@@ -1,14 +1,14 @@
-//! `etcd gateway` and `etcd grpc-proxy`: their command lines, as data.
+//! The command and flag tables of `etcd gateway` and `etcd grpc-proxy`.
 
 use std::ffi::OsString;
 
 use compat::cobra::{Command, Flag, Kind, Values};
 use config::{Exit, complain, say};
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 pub type Run = fn(&Values) -> Exit;
 
-/// The commands of `etcd`; without one it is a server, whose flags are in `flags`.
+/// The subcommands of `etcd`. Without one, it runs a member, whose flags are defined in the `config` crate.
 pub static ETCD: Command<Run> = Command {
     whole_names: true,
     commands: &[
@@ -283,7 +283,7 @@ const PROXY: &[Flag] = &[
     ),
 ];
 
-/// Runs the command that the arguments (the process's own name first) name, to its end; `None` if they name none.
+/// Runs the subcommand in `arguments`, which start with the program name. Returns `None` if there is no subcommand.
 pub fn run(arguments: &[String]) -> Option<Exit> {
     let words: Vec<OsString> = arguments.iter().skip(1).map(OsString::from).collect();
     let first = words.first()?;
@@ -297,7 +297,7 @@ pub fn run(arguments: &[String]) -> Option<Exit> {
     if !said.failed {
         return Some(Exit::OK);
     }
-    // As in etcd, the error stands below the usage once more, and no line ends there.
+    // As in etcd, the error is repeated after the usage, without a trailing newline.
     let error = said.stderr.lines().next().unwrap_or_default();
     complain(error.trim_start_matches("Error: "));
     Some(Exit::REFUSED)

@@ -1,7 +1,7 @@
-//! `etcd gateway start`: joins each connection to one of the cluster's members, byte by byte.
+//! `etcd gateway start`: a TCP proxy that forwards each connection to one member.
 //!
-//! Members that can't be reached are left out until they can be again. Never looks into what passes: TLS is between the
-//! two ends.
+//! An unreachable member is skipped until a periodic retry reaches it. The bytes are not inspected, so TLS is end to
+//! end.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
@@ -21,14 +21,14 @@ use tokio::sync::watch;
 
 use super::discover;
 
-/// Where etcd listens when an endpoint does not say.
+/// For endpoints without a port.
 const DEFAULT_PORT: &str = "2379";
-/// Tries of a member that does not answer end here, so that the next one is asked.
+/// After this, the next member is tried.
 const DIAL_LIMIT: Duration = Duration::from_secs(5);
-/// What `--retry-delay=0` means.
+/// Used for `--retry-delay=0`.
 const USUAL_DELAY: Duration = Duration::from_secs(5 * 60);
 
-/// Runs the gateway until the process ends; an `Exit` is why it could not start.
+/// Runs the gateway until the process is killed. Returns only if startup fails.
 pub fn start(values: &Values) -> Exit {
     log::info("Running: ", &[field("args", arguments())]);
     let run = || {
@@ -37,7 +37,7 @@ pub fn start(values: &Values) -> Exit {
     };
     match run() {
         Ok(()) => Exit::OK,
-        // Where etcd says it, too.
+        // etcd also prints this to stdout.
         Err(refusal) => {
             say(&format!("{refusal}\n"));
             Exit::REFUSED
@@ -80,7 +80,7 @@ async fn serve(values: &Values) -> Result<(), String> {
     }
     tokio::spawn(gateway.clone().look_after_the_lost());
     let hand_over = |arrival: Arrival| drop(tokio::spawn(gateway.clone().join(arrival)));
-    // It runs until the process ends, and leaves what its members can serve to them.
+    // The gateway has no graceful shutdown, and leaves connection limits to the members.
     let (_stop, never) = watch::channel(false);
     accept::accept(listener, Places::new(u64::MAX), never, hand_over).await;
     Ok(())
@@ -97,7 +97,7 @@ fn address(endpoint: &str) -> String {
     format!("{host}:{DEFAULT_PORT}")
 }
 
-/// Refuses names that nobody knows, and a gateway that would be its own member.
+/// Rejects hosts that do not resolve, and a member whose address is the gateway's own.
 async fn check_addresses(listen: &str, members: &[Member]) -> Result<(), String> {
     let (host, port) = split_host_port(listen).ok_or_else(|| format!("failed to validate listen address: {listen}"))?;
     let own = addresses(&host)
@@ -125,9 +125,9 @@ async fn addresses(host: &str) -> io::Result<Vec<IpAddr>> {
 struct Member {
     host: String,
     port: u16,
-    /// Lower ones are used first.
+    /// The SRV priority: lower values are preferred.
     priority: u16,
-    /// The share among those of one priority.
+    /// The SRV weight: the share of connections among members of equal priority.
     weight: u16,
     lost: AtomicBool,
 }
@@ -168,7 +168,7 @@ impl Gateway {
         while let Some(member) = self.pick() {
             match member.dial().await {
                 Ok(mut stream) => {
-                    // Either end may break: that is told to the other by closing.
+                    // If either side fails, closing the other reports it.
                     let _ = tokio::io::copy_bidirectional(&mut client, &mut stream).await;
                     return;
                 }
@@ -185,7 +185,8 @@ impl Gateway {
         }
     }
 
-    /// The member whose turn it is: among the reachable ones of the lowest priority, each as often as its weight says.
+    /// Chooses among the active members with the lowest priority value: by weight, or round-robin if all weights are
+    /// zero.
     fn pick(&self) -> Option<&Member> {
         let reachable = || self.members.iter().filter(|member| !member.lost.load(Ordering::Relaxed));
         let best = reachable().map(|member| member.priority).min()?;
@@ -195,7 +196,7 @@ impl Gateway {
         if total == 0 {
             return Some(candidates[turn % candidates.len()]);
         }
-        // Steps of the golden section spread the turns evenly over the weights, however few they are.
+        // Fibonacci hashing spreads the picks evenly over the weights, even if there are few of them.
         let mut place = ((turn as u32).wrapping_mul(0x9e37_79b9) as usize * total) >> 32;
         candidates.into_iter().find(|member| {
             let weight = usize::from(member.weight);

@@ -1,4 +1,4 @@
-//! `etcd grpc-proxy start`: its flags, its listeners, and what they serve.
+//! `etcd grpc-proxy start`: validates the flags, and starts the listeners and services.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -29,10 +29,10 @@ use super::services::{Options, Services};
 use super::upstream::Upstream;
 
 const DIAL_LIMIT: Duration = Duration::from_secs(5);
-/// How long open calls may take to end after SIGTERM.
+/// How long calls in flight may continue after SIGTERM or SIGINT.
 const DRAIN_LIMIT: Duration = Duration::from_secs(5);
 
-/// Runs the proxy until it is told to stop; an `Exit` other than 0 is why it could not start.
+/// Runs the proxy until SIGTERM or SIGINT. A nonzero `Exit` means that startup failed.
 pub fn start(values: &Values) -> Exit {
     let level = if values.flag("debug") { Level::Debug } else { Level::Info };
     log::install(log::Logger::new(level, log::Format::Json, log::Sinks::stderr()));
@@ -51,7 +51,7 @@ pub fn start(values: &Values) -> Exit {
     }
 }
 
-/// What can be said of the flags alone.
+/// The checks that need only the flags, and no I/O.
 fn check(values: &Values) -> Result<(), String> {
     let (prefix, ttl) = (values.text("resolver-prefix"), values.int("resolver-ttl"));
     if !prefix.is_empty() && ttl < 1 {
@@ -135,7 +135,7 @@ async fn serve(values: &Values) -> Result<(), String> {
     Ok(())
 }
 
-/// What is served beside gRPC. The health page asks this proxy itself, by the address that the flags give.
+/// `/proxy/health` checks this proxy through its advertised address, so it gets a client of that address.
 fn pages(
     values: &Values,
     cluster: &Cluster,
@@ -155,7 +155,7 @@ fn pages(
     })
 }
 
-/// What the flags add to the services; tells the cluster where this proxy is, if they say so.
+/// Builds the service options, and starts registration and leasing if the flags enable them.
 fn options(values: &Values, cluster: &Upstream) -> Options {
     let registry = Registry {
         address: values.text("advertise-client-url").to_owned(),
@@ -176,7 +176,7 @@ fn listen(address: &str) -> Result<Listener, String> {
     Listener::open(&url, false, [])
 }
 
-/// The TLS that clients of the proxy speak, if they do.
+/// The listener's TLS settings, or `None` for plaintext. Generates the certificate for `--auto-tls`.
 fn listening_tls(values: &Values) -> Result<Option<TlsSettings>, String> {
     let mut files = TlsSettings {
         cert_file: values.text("cert-file").to_owned(),
@@ -202,7 +202,7 @@ fn listening_tls(values: &Values) -> Result<Option<TlsSettings>, String> {
     Ok(Some(files))
 }
 
-/// The cluster behind the proxy, and how it is reached.
+/// The upstream cluster, and the TLS settings for connections to it.
 struct Cluster {
     upstream: Upstream,
     tls: (TlsSettings, Trust),
@@ -217,7 +217,7 @@ impl Cluster {
             ..TlsSettings::default()
         };
         if let Some(name) = common_name(&files.cert_file).filter(|name| !name.is_empty()) {
-            // The cluster would take each client of the proxy for the user of this name.
+            // The cluster would authenticate every client of the proxy as that user.
             return Err(format!("cert has non empty Common Name ({name}): {}", files.cert_file));
         }
         let skip = values.flag("insecure-skip-tls-verify");
@@ -278,7 +278,7 @@ fn own_client(address: &str, files: Option<TlsSettings>) -> Result<Client, Strin
     upstream::client(&[address.to_owned()], tls, options).map_err(|error| error.to_string())
 }
 
-/// The common name in a certificate's file; `None` where there is no such file, which is told later.
+/// The common name of the first certificate in `file`. Returns `None` for an unusable file, which is reported later.
 fn common_name(file: &str) -> Option<String> {
     let bytes = std::fs::read(file).ok()?;
     let block = x509::pem::blocks(&bytes).into_iter().next()?;

@@ -1,9 +1,9 @@
-//! `--experimental-leasing-prefix`: linearizable reads that are answered here, of keys that belong to this proxy.
+//! `--experimental-leasing-prefix`: serves linearizable reads from a cache, for keys that this proxy owns.
 //!
-//! A key belongs to the proxy under whose lease `PREFIX + KEY` stands. No proxy with this prefix writes a key that
-//! belongs to another: it writes "REVOKE" into the owner's key and waits until that is gone, by the owner's hand or
-//! with its lease. The keys are those of etcd's own proxy, so both kinds can stand side by side. Who writes to the
-//! cluster past the proxies is not seen, here as there.
+//! A proxy owns `KEY` while the *owner key* `PREFIX + KEY` is attached to its lease. Before a proxy with this prefix
+//! writes a key that another owns, it sets the owner key to "REVOKE", and waits until the owner deletes it or the lease
+//! expires. The owner keys are those of etcd's proxy, so both kinds can run together. As there, writes that bypass the
+//! proxies are not detected.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -38,50 +38,50 @@ use super::upstream::{Upstream, malformed};
 
 /// Owner keys that are revoked or released concurrently, so that they share Raft round trips.
 const CONCURRENT_RELEASES: usize = 256;
-/// How long the keys of a proxy that has died stay its own, in seconds.
+/// The lease's TTL in seconds, and so how long a crashed proxy keeps its keys.
 const TTL: i64 = 60;
-/// Before a lost lease is asked for anew.
+/// The delay before a lost lease is replaced.
 const RETRY: Duration = Duration::from_secs(1);
-/// An owner's key that others wait for may be gone without a word to us.
+/// A waiting write retries at this interval, because it may miss the deletion of an owner key.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
-/// A key that others write is left to them for this time.
+/// How long a revoked key is not acquired again, because other proxies are writing it.
 const ABSTENTION: Duration = Duration::from_secs(2);
 const REVOKE: &[u8] = b"REVOKE";
 
 pub struct Leasing {
     upstream: Upstream,
-    /// Where the owners' keys stand, as clients see it.
+    /// The prefix of the owner keys, relative to `--namespace`.
     owners: Namespace,
     state: Mutex<State>,
-    /// An owner's key is gone.
+    /// Notified when an owner key is deleted.
     released: Notify,
 }
 
 #[derive(Default)]
 struct State {
     lease: i64,
-    /// Until when the lease certainly lives.
+    /// A lower bound on the lease's expiry.
     good_until: Option<Instant>,
     keys: HashMap<Bytes, Owned>,
-    /// Keys that were given up, and when they may be taken again.
+    /// Revoked keys, and when each may be acquired again.
     given_up: HashMap<Bytes, Instant>,
-    /// What is being written through this proxy.
+    /// The ranges of this proxy's writes in flight.
     writes: Vec<Arc<[Interval]>>,
     tickets: u64,
 }
 
-/// A key that belongs to this proxy, or may soon.
+/// A key that this proxy owns or is acquiring.
 #[derive(Default)]
 struct Owned {
-    /// The revision at which the owner's key was made.
+    /// The create revision of the owner key.
     created: i64,
-    /// Who may fill in the answer.
+    /// Identifies the only read that may fill `cached`.
     ticket: u64,
-    /// With the token that it was given to.
+    /// The token, and the response that it received.
     answer: Option<(Bytes, Bytes)>,
 }
 
-/// Nothing under these keys is answered from here while this lives.
+/// Registers a write in flight. No key in its ranges is served from the cache until this is dropped.
 struct Writing<'l> {
     leasing: &'l Leasing,
     keys: Arc<[Interval]>,
@@ -93,7 +93,7 @@ impl State {
         self.writes.iter().flat_map(|keys| keys.iter()).any(|keys| overlap(keys, &alone))
     }
 
-    /// Forgets answers, also those that are on their way.
+    /// Drops the cached responses in `written`, and prevents reads in flight from filling them.
     fn forget(&mut self, written: &[Interval]) {
         for (key, owned) in &mut self.keys {
             if written.iter().any(|keys| overlap(keys, &(key.clone(), Bytes::new()))) {
@@ -122,7 +122,7 @@ impl Drop for Writing<'_> {
 }
 
 impl Leasing {
-    /// `None` for no prefix. Owns keys for as long as the process lives.
+    /// Starts the task that maintains the lease for the rest of the process. Returns `None` if `prefix` is empty.
     pub fn start(prefix: &str, upstream: Upstream) -> Option<Arc<Leasing>> {
         let leasing = Arc::new(Leasing {
             owners: Namespace::new(prefix)?,
@@ -134,7 +134,8 @@ impl Leasing {
         Some(leasing)
     }
 
-    /// The answer to a linearizable read; `None` where it is the cluster's to give.
+    /// Serves a plain linearizable read of one key, and acquires the key if it is free. With `None`, the caller
+    /// forwards the read.
     pub async fn range(&self, cx: &Context, request: &RangeRequest) -> Option<Bytes> {
         let key = &request.key;
         if key.is_empty() || *request != alone(key) {
@@ -169,7 +170,7 @@ impl Leasing {
             lease,
             ..PutRequest::default()
         };
-        // A key under a lease may go without being written.
+        // A key with a lease can be deleted without a write, so it must not be cached.
         let without_lease = Compare {
             result: CompareResult::Equal as i32,
             target: CompareTarget::Lease as i32,
@@ -182,7 +183,7 @@ impl Leasing {
             success: operations([Request::RequestRange(alone(key)), Request::RequestPut(take)]),
             failure: operations([Request::RequestRange(alone(key)), Request::RequestRange(alone(&owner))]),
         };
-        // Whatever is wrong (no right to own keys, a lost lease): the cluster's answer to the read itself counts.
+        // On any error, such as no permission for owner keys or a lost lease, the original read is forwarded.
         let answer = self.txn(cx, &txn).await.ok()?;
         let (header, succeeded) = (answer.header, answer.succeeded);
         let mut found = answer.responses.into_iter().filter_map(|answer| match answer.response {
@@ -206,13 +207,15 @@ impl Leasing {
         Some(answer)
     }
 
-    /// Writes, once nobody else owns what is written.
+    /// Performs a write once no other proxy owns a key in `written`. Revokes their ownership, and waits for the
+    /// release.
     pub async fn write(&self, cx: &Context, request: Request, written: &[Interval]) -> Result<Bytes, Status> {
         let _writing = Writing::begin(self, written);
         loop {
             let guard = |keys: &Interval| {
                 let created = self.state.lock().keys.get(&keys.0).map_or(0, |owned| owned.created);
-                // Of a range even our own keys must go: one revision could not tell them from others.
+                // For a range, this proxy's own owner keys must also go: one revision cannot distinguish them from
+                // others.
                 created_before(self.owner(keys), if keys.1.is_empty() { created + 1 } else { 1 })
             };
             let owners = written.iter().map(|keys| {
@@ -251,7 +254,7 @@ impl Leasing {
         TxnResponse::decode(answer).map_err(malformed)
     }
 
-    /// The owners' keys of an interval.
+    /// Maps an interval to the interval of its owner keys.
     fn owner(&self, (key, range_end): &Interval) -> Interval {
         let (mut key, mut range_end) = (key.clone(), range_end.clone());
         self.owners.enclose(&mut key, &mut range_end);
@@ -272,7 +275,7 @@ impl Leasing {
                 &[error_field(&error.message)],
             );
             let revoke = LeaseRevokeRequest { id: lease };
-            // Nobody shall have to wait until it has run out.
+            // Revoke the lease, so that other proxies need not wait for its expiry.
             while lease != 0
                 && matches!(client.lease_revoke(&revoke).await, Err(error) if error.code == Code::Unavailable)
             {
@@ -282,7 +285,7 @@ impl Leasing {
         }
     }
 
-    /// Keeps a lease, and gives keys up when others want them. Ends with the first thing that goes wrong.
+    /// Grants and renews a lease, and releases keys that other proxies revoke. Returns at the first error.
     async fn own_under(&self, client: &Client, lease: &mut i64) -> Result<Infallible, api::Status> {
         let begun = Instant::now();
         let granted = client.lease_grant(&LeaseGrantRequest { ttl: TTL, id: 0 }).await?;
@@ -301,7 +304,7 @@ impl Leasing {
         let mut watch = Watch::new(client, watched);
         let (beats, mut answers) = client.lease_keep_alive().await?;
         let mut pace = tokio::time::interval(life / 3);
-        // When the oldest beat without an answer was sent: the lease lives for a TTL from there at least.
+        // When the oldest unanswered keepalive was sent. Its response extends the lease to at least one TTL after that.
         let mut sent = None;
         {
             let mut state = self.state.lock();
@@ -311,7 +314,7 @@ impl Leasing {
             tokio::select! {
                 _ = pace.tick() => {
                     sent.get_or_insert_with(Instant::now);
-                    // A call that has ended tells the receiver why.
+                    // If the stream has ended, the receiver reports why.
                     let _ = beats.send(&LeaseKeepAliveRequest { id: granted.id }).await;
                 }
                 answer = answers.message() => {
@@ -339,7 +342,7 @@ impl Leasing {
         }
     }
 
-    /// Something has become of an owner's key.
+    /// Wakes waiting writes if an owner key was deleted, and releases the key if this proxy's ownership was revoked.
     async fn hear(&self, client: &Client, deleted: bool, owner: KeyValue) -> Result<(), api::Status> {
         if deleted {
             self.released.notify_waiters();
@@ -372,7 +375,7 @@ impl Leasing {
     }
 }
 
-/// A plain read of one key.
+/// A linearizable read of one key, without options.
 fn alone(key: &Bytes) -> RangeRequest {
     RangeRequest {
         key: key.clone(),
@@ -385,7 +388,7 @@ fn operations(requests: impl IntoIterator<Item = Request>) -> Vec<RequestOp> {
     requests.into_iter().map(operation).collect()
 }
 
-/// All of these keys were made before a revision, or are not there.
+/// True if every key in the interval was created before `revision`, or does not exist.
 fn created_before((key, range_end): Interval, revision: i64) -> Compare {
     Compare {
         result: CompareResult::Less as i32,
@@ -406,7 +409,7 @@ fn unchanged(pair: &KeyValue) -> Compare {
     }
 }
 
-/// Asks an owner for its key.
+/// Asks an owner to release its key.
 fn revocation(owner: &KeyValue) -> TxnRequest {
     let revoke = PutRequest {
         key: owner.key.clone(),
@@ -421,7 +424,7 @@ fn revocation(owner: &KeyValue) -> TxnRequest {
     }
 }
 
-/// The answer to a request that went as part of a transaction.
+/// Encodes an operation's response from a transaction as a standalone response, with the transaction's header.
 fn encoded(answer: Option<Response>, header: Option<ResponseHeader>) -> Bytes {
     let bytes = match answer {
         Some(Response::ResponseRange(answer)) => RangeResponse { header, ..answer }.encode_to_vec(),

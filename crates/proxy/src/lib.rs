@@ -1,7 +1,7 @@
-//! `etcd gateway` and `etcd grpc-proxy`: an etcd that holds nothing and passes on.
+//! `etcd gateway` and `etcd grpc-proxy`: stateless proxies in front of a cluster.
 //!
-//! The gateway joins TCP connections to a cluster's members. The gRPC proxy understands etcd's calls: it keeps what was
-//! read a moment ago, and one watch upstream for all who watch the same. Neither ever touches a data directory.
+//! The gateway forwards TCP connections to members. The gRPC proxy interprets etcd's calls: it caches recent reads, and
+//! coalesces watches of the same range. Neither opens a member's data directory.
 
 mod cache;
 pub mod commands;
@@ -22,12 +22,12 @@ use compat::cobra::Values;
 use net::tls::{ClientTls, TlsSettings, Trust};
 use telemetry::log::{self, error_field, field};
 
-/// How long a discovered member may take to be reached.
+/// The timeout of the reachability check for a discovered member.
 const REACH_LIMIT: Duration = Duration::from_secs(5);
 
-/// The members that the domain of `--discovery-srv` names; none without that flag. Unless `--insecure-discovery` is
-/// given, only members with TLS count, and only those that can be reached. Their certificates are the business of
-/// whoever speaks with them.
+/// The members in the SRV records of `--discovery-srv`, or none without that flag. Unless `--insecure-discovery` is
+/// set, only `https` endpoints that accept a TCP connection are kept. `ca_file` must load, but no certificate is
+/// verified here.
 async fn discover(values: &Values, authorities: &str) -> Result<Vec<Found>, String> {
     let (domain, name) = (
         values.text("discovery-srv").to_owned(),

@@ -1,6 +1,7 @@
-//! `--namespace`: clients see the keys under a prefix as if there were no others, and no prefix.
+//! `--namespace`: confines clients to the keys under a prefix, which they do not see.
 //!
-//! Requests get the prefix, answers lose it. Locks and elections go unchanged, as with etcd's own proxy.
+//! The prefix is added to requests and stripped from responses. Lock and election calls are not rewritten, as in etcd's
+//! proxy.
 
 use api::Error;
 use api::pb::etcdserverpb::{
@@ -12,19 +13,18 @@ use bytes::Bytes;
 use member::methods::Method;
 use prost::{DecodeError, Message};
 
-/// The end of a range that has none.
+/// The `range_end` that means no upper bound.
 const OPEN_END: &[u8] = &[0];
 
-/// The prefix.
 #[derive(Clone, Debug)]
 pub struct Namespace {
     prefix: Bytes,
-    /// The first key behind all that have the prefix.
+    /// The first key after all keys with the prefix.
     end: Bytes,
 }
 
 impl Namespace {
-    /// `None` for no prefix.
+    /// Returns `None` if `prefix` is empty.
     pub fn new(prefix: &str) -> Option<Namespace> {
         let mut end = prefix.as_bytes().to_vec();
         while end.pop_if(|last| *last == 0xff).is_some() {}
@@ -42,7 +42,7 @@ impl Namespace {
         [&self.prefix, key].concat().into()
     }
 
-    /// Puts a range under the prefix.
+    /// Adds the prefix to a range. An unbounded range ends where the namespace ends.
     pub fn enclose(&self, key: &mut Bytes, range_end: &mut Bytes) {
         *key = self.with_prefix(key);
         if range_end == OPEN_END {
@@ -58,15 +58,15 @@ impl Namespace {
         }
     }
 
-    /// The first key under the prefix, and the first behind them.
+    /// The `(key, range_end)` of the entire namespace.
     pub fn all(&self) -> (Bytes, Bytes) {
         (self.prefix.clone(), self.end.clone())
     }
 
-    /// The request as the cluster is to see it.
+    /// Adds the prefix to the keys of an encoded request.
     ///
     /// # Errors
-    /// No key where one must be: with the prefix it would be one.
+    /// The request is malformed, puts the quota settings key, or has an empty key, which the prefix would make valid.
     pub fn request(&self, method: Method, message: &Bytes) -> Result<Bytes, NamespaceError> {
         let Some(mut operation) = operation(method, message)? else {
             return Ok(message.clone());
@@ -111,10 +111,10 @@ impl Namespace {
         Ok(())
     }
 
-    /// The answer as the client is to see it.
+    /// Strips the prefix from the keys of an encoded response.
     ///
     /// # Errors
-    /// An answer that is none.
+    /// The response is malformed.
     pub fn answer(&self, method: Method, message: Bytes) -> Result<Bytes, DecodeError> {
         let encoded = match method {
             Method::Range => {
@@ -145,7 +145,7 @@ impl Namespace {
             }
             Method::LeaseTimeToLive => {
                 let mut answer = LeaseTimeToLiveResponse::decode(message)?;
-                // Keys of others under the same lease are none of this client's.
+                // Hide the lease's keys that are outside the namespace.
                 answer.keys.retain(|key| key.starts_with(&self.prefix));
                 answer.keys.iter_mut().for_each(|key| *key = key.slice(self.prefix.len()..));
                 answer.encode_to_vec()
@@ -171,7 +171,7 @@ impl Namespace {
     }
 }
 
-/// A request about keys, as it could stand in a transaction; `None` for all others.
+/// Decodes a KV request as a transaction operation. Returns `None` for other methods.
 pub fn operation(method: Method, message: &Bytes) -> Result<Option<request_op::Request>, DecodeError> {
     use request_op::Request;
     Ok(Some(match method {
@@ -183,7 +183,7 @@ pub fn operation(method: Method, message: &Bytes) -> Result<Option<request_op::R
     }))
 }
 
-/// Why a request can't be put under the prefix.
+/// Why a request cannot be moved into the namespace.
 #[derive(Debug, thiserror::Error)]
 pub enum NamespaceError {
     #[error("{}", Error::EmptyKey.message())]

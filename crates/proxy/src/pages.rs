@@ -1,5 +1,5 @@
-//! The proxy's pages: `/metrics` and `/health` of the cluster behind it, `/proxy/metrics` and `/proxy/health` of its
-//! own; and, if wanted, the server's `/debug/pprof/`.
+//! The proxy's HTTP endpoints: `/metrics` and `/health` for the upstream cluster, `/proxy/metrics` and `/proxy/health`
+//! for the proxy itself, and optionally `/debug/pprof/`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use telemetry::metrics::{Format, Metrics, render};
 
 use super::upstream::Upstream;
 
-/// The key that is asked for; whether it exists does not matter.
+/// The key that health checks read and watch. It need not exist.
 const KEY: &str = "a";
 const READ_LIMIT: Duration = Duration::from_secs(1);
 const WATCH_LIMIT: Duration = Duration::from_secs(3);
@@ -25,7 +25,7 @@ const METRICS_LIMIT: Duration = Duration::from_secs(10);
 
 pub struct Pages {
     pub cluster: Upstream,
-    /// Of this proxy itself, under the address that it advertises.
+    /// A client of this proxy's advertised address.
     pub own: Option<Client>,
     pub fetcher: Fetcher,
     pub metrics: Arc<Metrics>,
@@ -64,7 +64,7 @@ impl Site for Pages {
 }
 
 impl Pages {
-    /// Those of the first member that answers.
+    /// Returns the metrics of the first member that responds.
     async fn members_metrics(&self) -> Response<Body> {
         for endpoint in &self.cluster.client().options().endpoints {
             let Ok(url) = url::parse(&endpoint.to_string()) else { continue };
@@ -94,7 +94,7 @@ async fn read(client: &Client) -> Result<(), String> {
     };
     match tokio::time::timeout(READ_LIMIT, client.range(&request)).await {
         Ok(Ok(_)) => Ok(()),
-        // Somebody has answered.
+        // An auth error still proves that a member responded.
         Ok(Err(status)) if status == Error::PermissionDenied.into() || status == Error::UserEmpty.into() => Ok(()),
         Ok(Err(status)) => Err(format!("GET ERROR:{}", status.message)),
         Err(_) => Err("GET ERROR:context deadline exceeded".to_owned()),
@@ -110,7 +110,7 @@ async fn watch(client: &Client) -> Result<(), Status> {
     let request = WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(create)),
     };
-    // A call that has ended says why below.
+    // If the stream has ended, the receiver reports why.
     let _ = sender.send(&request).await;
     receiver.message().await.map(drop)
 }

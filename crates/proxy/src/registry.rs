@@ -1,7 +1,7 @@
-//! `--resolver-prefix`: proxies of one cluster write down where they are, so that clients find them all.
+//! `--resolver-prefix`: proxies register their addresses in the cluster, so that clients can discover them all.
 //!
-//! Each keeps a key `PREFIX/ADDRESS` under a lease, in the form of Go's naming package; when the lease is lost it
-//! begins anew.
+//! Each keeps a key `PREFIX/ADDRESS` attached to a lease, in the format of etcd's Go naming package, and registers
+//! again if the lease is lost.
 
 use std::time::Duration;
 
@@ -18,12 +18,12 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The value of a proxy's key.
 #[derive(Serialize, Deserialize)]
 struct Entry {
-    /// 0: here it is.
+    /// 0 means add.
     #[serde(rename = "Op")]
     operation: u8,
     #[serde(rename = "Addr")]
     address: String,
-    /// `Metadata`, as JSON in a text.
+    /// A [`Metadata`], encoded as a JSON string.
     #[serde(rename = "Metadata")]
     metadata: String,
 }
@@ -33,18 +33,18 @@ struct Metadata {
     name: String,
 }
 
-/// Where this proxy is, and where it says so.
+/// This proxy's advertised address, and where it registers.
 #[derive(Clone)]
 pub struct Registry {
-    /// Empty: nowhere, and clients are told of the cluster's own members.
+    /// If empty, MemberList returns the cluster's own members.
     pub address: String,
-    /// Empty: this proxy stands alone.
+    /// If empty, the proxy does not register, and MemberList returns only this proxy.
     pub prefix: String,
     pub ttl: i64,
 }
 
 impl Registry {
-    /// Keeps this proxy's key for as long as the process lives.
+    /// Keeps this proxy registered for the rest of the process.
     pub async fn keep(self, upstream: Upstream) {
         if self.prefix.is_empty() || self.address.is_empty() {
             return;
@@ -60,7 +60,7 @@ impl Registry {
         }
     }
 
-    /// Returns when the lease is gone.
+    /// Registers, then renews the lease until it is lost.
     async fn register(&self, client: &Client) -> Result<(), Status> {
         let granted = client.lease_grant(&LeaseGrantRequest { ttl: self.ttl, id: 0 }).await?;
         let entry = Entry {
@@ -82,7 +82,7 @@ impl Registry {
         let (sender, mut receiver) = client.lease_keep_alive().await?;
         let pause = Duration::from_millis((granted.ttl.max(1) as u64 * 1000) / 3);
         loop {
-            // A call that has ended tells the receiver why.
+            // If the stream has ended, the receiver reports why.
             let _ = sender.send(&LeaseKeepAliveRequest { id: granted.id }).await;
             match receiver.message().await? {
                 Some(answer) if answer.ttl > 0 => tokio::time::sleep(pause).await,
@@ -91,7 +91,7 @@ impl Registry {
         }
     }
 
-    /// Whom clients are told of in the place of the cluster's members; `None`: the members themselves.
+    /// The proxies that MemberList returns instead of the cluster's members. With `None`, the call is forwarded.
     pub async fn members(&self, client: &Client) -> Result<Option<Vec<Member>>, Status> {
         if self.address.is_empty() {
             return Ok(None);
@@ -126,7 +126,7 @@ fn to_json(value: &impl Serialize) -> String {
     serde_json::to_string(value).unwrap_or_default()
 }
 
-/// The machine's name; empty where it has none.
+/// Empty if the host name cannot be read.
 fn host_name() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     name.trim().to_owned()

@@ -1,5 +1,5 @@
-//! The proxy's gRPC services: each call goes on to the cluster as it came, but for reads that are known, watches that
-//! are shared, the list of members, and keys under a namespace.
+//! The proxy's gRPC services. Calls are forwarded unchanged, except for cached reads, coalesced watches, MemberList,
+//! leasing and the namespace.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -22,11 +22,11 @@ use super::registry::Registry;
 use super::upstream::{Upstream, malformed, path, refused, transport};
 use super::watch::Watches;
 
-/// What the flags ask for.
+/// The optional features that the flags enable.
 pub struct Options {
     pub registry: Registry,
     pub leasing: Option<Arc<Leasing>>,
-    /// `--experimental-serializable-ordering`: no read shows an older state than one before it.
+    /// `--experimental-serializable-ordering`: no read returns an older revision than an earlier read did.
     pub ordered: bool,
     /// `--experimental-enable-grpc-logging`
     pub logged: bool,
@@ -41,7 +41,7 @@ struct Inner {
     options: Options,
     cache: Cache,
     watches: Arc<Watches>,
-    /// The highest revision that any read has shown.
+    /// The highest revision that a read has returned. Tracked only if `ordered` is set.
     seen: AtomicI64,
     metrics: Arc<Metrics>,
 }
@@ -112,7 +112,7 @@ impl Inner {
                     }
                     _ => self.upstream.forward(number, cx, &message).await,
                 };
-                // Also after a failure: nobody knows what has become of it.
+                // Invalidate even after an error, because the write may have been applied.
                 self.cache.forget(&touched.written);
                 self.cache.forget(&touched.compared);
                 self.count_cached();
@@ -164,7 +164,7 @@ impl Inner {
         Ok(answer)
     }
 
-    /// Asks again, and then the whole cluster, where a member lags behind what was shown before.
+    /// Repeats a serializable read as a linearizable one if its revision is older than one that was already returned.
     async fn ordered_range(
         &self,
         number: usize,
@@ -192,7 +192,7 @@ impl Inner {
         self.metrics.grpc_proxy_cache_keys_total.set(self.cache.len() as i64);
     }
 
-    /// Passes messages on in both directions until the cluster has ended the call.
+    /// Forwards messages in both directions until the cluster ends the call.
     async fn stream(
         &self,
         number: usize,
@@ -213,7 +213,7 @@ impl Inner {
                     break;
                 }
             }
-            // Our side is done; what the cluster still says is heard below.
+            // Half-close the upstream call. The other future keeps forwarding its responses.
             drop(sender);
             std::future::pending::<Result<(), Status>>().await
         };
@@ -236,11 +236,11 @@ impl Inner {
     }
 }
 
-/// What a request does with which keys.
+/// The key ranges that a request writes or compares.
 struct Touched {
     request: Option<Request>,
     written: Vec<Interval>,
-    /// A transaction may have been made from old answers about these.
+    /// Also invalidated, because the client may have built its comparisons from stale cached reads.
     compared: Vec<Interval>,
 }
 

@@ -1,4 +1,4 @@
-//! Calls passed on to the cluster: with the client's own metadata, within the client's own time.
+//! Forwards calls to the cluster with the client's metadata, and unary calls with its deadline.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -15,11 +15,11 @@ use tokio::time::Instant;
 
 use super::namespace::{Namespace, NamespaceError};
 
-/// Between tries of a call that has certainly reached nobody; each goes to the next member.
+/// The delay before a call that certainly reached no member is retried on the next one.
 const BACKOFF: Duration = Duration::from_millis(25);
 const MAX_TRIES: u32 = 100;
 
-/// The methods' paths, by their numbers.
+/// The gRPC paths, in the order of `METHODS`.
 static PATHS: LazyLock<Vec<String>> =
     LazyLock::new(|| METHODS.iter().map(|entry| format!("/{}/{}", entry.service, entry.name)).collect());
 
@@ -27,7 +27,7 @@ pub fn path(number: usize) -> &'static str {
     &PATHS[number]
 }
 
-/// The cluster behind the proxy.
+/// The cluster to which the proxy forwards.
 #[derive(Clone)]
 pub struct Upstream {
     client: Arc<ArcSwap<Client>>,
@@ -42,13 +42,12 @@ impl Upstream {
         }
     }
 
-    /// A client of the members as they are now; for a few calls, not to be kept.
+    /// A client of the current endpoints. It does not follow later changes, so do not cache it.
     pub fn client(&self) -> Client {
         Client::clone(&self.client.load())
     }
 
-    /// Asks the cluster for its members again and again, and goes to those from then on. Calls under way end where they
-    /// are.
+    /// Refreshes the endpoints from the member list every `interval`. Calls in flight stay on their connections.
     pub async fn follow_members<E: std::fmt::Display>(
         self,
         interval: Duration,
@@ -64,7 +63,7 @@ impl Upstream {
                     continue;
                 }
             };
-            // A learner answers little, and a member that has not started yet has no URLs.
+            // A learner serves few request types, and an unstarted member has no URLs.
             let urls = found
                 .into_iter()
                 .filter(|member| !member.is_learner)
@@ -84,7 +83,7 @@ impl Upstream {
         }
     }
 
-    /// Passes a client's call on, with its keys under the namespace.
+    /// Forwards a unary call, adding and stripping the namespace prefix.
     pub async fn forward(&self, number: usize, cx: &Context, message: &Bytes) -> Result<Bytes, Status> {
         let method = METHODS[number].method;
         let Some(namespace) = &self.namespace else {

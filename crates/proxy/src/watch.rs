@@ -1,8 +1,7 @@
-//! Watches: all who watch the same range with the same token share one watch upstream.
+//! Watch coalescing: client watches with the same range and metadata, including the token, share one upstream watch.
 //!
-//! A client's watch begins at a revision that is known before it joins, so it never hears of what was before, however
-//! far the shared one lags behind. One that asks for history that the shared one has passed gets a watch upstream of
-//! its own, which others may join.
+//! A client watch's start revision is fixed before it joins, so it receives no earlier events, however far the shared
+//! watch lags. If every shared watch has passed that revision, it gets a new upstream watch, which others may join.
 
 mod stream;
 
@@ -28,7 +27,7 @@ use tokio::sync::Notify;
 use super::upstream::{Upstream, malformed};
 use stream::{NO_WATCH, Progress, Stream, Wants, at, revision};
 
-/// Before a lost watch upstream is made anew.
+/// The delay before a failed upstream watch is recreated.
 const BACKOFF: Duration = Duration::from_millis(100);
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
@@ -38,7 +37,7 @@ const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 struct Subject {
     key: Bytes,
     range_end: Bytes,
-    /// What the cluster judges a call by.
+    /// The call's metadata, by which the cluster authorizes it.
     metadata: Vec<(Bytes, Bytes)>,
 }
 
@@ -49,22 +48,22 @@ pub struct Watches {
     shared: Mutex<HashMap<Subject, Vec<Arc<Shared>>>>,
 }
 
-/// One watch upstream.
+/// An upstream watch, and the client watches that it feeds.
 struct Shared {
     subject: Subject,
     state: Mutex<State>,
-    /// The last watcher has left.
+    /// Notified when the last watcher leaves.
     abandoned: Notify,
-    /// Somebody wants to know how far it is.
+    /// Notified when a client requests progress.
     asked: Notify,
 }
 
 struct State {
-    /// The first revision whose events are still to come.
+    /// The first revision that has not been delivered.
     next: i64,
     header: ResponseHeader,
     watchers: Vec<Watcher>,
-    /// Nobody can join any more.
+    /// No watcher can join.
     over: bool,
 }
 
@@ -72,17 +71,17 @@ struct State {
 struct Watcher {
     id: i64,
     stream: Arc<Stream>,
-    /// The first revision that it is told of.
+    /// The first revision that it receives.
     from: i64,
     wants: Wants,
     progress: bool,
 }
 
-/// Requests of one stream that wait for the cluster together.
+/// How many requests of one stream may wait for the cluster at once.
 const MAX_PREPARED: usize = 256;
 
 enum Prepared {
-    /// With its range inside the namespace, and the cluster's position or the reason to refuse it.
+    /// The request with its namespaced range, and the cluster's current header or the reason to reject it.
     Create(WatchCreateRequest, Result<ResponseHeader, Status>),
     Other(Option<RequestUnion>),
 }
@@ -96,7 +95,7 @@ impl Watches {
         })
     }
 
-    /// Serves a client's stream until it is gone.
+    /// Serves a client's watch stream until it ends.
     pub async fn serve(
         self: Arc<Watches>,
         cx: Context,
@@ -115,7 +114,7 @@ impl Watches {
             tokio::select! {
                             request = requests.message(), if more && prepared.len() < MAX_PREPARED => match request? {
                                 Some(message) => prepared.push_back(self.prepare(&cx, message)),
-                                // The client has said all it wants to say and goes on listening.
+                                // The client has half-closed, and still receives events.
                                 None => more = false,
                             },
             Some(request) = prepared.next() => self.handle(&cx, &stream, request?).await?,
@@ -222,7 +221,8 @@ impl Watches {
         self.join(subject, header, watcher);
     }
 
-    /// Where the cluster is, told to who may read this range.
+    /// Fetches the cluster's current revision with a count-only read, which also checks the client's permission for the
+    /// range.
     async fn now(&self, cx: &Context, key: &Bytes, range_end: &Bytes) -> Result<ResponseHeader, Status> {
         let request = RangeRequest {
             key: key.clone(),
@@ -235,7 +235,7 @@ impl Watches {
         Ok(answer.header.unwrap_or_default())
     }
 
-    /// Adds a watcher to a watch that has not passed its beginning; makes one if there is none.
+    /// Adds a watcher to a shared watch that has not passed its start revision, or starts a new one.
     fn join(self: &Arc<Watches>, subject: Subject, header: ResponseHeader, watcher: Watcher) {
         let (id, stream) = (watcher.id, watcher.stream.clone());
         let mut all = self.shared.lock();
@@ -265,7 +265,7 @@ impl Watches {
         tokio::spawn(self.clone().follow(shared));
     }
 
-    /// Takes a client's watch away; the shared one it belonged to, if there was such a watch.
+    /// Removes a client's watch. Returns its shared watch, or `None` if the ID is unknown.
     fn leave(&self, stream: &Arc<Stream>, id: i64) -> Option<Arc<Shared>> {
         let shared = stream.watches.lock().remove(&id)?;
         let mut state = shared.state.lock();
@@ -283,11 +283,11 @@ impl Watches {
         Some(shared)
     }
 
-    /// Keeps a watch upstream until its last watcher has left or the cluster has ended it.
+    /// Keeps an upstream watch running until its last watcher leaves or the cluster cancels it.
     async fn follow(self: Arc<Watches>, shared: Arc<Shared>) {
         while let Err(status) = self.listen(&shared).await {
-            // As etcd's client: these pass, and the watch goes on where it was. But who asked to be told of a lost
-            // leader is told.
+            // As in etcd's client, the watch resumes after these transient errors. "No leader" is reported, because the
+            // client asked for it with require-leader.
             let passes = matches!(status.code, Code::UNAVAILABLE | Code::INTERNAL)
                 && status.message != Error::NoLeader.message();
             if !passes {
@@ -307,7 +307,7 @@ impl Watches {
         }
     }
 
-    /// One stream upstream. `Ok` when there is nothing left to listen for.
+    /// Runs one upstream stream. Returns `Ok` if the watch was cancelled or has no watchers left.
     async fn listen(&self, shared: &Shared) -> Result<(), Status> {
         let start_revision = {
             let state = shared.state.lock();
@@ -325,7 +325,7 @@ impl Watches {
             let request = WatchRequest {
                 request_union: Some(union),
             };
-            // A call that has ended says why below.
+            // If the stream has ended, the receiver reports why.
             let _ = sender.send_now(Encoded::message(&request));
         };
         ask(RequestUnion::CreateRequest(WatchCreateRequest {
@@ -356,7 +356,7 @@ impl Watches {
         }
     }
 
-    /// Nobody can join from here on; those who watch are handed out.
+    /// Closes a shared watch to new watchers, and removes and returns its current ones.
     fn end(&self, shared: &Shared) -> Vec<Watcher> {
         let mut state = shared.state.lock();
         state.over = true;
@@ -366,7 +366,7 @@ impl Watches {
         watchers
     }
 
-    /// The cluster has ended the watch: its beginning is compacted, or it is not allowed any more.
+    /// Relays the cluster's cancellation to all watchers, such as after a compaction or a revoked permission.
     fn cancel(&self, shared: &Shared, answer: &WatchResponse) {
         for watcher in self.end(shared) {
             watcher.stream.watches.lock().remove(&watcher.id);
@@ -393,7 +393,7 @@ impl Watches {
             return;
         }
         if answer.events.is_empty() {
-            // All up to here has been told.
+            // A progress notification: all events up to its revision have been delivered.
             state.next = state.next.max(header.revision + 1);
             for watcher in &state.watchers {
                 if answer.watch_id == NO_WATCH {
@@ -413,7 +413,7 @@ impl Watches {
         self.metrics.grpc_proxy_events_coalescing_total.add(coalesced);
         state.next = answer.events.iter().map(revision).max().unwrap_or_default() + 1;
         let first = answer.events.iter().map(revision).min().unwrap_or_default();
-        // Most want the same: that is encoded once.
+        // Most watchers have the same filter, so encode once per filter.
         let mut encoded: Vec<(Wants, Bytes)> = Vec::new();
         for watcher in &state.watchers {
             let events = match encoded.iter().find(|(wants, _)| *wants == watcher.wants) {
@@ -432,7 +432,8 @@ impl Watches {
         }
     }
 
-    /// Answers how far all watches of a stream are, once each of them has said so.
+    /// Handles a progress request. The response is sent once every shared watch of the stream has reported its
+    /// progress.
     async fn progress(&self, cx: &Context, stream: &Arc<Stream>) -> Result<(), Status> {
         let mut awaited: Vec<Arc<Shared>> = Vec::new();
         for shared in stream.watches.lock().values() {
@@ -456,7 +457,7 @@ impl Watches {
     }
 }
 
-/// Takes a stream's watches away when it ends, however it does.
+/// Removes a stream's watches when it ends for any reason.
 struct Leaving<'w> {
     watches: &'w Watches,
     stream: &'w Arc<Stream>,

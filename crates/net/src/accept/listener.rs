@@ -1,7 +1,7 @@
-//! Sockets that wait for connections: TCP on an address or on all of them, and files.
+//! TCP and Unix socket listeners.
 //!
-//! As Go listens: a wildcard address takes IPv4 and IPv6, the queue is the system's longest, and dead connections are
-//! found out.
+//! As in Go, a wildcard address is dual-stack, the backlog is the kernel's maximum, and TCP keepalive detects dead
+//! peers.
 
 use std::fs;
 use std::io;
@@ -14,15 +14,14 @@ use std::time::Duration;
 use compat::url::{Url, split_host_port};
 use socket2::{Domain, Protocol, SockAddr, Socket, TcpKeepalive, Type};
 
-/// More than any system allows: it takes its own limit then (`net.core.somaxconn`).
+/// The kernel caps this at `net.core.somaxconn`.
 const LONGEST_QUEUE: i32 = i32::MAX;
-/// etcd asks for the first, Go's runtime for the others: a host that vanished is found out after 30 s and nine times 15
-/// s.
+/// TCP keepalive: 30 s idle, then 9 probes at 15 s intervals. etcd sets the idle time, and the rest are Go's defaults.
 const KEEP_ALIVE_IDLE: Duration = Duration::from_secs(30);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 const KEEP_ALIVE_PROBES: u32 = 9;
 
-/// A socket that waits for connections.
+/// A listening socket that is not yet registered with a runtime.
 pub struct Listener(Kind);
 
 enum Kind {
@@ -30,18 +29,18 @@ enum Kind {
     Unix { listener: UnixListener, _file: SocketFile },
 }
 
-/// An accepted connection that no runtime knows yet.
+/// An accepted socket that is not registered with a runtime, so that it can move to any thread.
 pub enum Accepted {
     Tcp(TcpStream, SocketAddr),
     Unix(UnixStream),
 }
 
 impl Listener {
-    /// Listens on a URL. `share` lets other processes listen on the same port (`--socket-reuse-port`); `others` are the
-    /// URLs that this process listens on besides.
+    /// Listens on `url`. `reuse_port` lets other processes bind the same port (`--socket-reuse-port`). `others` are the
+    /// other URLs on which this process listens.
     ///
     /// # Errors
-    /// In Go's words: `listen tcp 127.0.0.1:2379: bind: address already in use`.
+    /// Go's message, such as `listen tcp 127.0.0.1:2379: bind: address already in use`.
     pub fn open<'a>(url: &Url, share: bool, others: impl IntoIterator<Item = &'a Url>) -> Result<Listener, String> {
         let address = url.address();
         if url.is_unix() {
@@ -52,10 +51,11 @@ impl Listener {
         Listener::tcp(&address, share, &others)
     }
 
-    /// Listens on `HOST:PORT`. A wildcard address leaves a port of the other family to those `others` that name one.
+    /// Listens on `HOST:PORT`. A wildcard address is dual-stack, unless one of `others` uses its port in the other
+    /// family.
     ///
     /// # Errors
-    /// As those of `open`.
+    /// As [`Listener::open`].
     pub fn tcp(address: &str, share: bool, others: &[SocketAddr]) -> Result<Listener, String> {
         if let Some((_, port)) = split_host_port(address)
             && port.parse::<u16>().is_err()
@@ -81,7 +81,7 @@ impl Listener {
         Ok(Listener(Kind::Unix { listener, _file }))
     }
 
-    /// Where it listens; a file has no such address.
+    /// `None` for a Unix socket.
     pub fn local_address(&self) -> Option<SocketAddr> {
         match &self.0 {
             Kind::Tcp(listener) => listener.local_addr().ok(),
@@ -89,7 +89,7 @@ impl Listener {
         }
     }
 
-    /// Has the current runtime wait for connections.
+    /// Registers the socket with the current runtime.
     pub(super) fn wait(self) -> io::Result<Waiting> {
         Ok(match self.0 {
             Kind::Tcp(listener) => Waiting::Tcp(tokio::net::TcpListener::from_std(listener)?),
@@ -101,7 +101,7 @@ impl Listener {
     }
 }
 
-/// A listener that a runtime looks after.
+/// A listener that is registered with a runtime.
 pub(super) enum Waiting {
     Tcp(tokio::net::TcpListener),
     Unix {
@@ -115,7 +115,7 @@ impl Waiting {
         match self {
             Waiting::Tcp(listener) => {
                 let (socket, from) = listener.accept().await?;
-                // Where both families are listened on, IPv4 comes in the other's clothes.
+                // A dual-stack socket reports IPv4 clients by IPv4-mapped IPv6 addresses.
                 let from = SocketAddr::new(from.ip().to_canonical(), from.port());
                 Ok(Accepted::Tcp(socket.into_std()?, from))
             }
@@ -124,8 +124,8 @@ impl Waiting {
     }
 }
 
-/// Where `HOST:PORT` listens; without a host, everywhere. A name like `localhost` often has an address of each family:
-/// Go takes the first of IPv4, and that is where clients look.
+/// Resolves `HOST:PORT`, where an empty host is the wildcard. A name such as `localhost` often has an address in each
+/// family. Go binds the first IPv4 address, so clients expect that one.
 fn resolved(address: &str) -> io::Result<SocketAddr> {
     if let Some(port) = address.strip_prefix(':').and_then(|port| port.parse().ok()) {
         return Ok((Ipv4Addr::UNSPECIFIED, port).into());
@@ -134,7 +134,7 @@ fn resolved(address: &str) -> io::Result<SocketAddr> {
     let found = preferred(&all).ok_or(io::ErrorKind::AddrNotAvailable)?;
     Ok(match found.ip().to_canonical() {
         IpAddr::V4(four) => (four, found.port()).into(),
-        // As it is: it may have a scope.
+        // Keeps the scope ID.
         IpAddr::V6(_) => found,
     })
 }
@@ -143,7 +143,7 @@ fn preferred(all: &[SocketAddr]) -> Option<SocketAddr> {
     all.iter().find(|address| address.is_ipv4()).or(all.first()).copied()
 }
 
-/// `None` on a machine without IPv6.
+/// Returns `None` on a host without IPv6.
 fn on_both_families(port: u16, share: bool) -> Option<io::Result<TcpListener>> {
     let listening = bound((Ipv6Addr::UNSPECIFIED, port).into(), false, share);
     let unknown = |error: &io::Error| {
@@ -166,7 +166,7 @@ fn bound(address: SocketAddr, only_v6: bool, share: bool) -> io::Result<TcpListe
         socket.set_reuse_port(true)?;
     }
     socket.bind(&address.into())?;
-    // Accepted connections inherit both (tcp(7)): no call for each of them.
+    // Accepted sockets inherit TCP_NODELAY and keepalive (tcp(7)), which saves system calls per connection.
     socket.set_tcp_nodelay(true)?;
     let keep_alive = TcpKeepalive::new().with_time(KEEP_ALIVE_IDLE);
     socket.set_tcp_keepalive(&keep_alive.with_interval(KEEP_ALIVE_INTERVAL).with_retries(KEEP_ALIVE_PROBES))?;
@@ -175,7 +175,7 @@ fn bound(address: SocketAddr, only_v6: bool, share: bool) -> io::Result<TcpListe
     Ok(socket.into())
 }
 
-/// The file of a socket; it goes with the listener, unless somebody has put another in its place.
+/// Removes a Unix socket's file on drop, unless it has been replaced by another file.
 pub(super) struct SocketFile {
     path: PathBuf,
     identity: (u64, u64),
@@ -193,7 +193,7 @@ impl SocketFile {
 impl Drop for SocketFile {
     fn drop(&mut self) {
         if identity(&self.path).is_ok_and(|there| there == self.identity) {
-            // One that can't be removed is found and replaced at the next start.
+            // If this fails, the next startup replaces the file.
             let _ = fs::remove_file(&self.path);
         }
     }
@@ -203,7 +203,7 @@ fn identity(path: &Path) -> io::Result<(u64, u64)> {
     fs::symlink_metadata(path).map(|file| (file.dev(), file.ino()))
 }
 
-/// Removes the socket that a killed process has left behind. One that somebody listens on stays, and any other file.
+/// Removes the socket file of a crashed process. Keeps a socket that is in use, and any other kind of file.
 fn clear(path: &Path) -> io::Result<()> {
     let Ok(there) = fs::symlink_metadata(path) else { return Ok(()) };
     if !there.file_type().is_socket() {
@@ -215,7 +215,7 @@ fn clear(path: &Path) -> io::Result<()> {
 fn is_served(path: &Path) -> io::Result<bool> {
     let probe = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     probe.set_nonblocking(true)?;
-    // A full queue means that somebody listens.
+    // `WouldBlock` means a listener with a full backlog.
     Ok(match probe.connect(&SockAddr::unix(path)?) {
         Ok(()) => true,
         Err(error) => error.kind() == io::ErrorKind::WouldBlock,
@@ -253,7 +253,7 @@ mod tests {
             let port = port(&listener);
             let listener = listener.wait().unwrap();
             for (host, is_v4) in [("127.0.0.1", true), ("::1", false)] {
-                // A machine may have no IPv6.
+                // The host may lack IPv6.
                 let Ok(_client) = TcpStream::connect((host, port)) else {
                     assert!(!is_v4, "{any} does not answer {host}");
                     continue;
@@ -269,7 +269,7 @@ mod tests {
     #[test]
     fn a_wildcard_leaves_room_for_an_address_of_its_own() {
         let taken = Listener::tcp("[::1]:0", false, &[]);
-        // A machine may have no IPv6.
+        // The host may lack IPv6.
         let Ok(taken) = taken else { return };
         let any = format!("0.0.0.0:{}", port(&taken));
         let other = SocketAddr::new(Ipv6Addr::LOCALHOST.into(), port(&taken));
@@ -297,14 +297,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("s");
         let listener = Listener::file(&path).unwrap();
-        // One that lives is not taken away.
+        // A socket that is in use is not replaced.
         let refused = Listener::file(&path).err().unwrap();
         assert_eq!(refused.kind(), io::ErrorKind::AddrInUse);
         let _client = UnixStream::connect(&path).unwrap();
         drop(listener);
         assert!(!path.exists());
 
-        // What a killed process leaves behind.
+        // A stale socket file, as a killed process leaves it.
         drop(UnixListener::bind(&path).unwrap());
         assert!(path.exists());
         let listener = Listener::file(&path).unwrap();

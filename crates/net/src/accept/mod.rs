@@ -1,7 +1,7 @@
-//! The way in, for all who connect: clients, other members, and who reads metrics, over TCP and files.
+//! Accepts client, peer and metrics connections, over TCP and Unix sockets.
 //!
-//! From a [`Listener`] come [`Arrival`]s, each with a place of its own; an arrival that has made
-//! itself known (a TLS handshake, the first words) is a [`Guest`], and what it wants is served by others.
+//! A [`Listener`] yields [`Incoming`] connections, each holding a [`ConnectionSlot`]. After the TLS handshake and
+//! protocol detection, a connection is [`Established`], and the caller serves it.
 
 mod listener;
 mod places;
@@ -24,20 +24,19 @@ pub use listener::Listener;
 pub use places::{Place, Places};
 pub use stream::Stream;
 
-/// How long a TLS handshake may take, and the rest of the first words after their beginning: etcd's
-/// `tlsHandshakeTimeout`.
+/// etcd's `tlsHandshakeTimeout`. Also limits protocol detection, counted from the first byte.
 pub const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
-/// How long nothing is accepted after a failure; doubled by each that follows. Those of Go's servers.
+/// The backoff after a failed accept doubles from this up to the maximum, as in Go's servers.
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
-/// A connection that nobody has listened to yet.
+/// An accepted connection from which nothing has been read.
 pub struct Arrival {
     socket: Accepted,
     place: Place,
 }
 
-/// Hands over each connection that comes, until `stop` says true. Who comes when all places are taken waits for one.
+/// Passes each new connection to `dispatch` until `stop` becomes true. At the limit, a connection waits for a slot.
 pub async fn accept(listener: Listener, places: Places, mut stop: watch::Receiver<bool>, hand_over: impl Fn(Arrival)) {
     let listener = match listener.wait() {
         Ok(listener) => listener,
@@ -59,10 +58,10 @@ pub async fn accept(listener: Listener, places: Places, mut stop: watch::Receive
                 pause = Duration::ZERO;
                 hand_over(arrival);
             }
-            // It has gone before it was its turn.
+            // The client disconnected while it was in the backlog.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
-                // Most likely no descriptor is left. Told once, not as long as it lasts.
+                // Most likely out of file descriptors. Log only the first of consecutive failures.
                 if pause.is_zero() {
                     log::warn("failed to accept a connection", &[error_field(&compat::errno::reason(&error))]);
                 }
@@ -74,39 +73,40 @@ pub async fn accept(listener: Listener, places: Places, mut stop: watch::Receive
     }
 }
 
-/// Who may come in by a listener.
+/// The handshake rules of a listener.
 #[derive(Clone)]
 pub struct Admission {
-    /// Who is expected, for the log: `client` or `peer`.
+    /// `client` or `peer`, for the log.
     pub endpoint: &'static str,
     pub tls: Option<Arc<ServerTls>>,
-    /// Connections without TLS are served, too, where there is TLS.
+    /// Also accepts plaintext connections if `tls` is set.
     pub plain: bool,
-    /// A certificate has to name the address that it comes from.
+    /// Checks a client certificate's SANs against the connection's source address.
     pub check_holder: bool,
-    /// How long who has come in may say nothing. Without a limit it may as long as there is room: clients open
-    /// connections in advance.
+    /// The timeout for the first byte. With `None`, an unused connection stays open until its slot is needed, because
+    /// clients open connections in advance.
     pub silence: Option<Duration>,
 }
 
-/// A connection that has made itself known.
+/// A connection that has completed the TLS handshake, if any, and protocol detection.
 pub struct Guest {
-    /// Nothing of it was read yet.
+    /// Reads start at the first byte: protocol detection has consumed nothing.
     pub stream: Stream,
-    /// Nobody comes from elsewhere to a file, so there is no address.
+    /// `None` on a Unix socket.
     pub address: Option<SocketAddr>,
     pub is_tls: bool,
-    /// What its certificate says, if it has shown one.
+    /// From the client certificate, if one was presented.
     pub identity: Option<ClientIdentity>,
-    /// To be kept as long as the connection.
+    /// The connection's slot. Hold it until the connection closes.
     pub place: Place,
 }
 
 impl Arrival {
-    /// The connection as it is, and its place. Has to be called where the connection is to live.
+    /// Returns the raw stream and its slot, without a handshake. Call this on the runtime that will serve the
+    /// connection.
     ///
     /// # Errors
-    /// When the system can't wait for it.
+    /// The socket cannot be registered with the runtime.
     pub fn into_stream(self) -> io::Result<(Stream, Place)> {
         let stream = match self.socket {
             Accepted::Tcp(socket, _) => TcpStream::from_std(socket)?.into(),
@@ -115,8 +115,10 @@ impl Arrival {
         Ok((stream, self.place))
     }
 
-    /// Waits until the connection has made itself known. `None`: it is not let in, has gone, was silent while others
-    /// needed its place, or `stop` says true. Has to be called where the connection is to live.
+    /// Performs the TLS handshake, if any, and detects the protocol. Call this on the runtime that will serve the
+    /// connection.
+    ///
+    /// Returns `None` if the connection is rejected, closed or evicted, or if `stop` becomes true.
     pub async fn greet(self, admission: &Admission, stop: &mut watch::Receiver<bool>) -> Option<Guest> {
         let address = match self.socket {
             Accepted::Tcp(_, address) => Some(address),
@@ -145,7 +147,7 @@ impl Arrival {
 }
 
 impl Admission {
-    /// That of clients, and of who reads metrics.
+    /// The rules of client and metrics listeners.
     pub fn of_clients(tls: Option<Arc<ServerTls>>) -> Admission {
         Admission {
             endpoint: "client",
@@ -157,10 +159,11 @@ impl Admission {
     }
 }
 
+/// The stream, whether it uses TLS, and the client's identity.
 type Known = (Stream, bool, Option<ClientIdentity>);
 
 impl Admission {
-    /// `None`: it has hung up, or was sent away.
+    /// Returns `None` if the client disconnected or was rejected.
     async fn meet(&self, mut stream: Stream, address: Option<SocketAddr>) -> io::Result<Option<Known>> {
         let mut tls = self.tls.as_ref();
         if self.plain && tls.is_some() {
@@ -223,17 +226,17 @@ impl Admission {
     }
 }
 
-/// Who was sent away, as far as is known, and why.
+/// A failed TLS handshake or certificate check, with what is known of the client.
 struct Refusal {
     server_name: String,
     identity: Option<ClientIdentity>,
     error: String,
-    /// It went by itself, as port scanners and health checks do.
+    /// The client disconnected first, as port scanners and health checks do.
     hung_up: bool,
 }
 
 impl Refusal {
-    /// In the handshake already: nothing is known but the reason.
+    /// The handshake itself failed, so only the error is known.
     fn before(error: io::Error) -> Refusal {
         Refusal {
             server_name: String::new(),

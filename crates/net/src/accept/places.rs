@@ -1,6 +1,7 @@
-//! How many connections may be open, and who goes when there are more: who has said nothing yet.
+//! Limits the number of open connections. At the limit, the oldest connection that has not completed its handshake is
+//! evicted.
 //!
-//! Clients open some connections before they need them, and those are kept while there is room.
+//! Clients open some connections in advance. Those stay open while there are free slots.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -9,11 +10,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-/// The places of a process, seen by one kind of listener.
+/// A pool of connection slots, with the limit for one kind of listener.
 #[derive(Clone)]
 pub struct Places {
     shared: Arc<Shared>,
-    /// From so many taken places on, this kind of listener has none to give.
+    /// This handle grants no slot while the shared pool has this many in use.
     most: u64,
 }
 
@@ -21,14 +22,14 @@ pub struct Places {
 struct Shared {
     state: Mutex<State>,
     freed: Notify,
-    /// Connections stay in `silent` after they have spoken.
+    /// Connections stay in `evictable` after their handshake.
     evicts_any: bool,
 }
 
 #[derive(Default)]
 struct State {
     taken: u64,
-    /// Who has said nothing yet, by age. Dropping the sender sends the connection away.
+    /// Connections by age. Dropping a sender evicts its connection.
     silent: BTreeMap<u64, oneshot::Sender<()>>,
     next: u64,
 }
@@ -41,8 +42,8 @@ impl Places {
         }
     }
 
-    /// Slots that never keep a new connection waiting: the oldest one is closed for it. For probes, which are short,
-    /// and must get through however many connections a scraper leaks.
+    /// A pool that never keeps a new connection waiting: it evicts the oldest one. For probes, which are short, and
+    /// must get through however many connections a scraper leaks.
     pub fn evicting(most: u64) -> Places {
         let shared = Arc::new(Shared {
             evicts_any: true,
@@ -51,7 +52,7 @@ impl Places {
         Places { shared, most }
     }
 
-    /// The same places for a kind of listener that may take `more` than the others: these are kept for it.
+    /// A handle to the same pool whose limit is `extra` higher, which reserves that many slots for its listeners.
     pub fn and(&self, more: u64) -> Places {
         Places {
             shared: self.shared.clone(),
@@ -59,8 +60,8 @@ impl Places {
         }
     }
 
-    /// A place for a connection that has said nothing yet. When all are taken, the one that has been silent for the
-    /// longest time loses its own; when all have spoken, this waits until a connection ends.
+    /// Acquires a slot for a new connection. At the limit, evicts the oldest evictable connection, or, if there is
+    /// none, waits until a connection closes.
     pub async fn take(&self) -> Place {
         loop {
             let freed = self.shared.freed.notified();
@@ -83,13 +84,13 @@ impl Places {
         }
     }
 
-    /// Sends the connection away that has been silent for the longest time, if there is one.
+    /// Evicts the oldest evictable connection, if there is one.
     pub fn send_one_away(&self) {
         self.shared.state.lock().silent.pop_first();
     }
 }
 
-/// A connection's place, given back when it is dropped.
+/// One connection's slot. Dropping it releases the slot.
 pub struct Place {
     shared: Arc<Shared>,
     number: u64,
@@ -97,8 +98,8 @@ pub struct Place {
 }
 
 impl Place {
-    /// Does what is to be done before a connection has said anything; `None` when its place was needed meanwhile.
-    /// Afterwards it is safe.
+    /// Runs a connection's handshake, and returns `None` if the connection is evicted meanwhile. Afterwards it cannot
+    /// be evicted, except from a [`ConnectionLimiter::evicting`] pool.
     pub async fn while_silent<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         let done = tokio::select! {
             biased;
@@ -106,13 +107,13 @@ impl Place {
             _ = &mut self.sent_away => return None,
         };
         if !self.shared.evicts_any && self.shared.state.lock().silent.remove(&self.number).is_none() {
-            // It has spoken in the last moment: who waits for its place has to send another one away.
+            // The handshake won a race with its eviction, so the waiter must evict another connection.
             self.shared.freed.notify_waiters();
         }
         Some(done)
     }
 
-    /// Completes when the connection must close to free a slot of [`Places::evicting`].
+    /// Completes when the connection must close to free a slot of [`ConnectionLimiter::evicting`].
     pub async fn evicted(&mut self) {
         if !self.shared.evicts_any {
             return std::future::pending().await;
@@ -150,7 +151,7 @@ mod tests {
         let first = silent(places.take().await);
         let second = silent(places.take().await);
         yield_now().await;
-        // While there is room, silence harms nobody.
+        // Below the limit, idle connections are kept.
         assert!(!first.is_finished() && !second.is_finished());
         let mut third = places.take().await;
         third.while_silent(ready(())).await;
@@ -160,7 +161,7 @@ mod tests {
         fourth.while_silent(ready(())).await;
         assert_eq!(second.await.unwrap(), None);
 
-        // All speak: who comes now waits until one has ended.
+        // No connection is evictable, so a new one waits until one closes.
         let waiting = tokio::spawn({
             let places = places.clone();
             async move { places.take().await }

@@ -1,4 +1,4 @@
-//! A connection's bytes, whatever carries them; the first can be looked at before they are read.
+//! A TCP, Unix or TLS stream whose first bytes can be inspected to detect the protocol.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -10,11 +10,11 @@ use tokio_rustls::server::TlsStream;
 
 use crate::tls::HelloFilter;
 
-/// The first bytes of an HTTP/2 connection; no method of HTTP/1.1 begins so.
+/// The start of the HTTP/2 preface. No HTTP/1.1 request starts like this.
 const PREFACE_START: &[u8; 4] = b"PRI ";
-/// How requests of HTTP/1.1 begin, but for rare ones.
+/// The first four bytes of the common HTTP/1.1 methods.
 const METHODS: [&[u8; 4]; 8] = [b"GET ", b"PUT ", b"POST", b"HEAD", b"DELE", b"OPTI", b"PATC", b"CONN"];
-/// How long a first line may be to be judged.
+/// How much of a request line is inspected.
 const FIRST_LINE: usize = 1024;
 /// The first byte of a TLS handshake.
 const TLS_HANDSHAKE: u8 = 22;
@@ -22,10 +22,10 @@ const TLS_HANDSHAKE: u8 = 22;
 /// An accepted connection.
 pub struct Stream {
     carrier: Carrier,
-    /// The first bytes, once they were heard.
+    /// The first `peeked` bytes of the stream, which reads return again.
     head: [u8; PREFACE_START.len()],
     heard: usize,
-    /// How many of them were read.
+    /// How many of the peeked bytes have been read.
     read: usize,
     /// Present during the first records of a TLS handshake.
     hello: Option<Box<HelloFilter>>,
@@ -48,10 +48,10 @@ impl Stream {
         }
     }
 
-    /// Waits until the other side says something; false when it hangs up instead.
+    /// Waits for the first bytes, without consuming them. Returns false at EOF.
     ///
     /// # Errors
-    /// What broke the connection.
+    /// The read fails.
     pub async fn hear(&mut self) -> io::Result<bool> {
         if self.heard == 0 {
             self.heard = self.carrier.read(&mut self.head).await?;
@@ -59,11 +59,10 @@ impl Stream {
         Ok(self.heard > 0)
     }
 
-    /// Waits until it is clear whether the other side speaks HTTP/2; false when it hangs up before, or speaks no HTTP
-    /// at all.
+    /// Peeks until the protocol is known. Returns false at EOF, or if it is not HTTP/2, TLS or possibly HTTP/1.1.
     ///
     /// # Errors
-    /// What broke the connection.
+    /// A read fails.
     pub async fn hear_out(&mut self) -> io::Result<bool> {
         while self.heard < self.head.len() && self.head[..self.heard] == PREFACE_START[..self.heard] {
             match self.carrier.read(&mut self.head[self.heard..]).await? {
@@ -74,7 +73,7 @@ impl Stream {
         Ok(self.is_http2() || self.is_tls_handshake() || self.is_request().await?)
     }
 
-    /// Whether the first line may be one of HTTP/1.1. Where it is not, etcd hangs up without an answer.
+    /// Whether the first line may be an HTTP/1.1 request line. If not, etcd closes the connection without a response.
     async fn is_request(&mut self) -> io::Result<bool> {
         let Carrier::Tcp(socket) = &mut self.carrier else { return Ok(true) };
         if self.heard < self.head.len() || METHODS.contains(&&self.head) {
@@ -85,7 +84,7 @@ impl Stream {
         let end = line[..count].iter().position(|&byte| byte == b'\n');
         let is_one = end.is_none_or(|end| line[..end].windows(7).any(|part| part == b"HTTP/1."));
         if !is_one {
-            // Bytes that nobody has read would break the connection instead of ending it.
+            // Closing with unread bytes would reset the connection.
             socket.read_exact(&mut line[..count]).await?;
         }
         Ok(is_one)
@@ -99,7 +98,7 @@ impl Stream {
         Ok(is_hidden)
     }
 
-    /// By what it says, or by what TLS has agreed on.
+    /// Whether ALPN selected HTTP/2, or the peeked bytes start its preface.
     pub fn is_http2(&self) -> bool {
         let agreed = match &self.carrier {
             Carrier::Tls(secured) => secured.get_ref().1.alpn_protocol(),
@@ -176,7 +175,7 @@ impl AsyncWrite for Stream {
     }
 }
 
-/// The same call of whatever carries the bytes.
+/// Evaluates `$call` on the inner stream of any variant.
 macro_rules! carried {
     ($carrier:expr, $inner:ident => $call:expr) => {
         match $carrier {

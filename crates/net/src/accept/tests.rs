@@ -1,4 +1,4 @@
-//! Connections on this machine, where it can be with the clock held: what is waited for in vain costs no time.
+//! Accepts local connections. Tests of timeouts pause tokio's clock, so that they take no real time.
 
 use super::*;
 use crate::tls::TlsSettings;
@@ -18,12 +18,13 @@ fn tls() -> Arc<ServerTls> {
     Arc::new(ServerTls::new(settings).unwrap())
 }
 
-/// Who comes in by a connection on which this is said, and after how many seconds that was decided; a day is for ever.
+/// Sends `input` on a new connection. Returns the handshake's result and its duration in seconds, where a day means
+/// that it never finished.
 async fn met(admission: &Admission, said: &[u8]) -> (Option<Known>, u64) {
     let (mut client, server) = UnixStream::pair().unwrap();
     if !said.is_empty() {
         client.write_all(said).await.unwrap();
-        // The clock does not wait for the system.
+        // The paused clock would advance without waiting for the kernel.
         server.readable().await.unwrap();
     }
     let begun = Instant::now();
@@ -60,7 +61,7 @@ async fn silence_is_borne_and_hesitation_is_not() {
     }
 }
 
-/// The beginning of a greeting that is longer.
+/// The start of a longer ClientHello.
 const TLS_HELLO: &[u8] = &[22, 3, 1, 1, 0, 1, 0, 0, 252, 3, 3];
 
 #[tokio::test]
@@ -106,7 +107,7 @@ async fn who_speaks_finds_a_place_among_the_silent() {
         for _ in 0..5 {
             silent.push(TcpStream::connect(address).await.unwrap());
         }
-        // The first two have made room; the others are kept.
+        // The two oldest are evicted.
         for gone in &mut silent[..2] {
             assert_eq!(gone.read(&mut [0]).await.unwrap(), 0);
         }

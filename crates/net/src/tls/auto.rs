@@ -1,5 +1,4 @@
-//! `--auto-tls`: a certificate this server signs for itself, kept in the data directory and used again at the next
-//! start.
+//! `--auto-tls`: a self-signed certificate, stored in the data directory and reused after a restart.
 
 use compat::errno;
 use rcgen::{
@@ -12,28 +11,28 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use telemetry::log::{self, error_field, field};
 
-/// A year, as etcd counts it for certificates.
+/// etcd counts 365 days per year of validity.
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Why there is no certificate.
+/// Why a self-signed certificate could not be created.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AutoTlsError {
-    /// Zero years.
+    /// The validity is zero years.
     #[error("selfSignedCertValidity is invalid,it should be greater than 0")]
     Validity,
-    /// A file or directory.
+    /// A file or directory operation failed.
     #[error("{0}")]
     File(String),
-    /// The cryptography.
+    /// Key generation or signing failed.
     #[error("{0}")]
     Sign(String),
 }
 
-/// The files of certificate and key in `directory`, made if they are not both there. `hosts` go into the certificate,
-/// as addresses where they are some.
+/// Returns the paths of the certificate and key in `directory`, and generates both unless both exist. Each of `hosts`
+/// becomes an IP or DNS SAN.
 ///
 /// # Errors
-/// `AutoTlsError`; nothing is listened on then.
+/// See [`AutoTlsError`]. The caller must not start its listeners.
 pub fn certificate(directory: &Path, hosts: &[String], years: u64) -> Result<(String, String), AutoTlsError> {
     if years == 0 {
         log::warn("cannot generate cert", &[error_field(&AutoTlsError::Validity)]);
@@ -68,11 +67,11 @@ pub fn certificate(directory: &Path, hosts: &[String], years: u64) -> Result<(St
     Ok((text(&files.0), text(&files.1)))
 }
 
-/// A certificate for these hosts and its key, both in PEM. On the curve P-521, as etcd's.
+/// Returns a self-signed certificate for `hosts` and its key, both in PEM. The curve is P-521, as in etcd.
 fn sign(hosts: &[String], years: u64) -> Result<(String, String), AutoTlsError> {
     let failed = |error: rcgen::Error| AutoTlsError::Sign(error.to_string());
     let now = SystemTime::now();
-    // A validity beyond what a certificate can say is cut at a thousand years.
+    // Capped at 1000 years, so that the expiry date can be encoded.
     let until = now + YEAR * u32::try_from(years.min(1000)).unwrap_or(1000);
     log::warn(
         "automatically generate certificates",

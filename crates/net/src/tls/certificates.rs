@@ -1,4 +1,4 @@
-//! Certificates and keys from files, read again for a handshake when the files have changed.
+//! Certificates and keys that are reloaded at a handshake if their files have changed.
 
 use super::TlsError;
 use client::tls::read_pair;
@@ -11,7 +11,7 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use telemetry::log::{self, error_field, field};
 
-/// What tells a file from the one that stood there before.
+/// The metadata by which a changed or replaced file is detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stamp {
     inode: u64,
@@ -20,7 +20,7 @@ pub(super) struct Stamp {
 }
 
 impl Stamp {
-    /// `None` where there is no file.
+    /// Returns `None` if the file does not exist or is inaccessible.
     pub(super) fn of(path: &str) -> Option<Stamp> {
         let found = std::fs::metadata(path).ok()?;
         Some(Stamp {
@@ -31,7 +31,7 @@ impl Stamp {
     }
 }
 
-/// A certificate with its key, as new as its files.
+/// A certificate and key that follow changes to their files.
 #[derive(Debug)]
 pub(super) struct ReloadingCertificate {
     cert_file: String,
@@ -58,7 +58,7 @@ impl ReloadingCertificate {
     }
 
     fn current(&self) -> Result<Arc<CertifiedKey>, TlsError> {
-        // The stamps are taken before the files are read: a change in between is seen at the next handshake.
+        // Stat before reading, so that a change in between is detected at the next handshake.
         let stamps = [Stamp::of(&self.cert_file), Stamp::of(&self.key_file)];
         let mut loaded = self.loaded.lock();
         if loaded.stamps != stamps || stamps.contains(&None) {
@@ -75,8 +75,7 @@ impl ReloadingCertificate {
     fn shown(&self, message: &str) -> Option<Arc<CertifiedKey>> {
         match self.current() {
             Ok(key) => Some(key),
-            // Without a certificate the handshake fails, as it does in etcd: a certificate that was withdrawn is not
-            // shown any more.
+            // As in etcd, the handshake then fails: the previous certificate may have been withdrawn on purpose.
             Err(error) => {
                 log::warn(
                     message,

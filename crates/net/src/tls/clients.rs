@@ -1,4 +1,4 @@
-//! What a certificate says about its holder, and whether it is still good.
+//! The identity in a client certificate, and the CRL check.
 
 use super::TlsError;
 use compat::errno;
@@ -8,16 +8,16 @@ use std::net::IpAddr;
 use std::path::Path;
 use x509::{Certificate, Refusal, Revoked};
 
-/// What a verified certificate says about its holder.
+/// The subject's names in a verified certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientIdentity {
-    /// The common name: the user's name when auth is on. Empty when there is none.
+    /// The user name if auth is enabled. Empty if the certificate has no common name.
     pub common_name: String,
-    /// The DNS names among the alternative names.
+    /// The DNS SANs.
     pub dns_names: Vec<String>,
-    /// The addresses among them.
+    /// The IP SANs.
     pub addresses: Vec<IpAddr>,
-    /// The URIs among them.
+    /// The URI SANs.
     pub uris: Vec<String>,
 }
 
@@ -39,8 +39,8 @@ fn unreadable(refusal: Refusal) -> TlsError {
     TlsError::Rustls(format!("failed to parse certificate: {refusal}"))
 }
 
-/// Refuses whoever shows a certificate, of the whole chain, whose serial number is on a list in the file. Only the
-/// numbers count, not who signed the list: that is how etcd does it.
+/// Fails if the serial number of any certificate in the chain is in a CRL of the file. As in etcd, only serial numbers
+/// are compared, and the CRL's issuer and signature are ignored.
 pub(super) fn check_revoked(crl_file: &str, certificates: &[CertificateDer<'_>]) -> Result<(), TlsError> {
     let bytes =
         std::fs::read(crl_file).map_err(|error| TlsError::File(errno::at_path("open", Path::new(crl_file), &error)))?;

@@ -1,4 +1,4 @@
-//! TLS of the connections that this member makes to others: which certificate it shows, and whom it trusts.
+//! TLS for connections to other members: the certificate to present, and the CAs to trust.
 
 use super::certificates::{ReloadingCertificate, Stamp};
 use super::names::Allowed;
@@ -9,7 +9,7 @@ use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;
 use std::sync::Arc;
 
-/// All that is needed to dial other members.
+/// The TLS configuration for connections to other members.
 pub struct ClientTls {
     settings: TlsSettings,
     trust: Trust,
@@ -17,12 +17,12 @@ pub struct ClientTls {
     current: Mutex<Current>,
 }
 
-/// Whom a dialling member believes.
+/// How a server's certificate is verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trust {
-    /// The authorities of the settings; the system's if there are none.
+    /// Against the trusted CA file, or the system's CAs if none is set.
     Authorities,
-    /// Anybody: with certificates that each member signs for itself there is nothing to check (`--peer-auto-tls`).
+    /// Not at all: the self-signed certificates of `--peer-auto-tls` cannot be verified.
     Anybody,
 }
 
@@ -32,10 +32,10 @@ struct Current {
 }
 
 impl ClientTls {
-    /// Reads the files and checks that they fit together. Without a certificate none is shown.
+    /// Loads and validates the files. If `settings` has no certificate, none is presented.
     ///
     /// # Errors
-    /// `TlsError`.
+    /// A file is unusable, or the settings are invalid.
     pub fn new(settings: TlsSettings, trust: Trust) -> Result<ClientTls, TlsError> {
         let (cert, key) = if settings.client_cert_file.is_empty() {
             (&settings.cert_file, &settings.key_file)
@@ -58,8 +58,8 @@ impl ClientTls {
         })
     }
 
-    /// What a new connection begins with. A changed file of authorities counts at once; one that can't be used changes
-    /// nothing.
+    /// The configuration for a new connection. Reloads the CA file if it has changed, and keeps the previous CAs if it
+    /// is unusable.
     pub fn config(&self) -> Arc<ClientConfig> {
         let mut current = self.current.lock();
         let authorities = Stamp::of(&self.settings.trusted_ca_file);
@@ -90,7 +90,7 @@ fn client_config(
     let verifier: Arc<dyn ServerCertVerifier> = match trust {
         Trust::Anybody => Arc::new(AnyServer::new(algorithms)),
         Trust::Authorities => {
-            // Without a certificate of one's own the rules of the flags do not count, as in etcd.
+            // As in etcd, the allowed names apply only if this member has a certificate.
             let allowed = match settings.is_empty() {
                 true => Allowed::Anybody,
                 false => Allowed::of(settings)?,
@@ -103,7 +103,7 @@ fn client_config(
         Some(certificate) => builder.with_client_cert_resolver(Arc::clone(certificate) as _),
         None => builder.with_no_client_auth(),
     };
-    // A resumed connection would not look at certificates again, and those may have changed.
+    // A resumed session would skip verification, and the certificates may have changed.
     config.resumption = rustls::client::Resumption::disabled();
     Ok(config)
 }

@@ -1,9 +1,8 @@
-//! TLS of the listeners and of the connections to other members, by rustls: versions, suites, certificates and
-//! authorities that may change while the server runs, and who may connect.
+//! The rustls configuration of listeners and peer connections: versions, cipher suites, client verification, and
+//! certificates and CAs that are reloaded at runtime.
 //!
-//! The connection itself (sockets, reading and writing) is the listeners' business: they drive a
-//! `rustls::ServerConnection` made from `ServerTls::config`, and ask `ServerTls::admit` once the handshake is done.
-//! Members that dial do so with `ClientTls::config`.
+//! Callers own the sockets. A listener handshakes with [`ServerTls::config`], then calls [`ServerTls::admit`]. Outgoing
+//! connections use [`ClientTls::config`].
 
 pub mod auto;
 mod certificates;
@@ -34,34 +33,33 @@ use std::path::Path;
 use std::sync::Arc;
 use telemetry::log::{self, error_field, field};
 
-/// The settings of one kind of listener, as the flags give them.
+/// The TLS flags of one kind of listener.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsSettings {
-    /// The certificate shown to those who connect.
+    /// The server certificate.
     pub cert_file: String,
-    /// Its key.
     pub key_file: String,
-    /// The certificate shown when connecting to others; empty for the same one.
+    /// The certificate for outgoing connections. If empty, `cert_file` is used.
     pub client_cert_file: String,
-    /// Its key.
     pub client_key_file: String,
-    /// Who may sign the certificates of those who connect.
+    /// The CAs that verify the other side's certificate.
     pub trusted_ca_file: String,
-    /// Whether those who connect must show one; a `trusted_ca_file` means so too.
+    /// Requires a client certificate. Implied by `trusted_ca_file`.
     pub client_cert_auth: bool,
-    /// Certificates that are no longer good.
+    /// The certificate revocation list (CRL).
     pub crl_file: String,
-    /// Names of which their certificate must hold one; empty for any.
+    /// The other side's certificate must be valid for one of these hosts. Empty allows all.
     pub allowed_hostnames: Vec<String>,
-    /// Common names of which their certificate must bear one; empty for any. Not together with `allowed_hostnames`.
+    /// The other side's certificate must have one of these common names. Empty allows all. Excludes
+    /// `allowed_hostnames`.
     pub allowed_common_names: Vec<String>,
-    /// The name that the certificates of those who are dialled must be for; empty for the host of their URL.
+    /// The name that outgoing connections verify. If empty, the URL's host is used.
     pub server_name: String,
-    /// Suites of TLS 1.2; empty for all.
+    /// The TLS 1.2 cipher suites. Empty allows all.
     pub cipher_suites: Vec<String>,
-    /// The lowest version; empty for TLS 1.2.
+    /// The minimum version. Empty means TLS 1.2.
     pub min_version: String,
-    /// The highest version; empty for the highest known.
+    /// The maximum version. Empty means the highest supported.
     pub max_version: String,
 }
 
@@ -82,8 +80,8 @@ impl TlsSettings {
         flags.peer_tls()
     }
 
-    /// The same for members that sign their certificates themselves: no authority could vouch for any, so etcd asks for
-    /// none.
+    /// Keeps only the versions and cipher suites, for auto TLS. No CA can verify self-signed certificates, so etcd
+    /// requests none.
     pub fn without_checks(self) -> TlsSettings {
         TlsSettings {
             cipher_suites: self.cipher_suites,
@@ -93,16 +91,16 @@ impl TlsSettings {
         }
     }
 
-    /// Whether there is no certificate at all.
+    /// Whether neither a certificate nor a key is configured.
     pub fn is_empty(&self) -> bool {
         self.cert_file.is_empty() && self.key_file.is_empty()
     }
 }
 
-/// Why TLS can't be spoken, or why somebody may not connect. The texts are Go's where Go has one.
+/// An invalid TLS configuration or a rejected certificate. The messages are Go's where Go has one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TlsError {
-    /// A certificate without its key, or the other way round.
+    /// The certificate file or the key file is not set.
     #[error("KeyFile and CertFile must both be present[key: {key}, cert: {cert}]")]
     Half {
         /// The key file.
@@ -110,7 +108,7 @@ pub enum TlsError {
         /// The certificate file.
         cert: String,
     },
-    /// The same for the certificate shown to others.
+    /// Only one of the client certificate file and the client key file is set.
     #[error("ClientKeyFile and ClientCertFile must both be present or both absent: key: {key}, cert: {cert}]")]
     HalfClient {
         /// The key file.
@@ -118,7 +116,7 @@ pub enum TlsError {
         /// The certificate file.
         cert: String,
     },
-    /// Two rules where only one can count.
+    /// Both allowed common names and allowed host names are set.
     #[error("AllowedCN and AllowedHostname are mutually exclusive (cns=[{cns}], hostnames=[{hostnames}])")]
     TwoRules {
         /// The common names.
@@ -126,19 +124,19 @@ pub enum TlsError {
         /// The host names.
         hostnames: String,
     },
-    /// No such suite anywhere.
+    /// Neither Go nor rustls knows the cipher suite.
     #[error("unexpected TLS cipher suite {}", quote(.0))]
     UnknownSuite(String),
     /// A suite without forward secrecy or without authenticated encryption.
     #[error("TLS cipher suite {} is not supported: only ECDHE suites with AES-GCM or ChaCha20-Poly1305 are", quote(.0))]
     WeakSuite(String),
-    /// A file that can't be read or does not hold what it should.
+    /// A file is unreadable or has invalid content.
     #[error("{0}")]
     File(String),
-    /// What rustls found wrong.
+    /// An error from rustls, or a certificate that cannot be parsed.
     #[error("tls: {0}")]
     Rustls(String),
-    /// The certificate is on the list of those that are no longer good.
+    /// The CRL lists this serial number.
     #[error("transport: certificate serial {0} revoked")]
     Revoked(String),
 }
@@ -152,16 +150,16 @@ impl From<FileError> for TlsError {
     }
 }
 
-/// Which listeners are meant: they differ in what they offer to speak.
+/// The kind of listener, which determines the ALPN protocols.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Side {
-    /// HTTP/2 and HTTP/1.1.
+    /// Offers HTTP/2 and HTTP/1.1.
     Clients,
-    /// HTTP/1.1 without saying so, as members always spoke.
+    /// No ALPN: peers always use HTTP/1.1.
     Peers,
 }
 
-/// All that listeners need to speak TLS.
+/// The TLS configuration of a listener.
 pub struct ServerTls {
     settings: TlsSettings,
     side: Side,
@@ -169,25 +167,25 @@ pub struct ServerTls {
     current: Mutex<Current>,
 }
 
-/// What new connections begin with, and the authorities' file that it was made from.
+/// The configurations for new connections, and the version of the CA file that was last examined.
 struct Current {
     authorities: Option<Stamp>,
     config: Configs,
 }
 
 impl ServerTls {
-    /// Of the client listeners: reads the files and checks that they fit together.
+    /// Loads and validates the files for a client listener.
     ///
     /// # Errors
-    /// `TlsError`; a server must not begin to listen then.
+    /// A file is unusable, or the settings are invalid. The server must not start listening.
     pub fn new(settings: TlsSettings) -> Result<ServerTls, TlsError> {
         ServerTls::of(settings, Side::Clients)
     }
 
-    /// The same of the peer listeners.
+    /// As [`ServerTls::new`], for a peer listener.
     ///
     /// # Errors
-    /// As those of `new`.
+    /// As [`ServerTls::new`].
     pub fn for_peers(settings: TlsSettings) -> Result<ServerTls, TlsError> {
         ServerTls::of(settings, Side::Peers)
     }
@@ -213,13 +211,13 @@ impl ServerTls {
         })
     }
 
-    /// What a new connection begins with. A changed file of authorities counts at once; one that can't be used changes
-    /// nothing.
+    /// The configuration for a new connection. Reloads the CA file if it has changed, and keeps the previous CAs if it
+    /// is unusable.
     pub fn config(&self) -> Arc<ServerConfig> {
         self.configs().usual
     }
 
-    /// The same for a connection whose server name a [`HelloFilter`] hides.
+    /// As [`ServerTls::config`], for a connection whose server name a [`HelloFilter`] hides.
     pub(crate) fn config_for_hidden_name(&self) -> Arc<ServerConfig> {
         self.configs().for_hidden_name
     }
@@ -239,11 +237,11 @@ impl ServerTls {
         current.config.clone()
     }
 
-    /// Whether the other side of a finished handshake may stay, and who it is; `None` when it showed no certificate.
-    /// The list of certificates that are no longer good is read anew each time, so that a change of it counts at once.
+    /// Checks the client's chain against the CRL after the handshake, and returns its identity, or `None` if it
+    /// presented no certificate. The CRL is read on every call, so that a change applies immediately.
     ///
     /// # Errors
-    /// `TlsError::Revoked`, or why that list can't be read: nobody is let in then.
+    /// A certificate is revoked or cannot be parsed, or the CRL is unreadable, which rejects every certificate.
     pub fn admit(&self, certificates: Option<&[CertificateDer<'_>]>) -> Result<Option<ClientIdentity>, TlsError> {
         let Some((first, _)) = certificates.and_then(<[_]>::split_first) else {
             return Ok(None);
@@ -255,12 +253,11 @@ impl ServerTls {
     }
 }
 
-/// Whom the settings trust.
 fn trusted(settings: &TlsSettings) -> Result<Authorities, TlsError> {
     Ok(Authorities::read(&settings.trusted_ca_file)?)
 }
 
-/// The same of a file that has changed. It may be about to be written: as long as it is empty, it counts for nothing.
+/// Loads a CA file that has changed. An empty one is an error, because it may be in the middle of being rewritten.
 fn changed(settings: &TlsSettings) -> Result<Authorities, TlsError> {
     let found = trusted(settings)?;
     match found.is_empty() {
@@ -317,10 +314,10 @@ fn warn_authorities(file: &str, error: &TlsError) {
     );
 }
 
-/// Checks that certificate and key are both there and fit together.
+/// Checks that each certificate has a matching key.
 ///
 /// # Errors
-/// `TlsError` in Go's words.
+/// A file is not set, unreadable or mismatched. The message is Go's.
 pub fn check_files(settings: &TlsSettings) -> Result<(), TlsError> {
     let TlsSettings {
         cert_file,
@@ -348,10 +345,11 @@ pub fn check_files(settings: &TlsSettings) -> Result<(), TlsError> {
     Ok(())
 }
 
-/// Checks the names of `--cipher-suites`. Old ones beside good ones are passed over: lists for hardening hold both.
+/// Validates `--cipher-suites`. Weak suites are ignored with a warning if a supported one remains, because hardening
+/// guides list both kinds.
 ///
 /// # Errors
-/// The first name that is unknown, or the first at all if none is spoken here.
+/// A name is unknown, or no listed suite is supported.
 pub fn check_suites(names: &[String]) -> Result<(), TlsError> {
     provider(names)?;
     let weak: Vec<&str> = names.iter().map(String::as_str).filter(|name| WEAK.contains(name)).collect();
@@ -364,7 +362,7 @@ pub fn check_suites(names: &[String]) -> Result<(), TlsError> {
     Ok(())
 }
 
-/// The cryptography, with the suites of TLS 1.2 that are named; those of TLS 1.3 can't be chosen, as in Go.
+/// The crypto provider, restricted to the named TLS 1.2 suites. As in Go, TLS 1.3 suites are not configurable.
 fn provider(names: &[String]) -> Result<CryptoProvider, TlsError> {
     let mut provider = aws_lc_rs::default_provider();
     if names.is_empty() {
@@ -393,12 +391,12 @@ fn provider(names: &[String]) -> Result<CryptoProvider, TlsError> {
     Ok(provider)
 }
 
-/// A suite's name in Go, which is the standard's.
+/// A suite's IANA name, which Go uses.
 fn go_name(suite: &rustls::SupportedCipherSuite) -> String {
     format!("{:?}", suite.suite()).replace("TLS13_", "TLS_")
 }
 
-/// Suites that Go knows and rustls, for good reasons, does not.
+/// Suites that Go supports and rustls omits, because they lack forward secrecy or authenticated encryption.
 const WEAK: &[&str] = &[
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
@@ -418,7 +416,7 @@ const WEAK: &[&str] = &[
     "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
 ];
 
-/// The versions between the two of the settings. That they are in order was checked with the settings.
+/// The versions from the minimum to the maximum. Flag validation has checked their order.
 fn versions(settings: &TlsSettings) -> Vec<&'static SupportedProtocolVersion> {
     let mut versions = Vec::new();
     if settings.max_version != "TLS1.2" {

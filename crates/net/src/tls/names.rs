@@ -1,5 +1,4 @@
-//! Whether a certificate belongs to whom it should: the names that flags allow, and the address of the one who shows
-//! it.
+//! Checks a certificate's names against the allowed names in the flags, and against the connection's source address.
 
 use super::{ClientIdentity, TlsError, TlsSettings};
 use client::tls::Rule;
@@ -10,7 +9,7 @@ use std::net::IpAddr;
 use telemetry::log::{self, error_field};
 use x509::{Certificate, Refusal};
 
-/// Whose certificates are taken, among those that trusted authorities have signed.
+/// Restricts which certificates of a trusted CA are accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Allowed {
     Anybody,
@@ -20,10 +19,8 @@ pub(super) enum Allowed {
 }
 
 impl Allowed {
-    /// The rule of these settings.
-    ///
     /// # Errors
-    /// `TlsError::TwoRules`.
+    /// `TlsError::TwoRules` if both lists are set.
     pub(super) fn of(settings: &TlsSettings) -> Result<Allowed, TlsError> {
         let (cns, hosts) = (&settings.allowed_common_names, &settings.allowed_hostnames);
         match (cns.is_empty(), hosts.is_empty()) {
@@ -39,10 +36,10 @@ impl Allowed {
 }
 
 impl Rule for Allowed {
-    /// Checks the first certificate of a chain that was verified.
+    /// Checks the leaf of a verified chain.
     ///
     /// # Errors
-    /// "Not valid for the name", of which the other side hears as Go's would: bad certificate.
+    /// `NotValidForName`, which the other side receives as the alert that Go sends: bad certificate.
     fn check(&self, certificate: &Certificate) -> Result<(), Error> {
         let holds = match self {
             Allowed::Anybody => true,
@@ -61,17 +58,17 @@ impl Rule for Allowed {
     }
 }
 
-/// Checks that a member's certificate speaks of the address it comes from, if it speaks of any. Asks the resolver, and
-/// so may take its time: not for a thread that others wait for.
+/// Checks that a peer certificate's SANs, if it has any, match the source address `from`. Blocks on DNS lookups, so it
+/// must not run on a latency-sensitive thread.
 ///
 /// # Errors
-/// In Go's words.
+/// No SAN matches. The message is Go's.
 pub fn check_holder(identity: &ClientIdentity, from: IpAddr) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     runtime.map_err(|error| error.to_string())?.block_on(verify_holder(identity, from))
 }
 
-/// [`check_holder`] without blocking. The lookups run concurrently, so that one without an answer delays no match.
+/// [`check_source_address`] without blocking. The lookups run concurrently, so that a slow one delays no match.
 pub(crate) async fn verify_holder(identity: &ClientIdentity, from: IpAddr) -> Result<(), String> {
     let from = from.to_canonical();
     if identity.addresses.is_empty() && identity.dns_names.is_empty()

@@ -1,4 +1,4 @@
-//! Handshakes in memory between two members, each with the TLS that its flags describe.
+//! In-memory TLS handshakes between two members.
 
 use super::tests::issuing::Authority;
 use super::*;
@@ -15,7 +15,7 @@ fn authority() -> Authority {
     authority
 }
 
-/// What the flags say on a member of this authority.
+/// The peer TLS flags of a member whose certificates this CA issued.
 fn settings(authority: &Authority) -> TlsSettings {
     TlsSettings {
         cert_file: authority.path("server.pem"),
@@ -27,7 +27,7 @@ fn settings(authority: &Authority) -> TlsSettings {
     }
 }
 
-/// Passes bytes both ways until nobody has anything to say; what each side ends with.
+/// Runs a handshake, and returns the results of the server and the client.
 fn shake(
     server: &ServerTls,
     client: &ClientTls,
@@ -88,7 +88,7 @@ fn both_sides_show_who_they_are() {
     assert_eq!(accepted.unwrap_err(), "tls: client didn't provide a certificate");
 }
 
-/// `openssl req -x509` makes certificates of authorities, and whoever has but one member shows it and trusts it.
+/// `openssl req -x509` creates CA certificates, and single-member setups both present and trust the same one.
 #[test]
 fn a_certificate_may_be_its_own_authority() {
     let authority = authority();
@@ -173,7 +173,7 @@ fn files_are_read_again() {
         accepted.is_ok() && dialled.is_ok()
     };
     assert!(works(&server, &client));
-    // Certificates of the other authority: nobody trusts them until its own certificate stands there, too.
+    // The second CA's certificates are rejected until the CA file is replaced too.
     for name in ["server.pem", "server.key", "client.pem", "client.key"] {
         std::fs::copy(second.path(name), first.path(name)).unwrap();
     }
@@ -227,7 +227,7 @@ fn certificates_speak_of_their_address() {
     );
 }
 
-/// What `crates/x509/tests/chains` makes: certificates as tools write them, each with its key, that Go takes.
+/// Uses the pairs from `crates/x509/tests/chains` that Go accepts: certificates and keys as various tools write them.
 #[test]
 fn certificates_of_all_makes_shake_hands() {
     let recorded = include_str!("../../../x509/tests/chains/verdicts.json");
@@ -251,7 +251,7 @@ fn certificates_of_all_makes_shake_hands() {
         .collect();
     let plain = files.iter().find(|files| files.cert_file.contains("plain")).unwrap();
     for shown in &files {
-        // A file with the key in it can't be trusted.
+        // A file that also holds the key is not a valid CA file.
         if shown.cert_file.contains("both") {
             continue;
         }

@@ -1,6 +1,6 @@
-//! Why a handshake failed, in Go's words where people search for them.
+//! Handshake errors in Go's wording, which is what operators search for.
 
-/// What an error of a handshake is called in the log.
+/// The log text for a connection or handshake error.
 pub fn reason(error: &std::io::Error) -> String {
     client::tls::io_reason(error).unwrap_or_else(|| compat::errno::reason(error))
 }

@@ -69,7 +69,7 @@ fn toggle(message: &mut [u8]) -> bool {
 #[derive(Default)]
 pub(crate) struct HelloFilter {
     record: Vec<u8>,
-    /// Bytes of the record handed on; `None` while it is incomplete.
+    /// Bytes of the record that were returned to the reader; `None` while it is incomplete.
     delivered: Option<usize>,
     /// Another ClientHello may follow a HelloRetryRequest.
     is_hiding: bool,
@@ -109,7 +109,7 @@ impl HelloFilter {
         Poll::Ready(Ok(self.is_hiding))
     }
 
-    /// Hands on filtered bytes. Returns whether the filter is finished.
+    /// Reads filtered bytes into `buffer`. Returns whether the filter is finished.
     pub fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
@@ -153,7 +153,7 @@ pub(super) fn restoring(mut provider: CryptoProvider) -> CryptoProvider {
     provider
 }
 
-/// Shows the wrapped hash or verifier the ClientHello as it was sent.
+/// Gives the wrapped hash or verifier the ClientHello as it was sent.
 #[derive(Debug)]
 pub(super) struct Restoring<T>(pub T);
 

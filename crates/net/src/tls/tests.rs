@@ -1,4 +1,4 @@
-//! Handshakes in memory between this server's TLS and a rustls client, with certificates made here.
+//! In-memory handshakes between [`ServerTls`] and a rustls client, with generated certificates.
 
 use super::*;
 use rcgen::ExtendedKeyUsagePurpose;
@@ -7,7 +7,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, ClientConnection, HandshakeKind, ServerConnection};
 use std::path::{Path, PathBuf};
 
-// The tests of whole processes make their certificates in the same way.
+// Shared with the process tests.
 #[path = "../../../../tests/process/authority.rs"]
 #[expect(dead_code, reason = "they need more of it")]
 pub(super) mod issuing;
@@ -29,7 +29,7 @@ fn authority() -> Authority {
     authority
 }
 
-/// Passes bytes both ways until nobody has anything to say.
+/// Runs a handshake to completion.
 fn shake(server: &ServerTls, client: ClientConfig) -> Result<(ServerConnection, ClientConnection), rustls::Error> {
     let mut server = ServerConnection::new(server.config())?;
     let mut client = ClientConnection::new(Arc::new(client), ServerName::try_from("localhost").unwrap())?;
@@ -117,7 +117,7 @@ fn revoked_certificates_are_sent_away() {
         tls.admit(server.peer_certificates()).unwrap_err().to_string(),
         "transport: certificate serial ab revoked"
     );
-    // Each list of a file counts, whatever its form; a damaged one locks the door.
+    // Every CRL in the file applies, in PEM or DER. A corrupt or empty file rejects the client.
     authority.revoke("other.pem", 0xaa);
     let (revoked, other) = (std::fs::read(&list).unwrap(), std::fs::read(authority.path("other.pem")).unwrap());
     let der = |pem: &[u8]| x509::pem::blocks(pem)[0].content.clone();
@@ -138,7 +138,7 @@ fn revoked_certificates_are_sent_away() {
     }
 }
 
-/// Whoever has shown a certificate once shows it again: it may have run out since.
+/// A resumed session would skip the client certificate, which may have expired since.
 #[test]
 fn nobody_comes_back_on_a_ticket() {
     let authority = authority();

@@ -1,4 +1,4 @@
-//! A client's stream of watches: what it is told, and how far it is.
+//! A client's watch stream: event filters, the response queue and progress requests.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -14,12 +14,11 @@ use tokio::sync::Notify;
 
 use super::Shared;
 
-/// A client that lets so many bytes wait is told to come again: it then goes on where it was.
+/// With more queued than this, the stream fails with `Unavailable`, so that the client reconnects and resumes.
 const MAX_WAITING_BYTES: usize = 64 << 20;
-/// The id of answers that are about no watch.
+/// The watch ID of responses that belong to no single watch.
 pub const NO_WATCH: i64 = -1;
 
-/// A client's stream.
 pub struct Stream {
     pub answers: MessageSender,
     pub watches: Mutex<BTreeMap<i64, Arc<Shared>>>,
@@ -28,13 +27,13 @@ pub struct Stream {
     pub failed: Notify,
 }
 
-/// An answer about all watches of a stream, while some of them have not said yet how far they are.
+/// A pending progress request: the shared watches that have not reported yet, and the lowest revision so far.
 pub struct Progress {
     pub awaited: Vec<Arc<Shared>>,
     pub header: ResponseHeader,
 }
 
-/// What of an event a watcher wants to see.
+/// The event types that a watcher receives, and whether they include `prev_kv`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Wants {
     pub puts: bool,
@@ -46,7 +45,7 @@ pub fn revision(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |pair| pair.mod_revision)
 }
 
-/// The answer to a question for progress.
+/// The response to a progress request.
 pub fn at(header: ResponseHeader) -> WatchResponse {
     WatchResponse {
         header: Some(header),
@@ -56,7 +55,7 @@ pub fn at(header: ResponseHeader) -> WatchResponse {
 }
 
 impl Wants {
-    /// The events from this revision on, as a part of an answer.
+    /// Encodes the matching events from revision `from` on as a partial `WatchResponse`, to be appended to a header.
     pub fn encode(self, events: &[Event], from: i64) -> Bytes {
         let wanted = |event: &&Event| {
             let kind = if event.r#type == EventType::Delete as i32 {
@@ -98,7 +97,7 @@ impl Stream {
         self.queue(Encoded::message(answer));
     }
 
-    /// Events that may be shared with others.
+    /// Sends encoded events without copying them, so that watchers can share the bytes.
     pub fn send(&self, header: ResponseHeader, watch_id: i64, events: &Bytes) {
         let mut message = Encoded::builder();
         let head = WatchResponse {
@@ -115,7 +114,7 @@ impl Stream {
         if self.answers.queued_bytes() > MAX_WAITING_BYTES {
             return self.fail(Status::new(Code::UNAVAILABLE, "the client is too slow for its watches"));
         }
-        // A client that is gone needs no answer.
+        // Fails only if the client has disconnected.
         let _ = self.answers.send_now(message);
     }
 
@@ -124,7 +123,8 @@ impl Stream {
         self.failed.notify_one();
     }
 
-    /// One of this stream's watches has told all up to a revision.
+    /// Records that `shared` has delivered all events up to `header`. Responds to the progress request after the last
+    /// report.
     pub fn is_at(&self, shared: &Shared, header: ResponseHeader) {
         let mut place = self.progress.lock();
         let Some(progress) = place.as_mut() else { return };

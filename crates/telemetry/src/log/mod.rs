@@ -1,8 +1,9 @@
-//! The server's log: zap-shaped lines to stderr, stdout or files.
+//! The server's log, in zap's formats, to stderr, stdout, files or journald.
 //!
-//! `log::info("serving client traffic", &[field("address", &address)])` writes a line with the caller's place in the
-//! source. A line below the level costs one load. Messages and keys are etcd's own where the same thing happens,
-//! because people alert on them. The form of a line is `compat::zap`'s; nothing here stands in the way of a Put.
+//! `log::info("serving client traffic", &[field("address", &address)])` writes a line with the caller's source
+//! location. A line below the log level costs one atomic load. Messages and keys match etcd's for the same event,
+//! because operators alert on them. `compat::zap` formats the lines. Outputs are written by their own threads, so
+//! logging never blocks a Put.
 
 mod journal;
 mod queue;
@@ -24,16 +25,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The form of lines: `--log-format`.
+/// `--log-format`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
-    /// Parts with tabs between.
+    /// Tab-separated fields.
     Console,
 }
 
-/// A logger; clones write to the same places.
+/// A logger. Clones share its outputs.
 #[derive(Clone)]
 pub struct Logger {
     shared: Arc<Shared>,
@@ -48,7 +49,6 @@ struct Shared {
 }
 
 impl Logger {
-    /// A logger of this level and form.
     pub fn new(level: Level, format: Format, sinks: Sinks) -> Logger {
         Logger {
             shared: Arc::new(Shared {
@@ -61,12 +61,12 @@ impl Logger {
         }
     }
 
-    /// The logger before the configuration is known: JSON from `info` up, on stderr.
+    /// The logger until the configuration is known: JSON on stderr, at level `info`.
     pub fn preliminary() -> Logger {
         Logger::new(Level::Info, Format::Json, Sinks::stderr())
     }
 
-    /// The same logger under a name, which its lines show.
+    /// A clone whose lines carry the logger name `name`.
     pub fn named(&self, name: &'static str) -> Logger {
         Logger {
             shared: Arc::clone(&self.shared),
@@ -79,7 +79,7 @@ impl Logger {
         level >= self.shared.level
     }
 
-    /// Writes a line.
+    /// Writes a line at `level`.
     #[track_caller]
     pub fn log(&self, level: Level, message: &str, fields: &[Field<'_>]) {
         self.log_at(Location::caller(), level, message, fields);
@@ -137,10 +137,10 @@ impl Logger {
 }
 
 static CURRENT: ArcSwapOption<Logger> = ArcSwapOption::const_empty();
-/// The level of `CURRENT`, beside it so that a line that is off costs one load.
+/// A copy of the level of `CURRENT`, so that a disabled line costs one load.
 static LEVEL: AtomicU8 = AtomicU8::new(Level::Info as u8);
 
-/// Makes this the logger of the functions below. Before, they write as `Logger::preliminary` does.
+/// Sets the global logger, which this module's functions use. Until then they use [`Logger::preliminary`].
 pub fn install(logger: Logger) {
     LEVEL.store(logger.shared.level as u8, Ordering::Relaxed);
     CURRENT.store(Some(Arc::new(logger)));
@@ -153,7 +153,7 @@ pub fn uninstall() {
     sink::close_stderr();
 }
 
-/// The logger of the functions below.
+/// The global logger.
 pub fn current() -> Logger {
     match &*CURRENT.load() {
         Some(logger) => Logger::clone(logger),
@@ -161,7 +161,7 @@ pub fn current() -> Logger {
     }
 }
 
-/// Whether lines of this level are written: for those whose fields are dear.
+/// Whether lines of this level are written. Check it before computing expensive fields.
 pub fn is_on(level: Level) -> bool {
     level as u8 >= LEVEL.load(Ordering::Relaxed)
 }
@@ -200,14 +200,14 @@ pub fn error(message: &str, fields: &[Field<'_>]) {
     emit(Location::caller(), Level::Error, message, fields);
 }
 
-/// Writes a line at level `fatal` and ends the process with status 1.
+/// Writes a line at level `fatal` and exits with status 1.
 #[track_caller]
 pub fn fatal(message: &str, fields: &[Field<'_>]) -> ! {
     emit(Location::caller(), Level::Fatal, message, fields);
     process::exit(1)
 }
 
-/// Writes a line at level `panic` and ends the process as a Go panic does: a line on stderr, status 2.
+/// Writes a line at level `panic` and exits as a Go panic does: with a line on stderr and status 2.
 #[track_caller]
 pub fn panic(message: &str, fields: &[Field<'_>]) -> ! {
     emit(Location::caller(), Level::Panic, message, fields);
@@ -216,7 +216,7 @@ pub fn panic(message: &str, fields: &[Field<'_>]) -> ! {
     process::exit(2)
 }
 
-/// Consensus' lines, under the logger name that etcd gives them.
+/// Sends Raft's diagnostics to the global logger, under etcd's logger name `raft`.
 pub struct RaftLines;
 
 impl raft::Logger for RaftLines {

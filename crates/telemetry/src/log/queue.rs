@@ -11,7 +11,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::{Level, field};
 
-/// Lines beyond this are dropped, except the last ones of a process.
+/// Lines beyond this are dropped, except fatal and panic lines.
 const QUEUE_BYTES: usize = 4 << 20;
 /// How long an exiting process waits for its outputs.
 pub const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);

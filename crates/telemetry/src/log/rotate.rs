@@ -1,7 +1,8 @@
-//! A log file that makes place for a new one when it is full (`--enable-log-rotation`): names and rules are those of
-//! the Go library that etcd uses, because logrotate scripts and collectors know them.
+//! Log rotation by size (`--enable-log-rotation`). File names and rules are those of lumberjack, the Go library that
+//! etcd uses, because logrotate scripts and log collectors depend on them.
 //!
-//! The full file is renamed to `NAME-2006-01-02T15-04-05.000.EXT`; old ones are packed and deleted beside the writer.
+//! A full file is renamed to `NAME-2006-01-02T15-04-05.000.EXT`. Old files are compressed and deleted in the
+//! background.
 
 use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
@@ -15,40 +16,40 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde::Deserialize;
 
-/// `2006-01-02T15-04-05.000`
+/// The length of `2006-01-02T15-04-05.000`.
 const STAMP_LEN: usize = 23;
 
-/// `--log-rotation-config-json`; 0 means no limit, for the size 100 megabytes.
+/// `--log-rotation-config-json`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Rotation {
-    /// Megabytes of a file.
+    /// The maximum file size in MiB. 0 means 100.
     maxsize: u32,
-    /// Days that an old file is kept.
+    /// Days to keep old files. 0 means no limit.
     maxage: u32,
-    /// Old files that are kept.
+    /// The number of old files to keep. 0 means no limit.
     maxbackups: usize,
-    /// Whether names show local time.
+    /// Uses local time instead of UTC in file names.
     localtime: bool,
-    /// Whether old files are packed.
+    /// Compresses old files with gzip.
     compress: bool,
 }
 
 impl Rotation {
-    /// From JSON, whose names may be in letters of any case.
+    /// Parses the JSON configuration. Field names are case-insensitive.
     ///
     /// # Errors
-    /// When it is no JSON, or a value is of another type.
+    /// The text is not a JSON object, or a value has the wrong type.
     pub fn parse(json: &str) -> serde_json::Result<Rotation> {
         let given: serde_json::Map<String, serde_json::Value> = serde_json::from_str(json)?;
         let lower = given.into_iter().map(|(name, value)| (name.to_lowercase(), value)).collect();
         serde_json::from_value(serde_json::Value::Object(lower))
     }
 
-    /// As [`Rotation::parse`], which ignores unknown names as etcd does.
+    /// As [`Rotation::parse`], but rejects the unknown fields that it and etcd ignore.
     ///
     /// # Errors
-    /// Also for an unknown name.
+    /// As [`Rotation::parse`], or a field is unknown.
     pub fn parse_strict(json: &str) -> serde_json::Result<Rotation> {
         const NAMES: &[&str] = &["maxsize", "maxage", "maxbackups", "localtime", "compress"];
         let given: serde_json::Map<String, serde_json::Value> = serde_json::from_str(json)?;
@@ -62,7 +63,7 @@ impl Rotation {
     /// background.
     ///
     /// # Errors
-    /// The file cannot be renamed.
+    /// The file cannot be renamed, copied or recreated.
     pub fn rotate(self, path: &Path) -> io::Result<()> {
         let mut now = SystemTime::now();
         // Names differ by milliseconds, and one batch of lines can fill several files.
@@ -74,7 +75,7 @@ impl Rotation {
         }
         let (full, old) = (std::fs::metadata(path)?, stamped(path, now, self.localtime));
         match std::fs::rename(path, &old) {
-            // A file that is mounted by itself.
+            // The file is a mount point and cannot be renamed, so copy and truncate it.
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
                 let mut copy = create_like(&old, &full)?;
                 let copied = io::copy(&mut File::open(path)?, &mut copy).and_then(|_| copy.sync_all());
@@ -84,7 +85,7 @@ impl Rotation {
             renamed => renamed.and_then(|()| create_like(path, &full).map(drop))?,
         }
         let path = path.to_owned();
-        // Nobody waits for it, and what it can't do now the next one does.
+        // Best effort: the next rotation retries whatever fails now.
         let _ = std::thread::Builder::new()
             .name("log-rotation".to_owned())
             .spawn(move || tidy(&path, self, now));
@@ -98,7 +99,7 @@ impl Rotation {
     }
 }
 
-/// The newest file, open for appending.
+/// The current file, open for appending.
 pub(super) struct RotatingFile {
     path: PathBuf,
     rotation: Rotation,
@@ -120,7 +121,7 @@ impl RotatingFile {
         })
     }
 
-    /// Appends a line; to a new file if this one would be too long with it.
+    /// Appends a line, and rotates first if the line would exceed the size limit.
     pub fn write(&mut self, line: &[u8]) -> io::Result<()> {
         if self.len > 0 && self.len + line.len() as u64 > self.max_bytes {
             self.rotation.rotate(&self.path)?;
@@ -145,7 +146,7 @@ fn create_like(path: &Path, model: &std::fs::Metadata) -> io::Result<File> {
     Ok(file)
 }
 
-/// The parts of the name around the time.
+/// The parts of a rotated file's name before and after the timestamp.
 fn around(path: &Path) -> (String, String) {
     let text = |part: Option<&OsStr>| part.map_or_else(String::new, |part| part.to_string_lossy().into_owned());
     let extension = path
@@ -167,7 +168,7 @@ fn stamped(path: &Path, now: SystemTime, local: bool) -> PathBuf {
     path.with_file_name(format!("{before}{}{behind}", stamp(now, local)))
 }
 
-/// The old files beside this one, newest first, each with its time.
+/// The rotated files of `path` with their timestamps, newest first.
 fn old_files(path: &Path) -> Vec<(String, PathBuf)> {
     let (before, behind) = around(path);
     let directory = path
@@ -190,7 +191,7 @@ fn old_files(path: &Path) -> Vec<(String, PathBuf)> {
     found
 }
 
-/// Deletes old files that are too many or too old, and packs the others if that is wanted.
+/// Deletes rotated files beyond `maxbackups` or `maxage`, and compresses the rest if `compress` is set.
 fn tidy(path: &Path, rotation: Rotation, now: SystemTime) {
     // Two threads that compress the same file can delete both the file and its archive.
     static ONE_AT_A_TIME: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
@@ -228,7 +229,7 @@ fn pack(file: &Path) -> io::Result<()> {
     let archive = create_like(&packed, &std::fs::metadata(file)?)?;
     let mut writer = GzEncoder::new(archive, Compression::default());
     let copied = io::copy(&mut File::open(file)?, &mut writer).and_then(|_| writer.finish()?.sync_all());
-    // Half a file is no log: the whole one stays.
+    // After a failure, delete the partial archive and keep the original.
     std::fs::remove_file(if copied.is_ok() { file } else { &packed })?;
     copied
 }
@@ -273,7 +274,7 @@ mod tests {
             .map(|(_, file)| std::fs::read_to_string(file).unwrap())
             .collect();
         assert_eq!(old, ["a line longer than a file\n", "second\n", "first\n"]);
-        // What was there is counted.
+        // Existing content counts toward the limit.
         assert_eq!(RotatingFile::open(&path, Rotation::default()).unwrap().len, 5);
     }
 

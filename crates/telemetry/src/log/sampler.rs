@@ -1,7 +1,7 @@
-//! Leaves out lines that repeat: of equal ones within a second the first 100, then every 100th, as etcd configures zap.
+//! Samples repeated lines as etcd configures zap: in each second, the first 100 and then every 100th.
 //!
-//! Equal means the same level and a message of the same hash; the fields do not count. The table has a fixed size, so
-//! two messages may share a counter, as in zap.
+//! Lines are counted by level and message hash; fields are ignored. The table has a fixed size, so two messages may
+//! share a counter, as in zap.
 
 use compat::zap::Level;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,7 +19,6 @@ struct Counter {
     seen: AtomicU64,
 }
 
-/// Counts lines and says which are written.
 pub(super) struct Sampler {
     counters: Box<[Counter]>,
 }
@@ -33,7 +32,7 @@ impl Default for Sampler {
 }
 
 impl Sampler {
-    /// Whether this line is written.
+    /// Counts a line, and returns whether to write it.
     pub(super) fn admits(&self, level: Level, message: &str, now: SystemTime) -> bool {
         let nanos = now
             .duration_since(UNIX_EPOCH)
@@ -45,8 +44,8 @@ impl Sampler {
 }
 
 impl Counter {
-    /// Counts one more and gives the count in the running window. Two threads at the edge of a window may both begin
-    /// the next one: a few lines more are written then, which is harmless.
+    /// Increments and returns the count in the current window. Two threads may both start the next window, which only
+    /// lets a few more lines through.
     fn count(&self, nanos: u64) -> u64 {
         if self.window_ends.load(Ordering::Acquire) > nanos {
             return self.seen.fetch_add(1, Ordering::AcqRel) + 1;
@@ -57,7 +56,7 @@ impl Counter {
     }
 }
 
-/// FNV-1a of 32 bits.
+/// 32-bit FNV-1a.
 fn hash(text: &str) -> u32 {
     text.bytes()
         .fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))

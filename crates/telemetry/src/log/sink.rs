@@ -1,4 +1,4 @@
-//! Where log lines go: stderr, stdout, files and the systemd journal.
+//! Log outputs: stderr, stdout, files and the systemd journal.
 
 use compat::errno;
 use compat::strconv::quote;
@@ -13,12 +13,12 @@ use super::journal::{self, Journal};
 use super::queue::Queue;
 use super::rotate::{RotatingFile, Rotation, append_to};
 
-/// A place that can't be written to; the text is zap's.
+/// One or more outputs cannot be opened. The message is zap's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct OpenError(String);
 
-/// Where lines go.
+/// A logger's outputs.
 pub struct Sinks {
     places: Vec<Place>,
 }
@@ -50,7 +50,7 @@ pub(super) fn close_stderr() {
     drop(queue);
 }
 
-/// What was written by a logger of a test.
+/// Captures a logger's lines in tests.
 #[derive(Clone, Default)]
 pub struct Memory(Arc<Mutex<Vec<u8>>>);
 
@@ -80,18 +80,18 @@ impl Sinks {
         )
     }
 
-    /// The places of `--log-outputs`; files are appended to, made if they are not there, and rotated if that is asked
-    /// for.
+    /// Opens the outputs of `--log-outputs`. Files are created if missing, appended to, and rotated if `rotation` is
+    /// set.
     ///
     /// # Errors
-    /// Every place that can't be opened, in one text.
+    /// Lists every output that cannot be opened.
     pub fn open<'a>(outputs: impl Iterator<Item = &'a str>, rotation: Option<Rotation>) -> Result<Sinks, OpenError> {
         let mut places = Vec::new();
         let mut errors = Vec::new();
         for output in outputs {
             match output {
                 "default" | "stderr" => places.push(Place::Stderr),
-                // Everything else would be thrown away twice.
+                // Discards all lines, even if other outputs are listed.
                 "/dev/null" => return Ok(Sinks { places: Vec::new() }),
                 _ => match open_output(output, rotation) {
                     Ok(queue) => places.push(Place::Queued(queue)),

@@ -1,4 +1,4 @@
-//! The list against `tests/data/contract/metrics.tsv` and `metrics-runtime.tsv`.
+//! Compares our metrics with etcd's, in `tests/data/contract/metrics.tsv` and `metrics-runtime.tsv`.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ fn table(name: &str) -> Vec<BTreeMap<String, String>> {
     lines.map(|row| head.iter().cloned().zip(row).collect()).collect()
 }
 
-/// Every metric of the list with a value, so that all are shown.
+/// Every metric, each with a sample so that none is omitted.
 fn all() -> Vec<Metric> {
     let metrics = Metrics::new(true);
     metrics.touch_all();
@@ -44,7 +44,7 @@ fn list_is_the_contract() {
         .flat_map(|name| table(name))
         .map(|row| (row["name"].clone(), row))
         .collect();
-    // What etcd does not have at all is called after us.
+    // Metrics that etcd lacks have the prefix `quorate_`.
     for metric in all().iter().filter(|metric| !metric.name.starts_with("quorate_")) {
         let row = contract
             .get(metric.name)
@@ -74,14 +74,13 @@ fn what_go_shows_at_start_is_there() {
             if !row["exported"].starts_with("at start") {
                 continue;
             }
-            // Those with labels are set by the shell when it starts.
+            // `service` sets the metrics with labels at startup.
             let shown = if row["labels"].is_empty() { &at_start } else { &listed };
             assert!(shown.contains(&metric), "{metric} is missing");
         }
     }
 }
 
-/// Only what never moves may be left out.
 #[test]
 fn what_is_not_listed_is_known() {
     let listed = all();

@@ -1,4 +1,4 @@
-//! What is counted for each gRPC method, under the names of go-grpc-middleware.
+//! Per-method gRPC metrics, under the names of go-grpc-middleware.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -38,6 +38,7 @@ pub struct Method {
     service: &'static str,
     name: &'static str,
     shape: Shape,
+    /// Some methods appear in a scrape only after their first call.
     shown: AtomicBool,
     started: Counter,
     received: Counter,
@@ -47,7 +48,7 @@ pub struct Method {
 }
 
 impl Method {
-    /// A call has begun.
+    /// Counts the start of a call.
     pub fn started(&self) {
         self.started.inc();
         if !self.shown.load(Relaxed) {
@@ -55,17 +56,17 @@ impl Method {
         }
     }
 
-    /// A message has come from the client.
+    /// Counts a message from the client.
     pub fn received(&self) {
         self.received.inc();
     }
 
-    /// A message went to the client.
+    /// Counts a message to the client.
     pub fn sent(&self) {
         self.sent.inc();
     }
 
-    /// A call has ended, after this time.
+    /// Counts a completed call, and records its latency with `--metrics=extensive`.
     pub fn handled(&self, code: Code, took: Duration) {
         self.handled[code as usize].inc();
         if let Some(handling) = &self.handling {
@@ -105,7 +106,7 @@ impl Grpc {
         }
     }
 
-    /// The counters of a method, by its number in [`METHODS`].
+    /// The counters of the method at `index` in [`METHODS`].
     pub fn at(&self, number: usize) -> &Method {
         &self.methods[number]
     }

@@ -1,8 +1,8 @@
-//! Names of etcd's metrics that never move here, each with the reason. All others are true; a test of the whole process
-//! drives each.
+//! etcd's metrics that never change in a Quorate member, with the reasons. All others are live, and a process test
+//! exercises each of them.
 
-/// What never moves, by reason. Those served stay at zero (or at the one value that says "no limit"), so that
-/// dashboards made for Go etcd find their names.
+/// Constant metrics, grouped by reason. Those that are exported stay at zero, or at the value for "no limit", so that
+/// etcd dashboards find them.
 pub const IDLE: &[(&str, &[&str])] = &[
     (
         "Quorate has no garbage collector",
@@ -57,7 +57,7 @@ pub const IDLE: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Whether a metric never moves.
+/// Whether a metric is listed in [`IDLE`].
 pub fn is_idle(name: &str) -> bool {
     IDLE.iter().any(|(_, names)| names.contains(&name))
 }

@@ -1,4 +1,4 @@
-//! Values of families that are found without a look-up by text: each is looked up once and kept.
+//! Cached handles to labelled series, so that hot paths skip the lookup by label values.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use member::propose::Body;
 
 use super::value::{Counter, Family, Histogram};
 
-/// A value of a family, looked up at its first use (before, it is not shown).
+/// A series of a [`Family`] that is looked up on first use. Until then, it is not exported.
 #[derive(Debug)]
 pub struct Kept<T>(OnceLock<Arc<T>>);
 
@@ -28,7 +28,7 @@ fn success(success: bool) -> &'static str {
     if success { "true" } else { "false" }
 }
 
-/// What `etcd_server_request_duration_seconds` tells apart.
+/// The `type` label of `etcd_server_request_duration_seconds`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestType {
     Range,
@@ -42,7 +42,7 @@ impl From<Body> for RequestType {
     }
 }
 
-/// The histograms of `etcd_server_request_duration_seconds` that are asked for often.
+/// The frequently used series of `etcd_server_request_duration_seconds`.
 #[derive(Debug, Default)]
 pub struct Requests([[Kept<Histogram>; 2]; 7]);
 
@@ -57,7 +57,7 @@ impl Requests {
             RequestType::Proposed(Body::Txn) => (4, "Txn"),
             RequestType::Proposed(Body::LeaseGrant) => (5, "LeaseGrant"),
             RequestType::Proposed(Body::LeaseRevoke) => (6, "LeaseRevoke"),
-            // Rare enough to be looked up. The fields of an entry have the names that etcd gives them here.
+            // Rare enough to look up each time. The `Debug` names of `Body` are etcd's label values.
             RequestType::Proposed(body) => return family.with(&[&format!("{body:?}"), result]).observe_duration(took),
         };
         self.0[place][usize::from(succeeded)]
@@ -66,7 +66,7 @@ impl Requests {
     }
 }
 
-/// A family with the one label `success`.
+/// The two series of a family whose only label is `success`.
 #[derive(Debug, Default)]
 pub struct BySuccess([Kept<Histogram>; 2]);
 
@@ -76,7 +76,7 @@ impl BySuccess {
     }
 }
 
-/// `etcd_server_client_requests_total`, by the version that clients say they speak.
+/// The series of `etcd_server_client_requests_total`, by the API version that clients report.
 #[derive(Debug, Default)]
 pub struct Clients(ArcSwap<Vec<Client>>);
 
@@ -88,7 +88,7 @@ struct Client {
 }
 
 impl Clients {
-    /// Clients name what they like: of so many versions each is told apart.
+    /// Clients can report any string, so the cardinality is capped. Further versions count as `unknown`.
     const MOST: usize = 100;
     const UNKNOWN: &'static str = "unknown";
 

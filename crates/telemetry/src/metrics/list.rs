@@ -1,6 +1,6 @@
-//! The one list of metrics: field, kind, labels, buckets, name and help text. A test holds it against the contract.
+//! The table of metrics: field, kind, labels, buckets, name and help text. A test compares it with etcd's.
 //!
-//! Which of them never move here, and why, is in `idle`.
+//! `idle` lists the metrics that never change, and why.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use super::process;
 use super::sample::{Collect, Metric};
 use super::value::{Counter, Family, Gauge, Histogram};
 
-/// Bounds that grow by a factor of two from `first`, as Go's `ExponentialBuckets`.
+/// Go's `ExponentialBuckets` with a factor of 2.
 const fn doubling<const N: usize>(first: f64) -> [f64; N] {
     let mut bounds = [first; N];
     let mut i = 1;
@@ -37,7 +37,7 @@ static HASH: [f64; 15] = doubling(0.01);
 static SNAP_DB: [f64; 10] = doubling(0.1);
 static ROUND_TRIP: [f64; 16] = doubling(0.0001);
 
-/// The type of a metric.
+/// Expands to the type of a table entry.
 macro_rules! kind {
     (counter) => { Counter };
     (gauge) => { Gauge };
@@ -47,7 +47,7 @@ macro_rules! kind {
     (histogram(&[$($label:literal),*], & $bounds:ident)) => { Family<Histogram> };
 }
 
-/// A new metric.
+/// Expands to the initial value of a table entry.
 macro_rules! make {
     (counter) => { Counter::default() };
     (gauge) => { Gauge::default() };
@@ -57,7 +57,7 @@ macro_rules! make {
     (histogram(&[$($label:literal),*], & $bounds:ident)) => { Family::new(&[$($label),*], &$bounds, Histogram::new) };
 }
 
-/// Sets gauges to what is true now, before they are shown.
+/// A callback that updates gauges before a scrape.
 type Refresh = Box<dyn Fn(&Metrics) + Send + Sync>;
 
 macro_rules! list {
@@ -65,7 +65,7 @@ macro_rules! list {
         /// The metrics of one process.
         pub struct Metrics {
             $(#[doc = $help] pub $field: kind!($kind $(($($argument)*))?),)*
-            /// What the gRPC side counts, by method.
+            /// The per-method gRPC metrics.
             pub grpc: Grpc,
             requests: Requests,
             ranges: BySuccess,
@@ -87,7 +87,7 @@ macro_rules! list {
                 }
             }
 
-            /// Gives every metric with labels a value.
+            /// Creates a series in every metric that has labels.
             pub(super) fn touch_all(&self) {
                 $(self.$field.touch();)*
                 self.grpc.touch();
@@ -253,39 +253,39 @@ impl Metrics {
         metrics.collect()
     }
 
-    /// A request was answered, or refused.
+    /// Records the latency of a request, successful or not.
     pub fn request_took(&self, kind: RequestType, succeeded: bool, took: Duration) {
         let family = &self.server_request_duration_seconds;
         self.requests.observe(family, kind, succeeded, took);
     }
 
-    /// A range was read, or refused.
+    /// Records the latency of a range read, successful or not.
     pub fn range_took(&self, succeeded: bool, took: Duration) {
         let family = &self.server_range_duration_seconds;
         self.ranges.of(family, succeeded).observe_duration(took);
     }
 
-    /// A client that speaks this version has made a call.
+    /// Counts a call from a client that reports API version `version`.
     pub fn client_request(&self, version: Option<&str>, stream: bool) {
         self.clients.count(&self.server_client_requests_total, version, stream);
     }
 
-    /// Has a function called before the metrics are shown, to set gauges that nobody sets as they change.
+    /// Registers a callback that runs before each scrape, for gauges that are not updated as their values change.
     pub fn before_scrape(&self, refresh: impl Fn(&Metrics) + Send + Sync + 'static) {
         self.refresh.write().push(Box::new(refresh));
     }
 
-    /// Has the tasks of a runtime counted.
+    /// Includes a runtime's tasks in `go_goroutines`.
     pub fn watch_runtime(&self, runtime: Handle) {
         self.runtimes.write().push(runtime);
     }
 
-    /// Tasks of all runtimes.
+    /// The number of live tasks in all registered runtimes.
     pub(super) fn tasks(&self) -> usize {
         self.runtimes.read().iter().map(|runtime| runtime.metrics().num_alive_tasks()).sum()
     }
 
-    /// Every metric that has a value, by name.
+    /// Every metric that has a sample, sorted by name.
     pub fn collect(&self) -> Vec<Metric> {
         for refresh in self.refresh.read().iter() {
             refresh(self);

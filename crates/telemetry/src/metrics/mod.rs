@@ -1,7 +1,7 @@
-//! The metrics of one process: values, the one list of them, and their text.
+//! The Prometheus metrics of one process: their types, their table and the exposition formats.
 //!
-//! Values are relaxed atomics: an observation costs a few nanoseconds and takes no lock. Names, labels and buckets are
-//! etcd's, checked against the contract by a test. Never reads a clock: whoever observes a duration has measured it.
+//! Values are relaxed atomics, so an observation costs a few nanoseconds and takes no lock. Names, labels and buckets
+//! are etcd's, which a test checks. This module reads no clock: callers measure their own durations.
 
 mod grpc;
 mod idle;

@@ -1,19 +1,19 @@
-//! What the kernel says of this process, and the names of Go's runtime for what has a meaning here.
+//! The `process_*` metrics from /proc, and the `go_*` metrics, which report the nearest equivalent where there is one.
 //!
-//! What never moves, and why, is in `idle`.
+//! `idle` lists the metrics that never change, and why.
 
 use std::fs;
 
 use super::list::Metrics;
 use super::sample::{Metric, Sample, Type, Value};
 
-/// What stands where Go's version stood: in `go_info` and `etcd_server_go_version`.
+/// Reported instead of the Go version in `go_info` and `etcd_server_go_version`.
 pub const RUNTIME_VERSION: &str = concat!("rustc ", env!("CARGO_PKG_RUST_VERSION"));
 
-/// Kernel clock ticks a second, as /proc counts: fixed by the kernel's interface to processes.
+/// `USER_HZ`, the unit of times in /proc. It is fixed by the kernel's ABI.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// Name, type and help of the metrics of Go's runtime that are plain numbers.
+/// Name, type and help of the Go runtime metrics that are plain numbers.
 #[rustfmt::skip]
 const GO: &[(&str, Type, &str)] = &[
     ("go_gc_gogc_percent", Type::Gauge, "Heap size target percentage configured by the user, otherwise 100. This \
@@ -84,7 +84,7 @@ const GO: &[(&str, Type, &str)] = &[
     ("go_threads", Type::Gauge, "Number of OS threads created."),
 ];
 
-/// What /proc/self says.
+/// Statistics from /proc/self.
 #[derive(Debug, Default)]
 struct Process {
     threads: f64,
@@ -102,18 +102,18 @@ struct Process {
 }
 
 impl Process {
-    /// None where /proc can't be read: then these metrics are left out, as in Go.
+    /// Returns `None` if /proc is unreadable. As in Go, the `process_*` metrics are then omitted.
     fn read() -> Option<Process> {
         let mut process = Process::default();
         let stat = fs::read_to_string("/proc/self/stat").ok()?;
-        // The name may hold anything; what follows it does not.
+        // The command name may contain spaces and parentheses, so split at the last `)`.
         let fields: Vec<f64> = stat
             .rsplit_once(')')?
             .1
             .split_whitespace()
             .map(|f| f.parse().unwrap_or(0.0))
             .collect();
-        // Counted from the field after the name, which proc(5) numbers 3.
+        // proc(5) numbers the first field after the command name 3.
         let field = |number: usize| fields.get(number - 3).copied().unwrap_or(0.0);
         process.cpu_seconds = (field(14) + field(15)) / TICKS_PER_SECOND;
         process.threads = field(20);
@@ -136,7 +136,7 @@ impl Process {
     }
 }
 
-/// The number after the first line start that begins so.
+/// The number after `prefix` on the first line that starts with it, or 0.
 fn number_after(text: &str, head: &str) -> f64 {
     let line = text.lines().find_map(|l| l.strip_prefix(head));
     line.and_then(|l| l.split_whitespace().next())
@@ -144,7 +144,7 @@ fn number_after(text: &str, head: &str) -> f64 {
         .unwrap_or(0.0)
 }
 
-/// The soft limit of a line of /proc/self/limits.
+/// The soft limit in a line of /proc/self/limits.
 fn limit(text: &str, name: &str) -> f64 {
     let line = text.lines().find_map(|l| l.strip_prefix(name)).unwrap_or_default();
     match line.split_whitespace().next() {
@@ -154,7 +154,7 @@ fn limit(text: &str, name: &str) -> f64 {
     }
 }
 
-/// A column of a table that has a line of names and a line of numbers, both begun by its head.
+/// A value from /proc/net/netstat's format: a line of names and a line of numbers, both starting with `prefix`.
 fn column(text: &str, head: &str, name: &str) -> f64 {
     let mut lines = text.lines().filter(|l| l.starts_with(head));
     let (Some(names), Some(values)) = (lines.next(), lines.next()) else {
@@ -177,7 +177,7 @@ pub(super) fn collect(metrics: &Metrics, out: &mut Vec<Metric>) {
     let process = process.unwrap_or_default();
     for (name, kind, help) in GO {
         let value = match *name {
-            // What runs at once is a thread or a task.
+            // Threads and tasks are the equivalents of goroutines.
             "go_goroutines" => process.threads + metrics.tasks() as f64,
             name => go_value(name, &process),
         };

@@ -1,4 +1,4 @@
-//! Metrics as they are shown: taken from the values at one moment, in no format yet.
+//! Snapshots of metrics for a scrape, independent of the exposition format.
 
 use super::value::{Counter, Family, Gauge, Histogram};
 
@@ -27,7 +27,7 @@ pub enum Value {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Sample {
-    /// By name.
+    /// Sorted by name.
     pub labels: Vec<(&'static str, String)>,
     pub value: Value,
 }
@@ -38,7 +38,7 @@ pub struct Metric {
     pub name: &'static str,
     pub help: &'static str,
     pub kind: Type,
-    /// By label values.
+    /// Sorted by label values.
     pub samples: Vec<Sample>,
 }
 
@@ -64,7 +64,7 @@ impl Metric {
     }
 }
 
-/// Something that has a value.
+/// A single series.
 pub(super) trait Read {
     const KIND: Type;
     fn read(&self) -> Value;
@@ -95,11 +95,11 @@ impl Read for Histogram {
     }
 }
 
-/// Something that is a whole metric.
+/// A complete metric: a single series, or a family of them.
 pub(super) trait Collect {
     fn metric(&self, name: &'static str, help: &'static str) -> Metric;
 
-    /// Makes sure that there is a value.
+    /// Ensures that at least one series exists.
     fn touch(&self);
 }
 

@@ -1,15 +1,15 @@
-//! Metrics as text, as client_golang writes it (format 0.0.4), and as delimited protobuf for scrapers that ask for it.
+//! The exposition formats: text (version 0.0.4) as client_golang writes it, and delimited protobuf.
 
 use super::sample::{Metric, Type, Value};
 
-/// What a scraper is answered in.
+/// The exposition format of a scrape.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     Text,
     Protobuf,
 }
 
-/// Every metric, one after the other.
+/// Encodes the body of a scrape.
 pub fn render(metrics: &[Metric], format: Format) -> Vec<u8> {
     let mut out = Vec::new();
     for metric in metrics {
@@ -76,8 +76,8 @@ fn escape(value: &str) -> String {
     value.replace('\\', "\\\\").replace('\n', "\\n").replace('"', "\\\"")
 }
 
-/// A number as Go's `strconv.FormatFloat(value, 'g', -1, 64)` writes it: the shortest digits that read back the same,
-/// with an exponent (of two digits at least) below 0.0001 and from a million on.
+/// Formats as Go's `strconv.FormatFloat(value, 'g', -1, 64)`: the shortest digits that round-trip, with an exponent of
+/// at least two digits below 1e-4 and from 1e6 up.
 pub fn float(value: f64) -> String {
     if value.is_nan() {
         return "NaN".to_owned();
@@ -157,7 +157,7 @@ fn protobuf_value(value: &Value) -> Vec<u8> {
         Value::Histogram { bounds, cumulative, sum } => {
             put_varint(1, cumulative.last().copied().unwrap_or(0), &mut out);
             put_double(2, *sum, &mut out);
-            // The bucket of all is left out, as in Go.
+            // As in Go, the `+Inf` bucket is omitted.
             for (bound, count) in bounds.iter().zip(cumulative) {
                 let mut bucket = Vec::new();
                 put_varint(1, *count, &mut bucket);
@@ -239,7 +239,7 @@ mod tests {
         assert!(names.is_sorted(), "{names:?}");
     }
 
-    /// A family read back field by field.
+    /// Compares the length, and the bytes before and after the help text.
     #[test]
     fn as_protobuf() {
         let metrics = Metrics::new(false);

@@ -1,4 +1,4 @@
-//! Counter, gauge, histogram: what is written on hot paths.
+//! Counters, gauges and histograms, which hot paths update.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 
 use parking_lot::RwLock;
 
-/// A number that only grows.
+/// A monotonically increasing count.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
@@ -24,7 +24,7 @@ impl Counter {
     }
 }
 
-/// A number that goes both ways. All of etcd's are whole numbers.
+/// A value that can rise and fall. All of etcd's gauges are integers.
 #[derive(Debug, Default)]
 pub struct Gauge(AtomicI64);
 
@@ -42,18 +42,18 @@ impl Gauge {
     }
 }
 
-/// Observations counted by upper bound.
+/// Counts observations in buckets with inclusive upper bounds.
 #[derive(Debug)]
 pub struct Histogram {
     bounds: &'static [f64],
-    /// One more than bounds: the last counts what is above all of them. Not cumulative.
+    /// One count per bound, plus the `+Inf` bucket. Not cumulative.
     counts: Box<[AtomicU64]>,
     sum_bits: AtomicU64,
 }
 
 impl Histogram {
     /// # Panics
-    /// When the bounds do not grow.
+    /// If the bounds are not strictly increasing.
     pub fn new(bounds: &'static [f64]) -> Histogram {
         assert!(bounds.windows(2).all(|w| w[0] < w[1]), "histogram bounds must grow");
         Histogram {
@@ -63,7 +63,7 @@ impl Histogram {
         }
     }
 
-    /// Counts one value (for durations: in the unit of the metric's name).
+    /// Records one value, in the unit of the metric's name.
     pub fn observe(&self, value: f64) {
         let bucket = self.bounds.partition_point(|bound| *bound < value);
         self.counts[bucket].fetch_add(1, Relaxed);
@@ -77,7 +77,7 @@ impl Histogram {
         }
     }
 
-    /// Counts a duration, in seconds.
+    /// Records a duration in seconds.
     pub fn observe_duration(&self, duration: std::time::Duration) {
         self.observe(duration.as_secs_f64());
     }
@@ -86,7 +86,7 @@ impl Histogram {
         self.bounds
     }
 
-    /// Counts up to each bound, the last being all of them.
+    /// The cumulative count for each bound, followed by the total.
     pub fn cumulative(&self) -> Vec<u64> {
         let mut total = 0;
         self.counts
@@ -103,8 +103,8 @@ impl Histogram {
     }
 }
 
-/// A metric with labels: one value for each set of label values. Whoever counts often keeps what [`Family::with`]
-/// gives.
+/// A metric with labels: one series per combination of label values. Hot paths should cache the result of
+/// [`Family::with`].
 #[derive(Debug)]
 pub struct Family<T> {
     labels: &'static [&'static str],
@@ -127,13 +127,13 @@ impl<T> Family<T> {
         }
     }
 
-    /// The value for these label values, in the order of the label names; made when it is not there yet.
+    /// The series for these label values, given in the order of the label names. Creates it if needed.
     ///
     /// # Panics
-    /// When there are more or fewer values than labels.
+    /// If the number of values differs from the number of labels.
     pub fn with(&self, labels: &[&str]) -> Arc<T> {
         assert_eq!(labels.len(), self.labels.len(), "a value for each of {:?}", self.labels);
-        // A short search saves building the key.
+        // A short linear search avoids allocating the key and taking the write lock.
         const SEARCHED: usize = 64;
         let known = |have: &&Vec<String>| have.iter().zip(labels).all(|(a, b)| a == b);
         if let Some((_, value)) = self.values.read().iter().take(SEARCHED).find(|(have, _)| known(have)) {
@@ -147,7 +147,7 @@ impl<T> Family<T> {
             .clone()
     }
 
-    /// Forgets the value for these label values.
+    /// Removes the series for these label values.
     pub fn remove(&self, labels: &[&str]) {
         let key: Vec<String> = labels.iter().map(|l| (*l).to_owned()).collect();
         self.values.write().remove(&key);
