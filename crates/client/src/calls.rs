@@ -1,4 +1,5 @@
-//! etcd's methods by name, each with what may be repeated: reads may, writes only when they were not sent (as etcd's own client does).
+//! Typed methods of the etcd API, each with its retry policy. As in clientv3, reads are retried, and most writes are
+//! retried only if they were never sent.
 
 use api::Status;
 use api::pb::etcdserverpb::*;
@@ -8,7 +9,7 @@ use bytes::Bytes;
 
 use crate::{Client, Receiver, Repeat, Sender};
 
-/// The methods' paths.
+/// gRPC method paths.
 pub mod path {
     pub const RANGE: &str = "/etcdserverpb.KV/Range";
     pub const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
@@ -18,7 +19,7 @@ pub mod path {
     pub const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 }
 
-/// The end of the range of all keys that begin so: a zero byte alone where there is no end.
+/// The `range_end` that selects all keys with `prefix`. A single zero byte means that there is no upper bound.
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
@@ -102,36 +103,36 @@ unary! {
 }
 
 impl Client {
-    /// A watch stream: create, cancel and progress requests in, answers out.
+    /// Opens a watch stream, which takes create, cancel and progress requests.
     ///
     /// # Errors
-    /// Code 14 when there is no connection.
+    /// `Unavailable` if no endpoint is reachable.
     pub async fn watch(&self) -> Result<(Sender<WatchRequest>, Receiver<WatchResponse>), Status> {
         self.stream(path::WATCH).await
     }
 
-    /// A keep-alive stream: lease ids in, their new times to live out.
+    /// Opens a keep-alive stream. Each request renews a lease, and its response has the new TTL.
     ///
     /// # Errors
-    /// Code 14 when there is no connection.
+    /// `Unavailable` if no endpoint is reachable.
     pub async fn lease_keep_alive(
         &self,
     ) -> Result<(Sender<LeaseKeepAliveRequest>, Receiver<LeaseKeepAliveResponse>), Status> {
         self.stream(path::LEASE_KEEP_ALIVE).await
     }
 
-    /// The database as a snapshot file, in pieces.
+    /// Streams a snapshot of the database, in chunks.
     ///
     /// # Errors
-    /// Code 14 when there is no connection.
+    /// `Unavailable` if no endpoint is reachable.
     pub async fn snapshot(&self) -> Result<Receiver<SnapshotResponse>, Status> {
         Ok(self.start_stream(path::SNAPSHOT, &SnapshotRequest {}, false).await?.1)
     }
 
-    /// A range in pieces.
+    /// Streams the result of a range request, in chunks.
     ///
     /// # Errors
-    /// Code 14 when there is no connection.
+    /// `Unavailable` if no endpoint is reachable.
     pub async fn range_stream(&self, request: &RangeRequest) -> Result<Receiver<RangeStreamResponse>, Status> {
         Ok(self.start_stream(path::RANGE_STREAM, request, false).await?.1)
     }
@@ -161,7 +162,7 @@ impl Client {
         let mut attempts = 0;
         loop {
             let (sender, mut receiver) = self.stream::<Q, A>(path).await?;
-            // A call that ended already tells the receiver why.
+            // If the call has already ended, the receiver reports the status.
             let _ = sender.send(request).await;
             let sender = keep_open.then_some(sender);
             attempts += 1;

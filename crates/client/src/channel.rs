@@ -1,4 +1,4 @@
-//! A client of one cluster: its calls, what is tried again, and the token that goes with them.
+//! [`Client`]: its options, the retry loop for unary calls, and auth token renewal.
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,37 +16,38 @@ use crate::link::{Link, Links};
 use crate::stream::{Receiver, Sender, stream};
 use crate::{Connector, Endpoint, Ends, PlainConnector, path};
 
-/// What clients say they speak.
+/// The value of the `client-api-version` metadata.
 const API_VERSION: &str = "3.7";
-/// Largest request, in bytes.
+/// The default maximum request size, in bytes.
 const MAX_SEND_BYTES: usize = 2 * 1024 * 1024;
-/// Logins in a row for one stream. A change of permissions can outdate even a fresh token.
+/// Maximum consecutive logins for one stream. A permission change can invalidate even a fresh token.
 const MAX_STREAM_LOGINS: u32 = 5;
 
-/// How a client behaves.
+/// The configuration of a [`Client`].
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Tried in this order, round and round.
+    /// Tried in round-robin order.
     pub endpoints: Vec<Endpoint>,
-    /// How long a connection may take to be made.
+    /// The timeout for connecting to one endpoint, including the handshakes.
     pub dial_timeout: Duration,
-    /// How long a unary call may take; `None`: as long as it takes.
+    /// The timeout of a unary call, including its retries. `None` disables it.
     pub request_timeout: Option<Duration>,
-    /// Calls wait until an endpoint can be reached, as long as they may take, instead of failing when none can.
+    /// If no endpoint is reachable, calls keep dialing until their deadline instead of failing.
     pub wait_for_connection: bool,
-    /// How often a repeatable call is tried again when the server is not available.
+    /// Maximum retries of a call that fails with `Unavailable`, if its [`Repeat`] policy allows them.
     pub max_retries: u32,
+    /// The delay between retries.
     pub backoff: Duration,
     /// Calls fail at once on a member without a leader.
     pub require_leader: bool,
     pub max_send_message_bytes: usize,
     pub max_receive_message_bytes: usize,
-    /// Ten seconds at least, whatever is said here.
+    /// The interval between keepalive pings. Values below ten seconds are raised to that.
     pub keepalive_interval: Option<Duration>,
     pub keepalive_timeout: Duration,
-    /// Probe also while no call is open.
+    /// Sends keepalive pings even while no call is in flight.
     pub keepalive_without_streams: bool,
-    /// Told of every try of a unary call that failed.
+    /// Called for each failed attempt of a unary call.
     pub observer: Option<Observer>,
 }
 
@@ -70,7 +71,7 @@ impl Default for Options {
     }
 }
 
-/// A function that is told of failed tries.
+/// A callback for failed attempts.
 #[derive(Clone)]
 pub struct Observer(pub Arc<dyn Fn(&FailedTry<'_>) + Send + Sync>);
 
@@ -80,24 +81,24 @@ impl fmt::Debug for Observer {
     }
 }
 
-/// A try of a unary call that failed.
+/// A failed attempt of a unary call.
 #[derive(Clone, Copy, Debug)]
 pub struct FailedTry<'a> {
     /// `/service/method`
     pub path: &'static str,
-    /// From 0.
+    /// Starts at 0.
     pub attempt: u32,
-    /// The connection it went over; nothing when there was none.
+    /// The addresses of the attempt's connection. `None` if there was no connection, or it was a Unix socket.
     pub ends: Option<&'a Ends>,
     pub status: &'a Status,
 }
 
-/// Whether a call may be made twice.
+/// When a call that fails with `Unavailable` may be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Repeat {
-    /// A read: tried again wherever it failed.
+    /// Always, because the call is safe to repeat.
     Yes,
-    /// A write: tried again only when it certainly did not reach a server.
+    /// Only if the server certainly did not process the request.
     UnlessSent,
 }
 
@@ -105,7 +106,7 @@ struct Inner {
     options: Options,
     links: Links,
     metadata: Mutex<Metadata>,
-    /// Who logged in, to do so again when the server does not know the token any more.
+    /// Kept to log in again when the server rejects the token.
     credentials: Mutex<Option<Credentials>>,
     /// The server has rejected the token on a stream.
     needs_login: Arc<AtomicBool>,
@@ -117,7 +118,7 @@ struct Credentials {
     password: String,
 }
 
-/// A client of one cluster; clones share its connection.
+/// A client of one cluster. Clones share the connection and the token.
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<Inner>,
@@ -127,7 +128,7 @@ pub struct Client {
     unobserved: bool,
 }
 
-/// Why one try of a call failed.
+/// Why one attempt of a call failed.
 struct Failure {
     status: Status,
     link: Option<Arc<Link>>,
@@ -135,7 +136,7 @@ struct Failure {
 }
 
 impl Client {
-    /// A client over plain sockets. Connects with its first call.
+    /// Creates a client without TLS. It connects on its first call.
     pub fn new(options: Options) -> Client {
         Client::with_connector(options, PlainConnector)
     }
@@ -160,7 +161,7 @@ impl Client {
         &self.inner.options
     }
 
-    /// The same client, for calls that may take another time.
+    /// Returns a clone with another timeout for unary calls.
     #[must_use]
     pub fn within(&self, request_timeout: Option<Duration>) -> Client {
         Client {
@@ -169,7 +170,7 @@ impl Client {
         }
     }
 
-    /// The same client, for calls whose answer may take any time: only a connection must be there in time.
+    /// Returns a clone that waits indefinitely for responses. The request timeout still limits connecting.
     #[must_use]
     pub fn unhurried(&self) -> Client {
         Client {
@@ -178,7 +179,7 @@ impl Client {
         }
     }
 
-    /// The same client, for calls that are expected to fail: the observer does not hear of it.
+    /// Returns a clone that does not report to the observer, for calls that are expected to fail.
     #[must_use]
     pub fn unobserved(&self) -> Client {
         Client {
@@ -187,7 +188,7 @@ impl Client {
         }
     }
 
-    /// The same client, for calls that fail at once on a member without a leader.
+    /// Returns a clone whose calls fail at once on a member without a leader.
     #[must_use]
     pub fn requiring_leader(&self) -> Client {
         Client {
@@ -196,13 +197,13 @@ impl Client {
         }
     }
 
-    /// Sends this auth token with every further call.
+    /// Sets or clears the auth token for later calls.
     pub fn set_token(&self, token: Option<&str>) {
         *self.inner.metadata.lock() = metadata(token);
     }
 
-    /// Authenticates and sends the token with every further call. Does so again by itself when the server has forgotten
-    /// the token.
+    /// Authenticates, and sends the token with later calls. Logs in again automatically if the server rejects the
+    /// token.
     ///
     /// # Errors
     /// The call's status.
@@ -219,7 +220,7 @@ impl Client {
         result
     }
 
-    /// Takes over the token and the login of another client of the same cluster.
+    /// Copies the token and the credentials of another client of the same cluster.
     pub fn share_login(&self, other: &Client) {
         let (metadata, credentials) = (other.inner.metadata.lock().clone(), other.inner.credentials.lock().clone());
         *self.inner.metadata.lock() = metadata;
@@ -238,16 +239,16 @@ impl Client {
         Ok(())
     }
 
-    /// Logs in anew if that may help; whether it did.
+    /// Logs in again if `error` indicates a stale token. Returns whether the call should be retried.
     async fn renew_token(&self, path: &str, refused: &Status) -> bool {
         if path == path::AUTHENTICATE || !is_stale_token(&refused.message) {
             return false;
         }
         let credentials = self.inner.credentials.lock().clone();
         match credentials {
-            // Boxed, since it is a call that may end here again.
+            // Boxed, because the async call is recursive.
             Some(credentials) => Box::pin(self.authenticate_as(&credentials)).await.is_ok(),
-            // Who shows a certificate needs no token: rights were changed while the request was on its way.
+            // Certificate authentication has no token to renew: permissions changed while the request was in flight.
             None => refused.is(Error::AuthOldRevision) && self.inner.metadata.lock().get("token").is_none(),
         }
     }
@@ -255,20 +256,20 @@ impl Client {
     /// Connects if there is no connection.
     ///
     /// # Errors
-    /// Code 14 when no endpoint can be reached.
+    /// `Unavailable` if no endpoint is reachable.
     pub async fn connect(&self) -> Result<(), Status> {
         self.inner.links.get(None).await.map(drop)
     }
 
-    /// Makes further calls use a new connection, starting at the next endpoint. Calls in flight go on.
+    /// Makes later calls use a new connection, starting at the next endpoint. Calls in flight continue.
     pub fn switch_endpoint(&self) {
         self.inner.links.forget();
     }
 
-    /// The connection itself, for calls that carry somebody else's metadata; made if there is none.
+    /// Returns the HTTP/2 connection, for callers that send their own metadata. Connects if necessary.
     ///
     /// # Errors
-    /// Code 14 when no endpoint can be reached.
+    /// `Unavailable` if no endpoint is reachable.
     pub async fn connection(&self) -> Result<http2::client::Client, Status> {
         Ok(self.inner.links.get(None).await?.connection.clone())
     }
@@ -311,7 +312,8 @@ impl Client {
                 });
             }
             attempt += 1;
-            // Others may go on changing rights, while a new token is refused for good.
+            // Renew once, because a rejected new token stays invalid. Only `AuthOldRevision` can recur, after further
+            // permission changes.
             let again = !token_renewed || attempt <= options.max_retries && failure.status.is(Error::AuthOldRevision);
             if again && self.renew_token(path, &failure.status).await {
                 token_renewed = true;
@@ -350,7 +352,7 @@ impl Client {
     /// A streaming call of any method. Logs in first if the server has rejected the token on an earlier stream.
     ///
     /// # Errors
-    /// Code 14 when there is no connection.
+    /// `Unavailable` if no endpoint is reachable, or the login's status.
     pub async fn stream<Q: Message, A: Message + Default>(
         &self,
         path: &'static str,
@@ -367,7 +369,7 @@ impl Client {
         Ok(stream(send, receive, self.inner.needs_login.clone()))
     }
 
-    /// Whether a stream whose token was rejected so many times in a row is worth another login.
+    /// Whether to log in again after this many consecutive token rejections on a stream.
     pub(crate) fn may_log_in(&self, rejections: u32) -> bool {
         rejections <= MAX_STREAM_LOGINS && self.inner.credentials.lock().is_some()
     }
@@ -396,7 +398,7 @@ fn metadata(token: Option<&str>) -> Metadata {
     metadata
 }
 
-/// The transport's status as the API has it.
+/// Converts the transport's status type to the API's.
 pub(crate) fn status(status: http2::Status) -> Status {
     Status::new(Code::from_number(u32::from(status.code.0)), status.message)
 }

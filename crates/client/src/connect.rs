@@ -1,4 +1,4 @@
-//! Bytes to a server: plain sockets here, TLS behind the feature `tls`, anything else through the [`Connector`] trait.
+//! Connectors: plain sockets, TLS (with the `tls` feature), and the [`Connector`] trait for other transports.
 
 use std::io;
 
@@ -9,15 +9,15 @@ use tokio::net::{TcpStream, UnixStream};
 use crate::net::{self, ProxyUse};
 use crate::{Endpoint, Target};
 
-/// A connection's bytes.
+/// A bidirectional byte stream.
 pub trait Io: AsyncRead + AsyncWrite + Unpin + Send {
-    /// The addresses of both ends, where they have some.
+    /// The local and remote addresses, if the transport has them.
     fn ends(&self) -> Option<Ends> {
         None
     }
 }
 
-/// The two ends of a connection, as texts for people.
+/// A connection's addresses, formatted for diagnostics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ends {
     pub local: String,
@@ -47,11 +47,11 @@ impl Io for tokio_rustls::client::TlsStream<Box<dyn Io>> {
 
 /// Opens connections.
 pub trait Connector: Send + Sync + 'static {
-    /// Connects; ready for HTTP/2. The text of an error is what the callers of a method are told.
+    /// Returns a connection that is ready for HTTP/2. An error's text becomes the status message of the call.
     fn connect(&self, endpoint: &Endpoint) -> BoxFuture<io::Result<Box<dyn Io>>>;
 }
 
-/// Sockets without TLS.
+/// Connects without TLS, and rejects TLS endpoints.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PlainConnector;
 
@@ -79,10 +79,10 @@ pub(crate) fn reason(error: &io::Error) -> String {
     error.to_string()
 }
 
-/// A direct connection to a host, whichever of its addresses answers.
+/// Connects to any reachable address of a host, without a proxy.
 ///
 /// # Errors
-/// The system's.
+/// The name lookup or the connection fails.
 pub async fn dial(host: &str, port: u16) -> io::Result<TcpStream> {
     net::connect(host, port, None, ProxyUse::Never).await
 }
@@ -90,7 +90,7 @@ pub async fn dial(host: &str, port: u16) -> io::Result<TcpStream> {
 /// Opens a socket, through the proxy in `HTTPS_PROXY` if that applies.
 ///
 /// # Errors
-/// The system's.
+/// The target is unusable, or the name lookup or the connection fails.
 pub async fn open(target: &Target) -> io::Result<Box<dyn Io>> {
     match target {
         Target::Tcp { host, port } => Ok(Box::new(net::connect(host, *port, None, ProxyUse::Https).await?)),
@@ -99,7 +99,7 @@ pub async fn open(target: &Target) -> io::Result<Box<dyn Io>> {
     }
 }
 
-/// Sockets, with TLS for `https` and `unixs` endpoints.
+/// Uses TLS for `https` and `unixs` endpoints, and plain sockets for the others.
 #[cfg(feature = "tls")]
 #[derive(Clone)]
 pub struct TlsConnector {
@@ -109,7 +109,7 @@ pub struct TlsConnector {
 
 #[cfg(feature = "tls")]
 impl TlsConnector {
-    /// `server_name` overrides the endpoint's host in the certificate's check. `h2` is what is offered to speak.
+    /// Creates a connector that offers `h2` in ALPN. `server_name` overrides the endpoint's host for verification.
     pub fn new(
         config: tokio_rustls::rustls::ClientConfig,
         server_name: Option<tokio_rustls::rustls::pki_types::ServerName<'static>>,
@@ -117,7 +117,7 @@ impl TlsConnector {
         TlsConnector::speaking("h2", config, server_name)
     }
 
-    /// The same with another protocol, such as `http/1.1`.
+    /// Like [`TlsConnector::new`], with another ALPN protocol, such as `http/1.1`.
     pub fn speaking(
         protocol: &str,
         mut config: tokio_rustls::rustls::ClientConfig,
@@ -130,18 +130,18 @@ impl TlsConnector {
         }
     }
 
-    /// Begins TLS on a socket that [`open`] opened for the endpoint.
+    /// Performs the TLS handshake on a socket from [`open`].
     ///
     /// # Errors
-    /// Those of the handshake.
+    /// The handshake fails.
     pub async fn shake_hands(&self, endpoint: &Endpoint, io: Box<dyn Io>) -> io::Result<Box<dyn Io>> {
         Ok(Box::new(self.handshake(endpoint, io).await?))
     }
 
-    /// When the first certificate of the server's chain expires, in Unix time.
+    /// Performs a handshake, and returns the earliest expiry in the server's certificate chain, in Unix time.
     ///
     /// # Errors
-    /// Those of the handshake.
+    /// The handshake fails.
     pub async fn server_expiry(&self, endpoint: &Endpoint, io: Box<dyn Io>) -> io::Result<Option<i64>> {
         let stream = self.handshake(endpoint, io).await?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();

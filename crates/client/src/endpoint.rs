@@ -1,4 +1,4 @@
-//! What an endpoint's URL means: how to reach it, and what to call it.
+//! Parsing of endpoint URLs into a dial target, a TLS server name and an HTTP/2 authority.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ pub enum Target {
         port: u16,
     },
     Unix(PathBuf),
-    /// An address that can't be dialled, and why: for those who hold back such an error until they would connect.
+    /// An invalid address, with the reason. It lets a caller defer the error until a connection is attempted.
     Unusable(String),
 }
 
@@ -71,8 +71,8 @@ impl FromStr for Endpoint {
 }
 
 impl Endpoint {
-    /// Of an `http` or `https` URL: whether it means TLS, and `host:port`. Letters may be large or small, and a user, a
-    /// path or a query may stand beside.
+    /// Returns whether an `http` or `https` URL uses TLS, and its `host:port`. The scheme is case-insensitive. User
+    /// information, path and query are ignored.
     pub fn of_url(text: &str) -> Option<(bool, &str)> {
         let (scheme, rest) = text.split_once("://")?;
         let is_tls = scheme.eq_ignore_ascii_case("https");
@@ -81,7 +81,7 @@ impl Endpoint {
         (is_tls || scheme.eq_ignore_ascii_case("http")).then_some((is_tls, address))
     }
 
-    /// `unix://path` or `unix:path`, with `unixs` for TLS; nothing for all else.
+    /// Parses `unix://path` or `unix:path`, or the same with `unixs` for TLS. Returns `None` for other schemes.
     pub fn socket_file(text: &str) -> Option<Endpoint> {
         let (scheme, rest) = text.split_once(':')?;
         let is_tls = match scheme {
@@ -96,10 +96,10 @@ impl Endpoint {
         })
     }
 
-    /// Whose certificate is expected: the host, or the socket file's name up to a colon.
+    /// The name that the server's certificate must match: the host, or the socket's file name up to a colon.
     pub fn server_name(&self) -> String {
         match &self.target {
-            // The dot keeps the resolver from adding a domain; certificates don't have it.
+            // A trailing dot disables the resolver's search domains, but certificates omit it.
             Target::Tcp { host, .. } => host.strip_suffix('.').unwrap_or(host).to_owned(),
             Target::Unix(_) => self.authority().split(':').next().unwrap_or_default().to_owned(),
             Target::Unusable(_) => String::new(),

@@ -1,6 +1,6 @@
-//! hyper-util's pooled HTTP/1.1 client on a caller's dial function.
+//! hyper-util's pooled HTTP/1.1 client, with a dial function that the caller supplies.
 //!
-//! Follows no redirect, and repeats a request only if a pooled connection closed before it was sent.
+//! It follows no redirects, and retries a request only if a pooled connection closed before it was sent.
 
 use std::error::Error;
 use std::io;
@@ -33,10 +33,10 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 /// Why a request has no response.
 #[derive(Debug, thiserror::Error)]
 pub enum SendError {
-    /// There was no connection to send it on.
+    /// Connecting failed, so the request was never sent.
     #[error(transparent)]
     Unsent(io::Error),
-    /// It may have arrived.
+    /// The request may have reached the server.
     #[error(transparent)]
     Lost(io::Error),
 }
@@ -67,7 +67,7 @@ impl From<SendError> for io::Error {
     }
 }
 
-/// Connections to one server.
+/// A pool of connections to one server.
 pub struct Pool<B>(Client<Dial, B>);
 
 impl<B> Pool<B>
@@ -94,7 +94,7 @@ where
     /// Sends a request that has an absolute URI, or a path and a `Host` header.
     ///
     /// # Errors
-    /// `SendError`; no status is an error.
+    /// No response arrived. An HTTP error status is not an error here.
     pub async fn send(&self, mut request: Request<B>) -> Result<Response<Incoming>, SendError> {
         if request.uri().authority().is_none() {
             // Only the pool's key: the dial function decides where the request goes.
@@ -127,7 +127,7 @@ impl ForwardProxy {
         })
     }
 
-    /// Sends a repeatable request through the proxy, and through `direct` if that fails or exceeds `head_start`.
+    /// Sends an idempotent request through the proxy, and through `direct` if that fails or exceeds `head_start`.
     ///
     /// # Errors
     /// Both routes failed.

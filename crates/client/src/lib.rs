@@ -1,12 +1,12 @@
-//! The client library under etcdctl, the proxy and the load generator: endpoints, one connection, typed calls.
+//! The client library of etcdctl, the proxy and the load generator: endpoints, one connection, typed calls.
 //!
-//! Picks an endpoint, sends, and knows what may be sent again. Never hides an error behind
-//! a guess: a write whose fate is unknown is reported, not repeated.
+//! The client picks an endpoint, and retries calls that are safe to retry. A write with an unknown outcome fails with
+//! an error instead.
 //!
-//! Code map: `endpoint` (what a URL means), `connect` (bytes to a server), `tls` (certificates from files), `link` (the
-//! connection, replaced when it breaks), `channel` (the retry rules and the token), `stream` (typed streaming calls),
-//! `calls` (etcd's methods by name), `watch` (a watch that outlives connections), `srv` (endpoints found by DNS),
-//! `net` (the TCP connector of all components), `http1` (pooled HTTP/1.1).
+//! Modules: `endpoint` (URL parsing), `connect` (connectors), `tls` (TLS configuration from files), `connection`
+//! (dialing and failover), `channel` (retries and the auth token), `stream` (typed streaming calls), `calls` (etcd's
+//! methods), `watch` (a watch that resumes after reconnecting), `srv` (DNS discovery), `net` (the TCP connector of all
+//! components), `http1` (pooled HTTP/1.1).
 
 mod calls;
 mod channel;

@@ -1,4 +1,4 @@
-//! The connection to the cluster: made when first needed, made anew at the next endpoint when it breaks.
+//! The connection to the cluster. It is opened on first use, and reopened at the next endpoint when it fails.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,17 +13,17 @@ use crate::channel::status;
 use crate::{Connector, Endpoint, Ends, Options};
 
 const USER_AGENT: &str = concat!("quorate/", env!("CARGO_PKG_VERSION"));
-/// The shortest time between two probes of a connection, as in grpc-go: servers cut off whoever asks more often. One
-/// that does so all the same allows less, and is asked half as often from then on.
+/// The minimum keepalive interval, as in grpc-go: servers disconnect clients that ping too often. If a server does so
+/// anyway, the interval is doubled for later connections.
 const LEAST_KEEPALIVE: Duration = Duration::from_secs(10);
-/// So long the next endpoint waits for the one before it to answer: a host that is gone says nothing at all.
+/// The delay before also dialing the next endpoint, because a host that is down never responds.
 const STAGGER: Duration = Duration::from_millis(300);
-/// Between rounds, when none could be reached.
+/// The delay after a round in which no endpoint was reachable. It doubles up to `MAX_BACKOFF`.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 const OUT_OF_TIME: &str = "context deadline exceeded";
 
-/// A connection with what is known of it.
+/// An established connection and its addresses.
 pub(crate) struct Link {
     pub connection: Connection,
     pub ends: Option<Ends>,
@@ -32,7 +32,7 @@ pub(crate) struct Link {
 pub(crate) struct Links {
     options: Options,
     connector: Arc<dyn Connector>,
-    /// The number of the endpoint to try next. Held while connecting, so that callers wait for one attempt.
+    /// The index of the endpoint to try next. Locked while connecting, so that concurrent callers share one attempt.
     next: tokio::sync::Mutex<usize>,
     current: Mutex<Option<Arc<Link>>>,
     keepalive_interval: Mutex<Option<Duration>>,
@@ -52,10 +52,10 @@ impl Links {
         }
     }
 
-    /// The connection, or a new one.
+    /// Returns the current connection, or dials a new one.
     ///
     /// # Errors
-    /// Code 14 when no endpoint can be reached, code 4 when the time is over before one could.
+    /// `Unavailable` if no endpoint is reachable, or `DeadlineExceeded` if `deadline` passes first.
     pub(crate) async fn get(&self, deadline: Option<Instant>) -> Result<Arc<Link>, Status> {
         if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
             return Err(Status::new(Code::DeadlineExceeded, OUT_OF_TIME));
@@ -112,8 +112,8 @@ impl Links {
         }
     }
 
-    /// Dials each endpoint once, from the given one on, the next as soon as the one before failed or took its time; the
-    /// first that answers is it.
+    /// Dials each endpoint once, starting at `first`, and returns the first connection with its endpoint's index. The
+    /// next dial starts when one fails, or after `DIAL_STAGGER`.
     async fn dial_all(&self, first: usize) -> Result<(Link, usize), Status> {
         let options = Options {
             keepalive_interval: *self.keepalive_interval.lock(),

@@ -1,4 +1,4 @@
-//! Streaming calls whose messages are decoded and encoded on the way.
+//! The typed halves of a streaming call.
 
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -10,17 +10,17 @@ use prost::Message;
 
 use crate::channel::{is_stale_token, status};
 
-/// Our side of a streaming call; dropping the last clone ends it.
+/// The request half of a streaming call. Dropping the last clone closes the request stream.
 pub struct Sender<Q> {
     inner: MessageSender,
     message: PhantomData<fn(Q)>,
 }
 
 impl<Q: Message> Sender<Q> {
-    /// Sends a message; waits while the server does not take more.
+    /// Sends a message, and waits while flow control blocks the stream.
     ///
     /// # Errors
-    /// When the call has ended: the receiver knows why.
+    /// The call has ended. The [`Receiver`] reports its status.
     pub async fn send(&self, message: &Q) -> Result<(), SendError> {
         self.inner.send(Encoded::message(message)).await
     }
@@ -39,7 +39,7 @@ impl<Q> Clone for Sender<Q> {
     }
 }
 
-/// The server's side of a streaming call; dropping it cancels the call.
+/// The response half of a streaming call. Dropping it cancels the call.
 pub struct Receiver<A> {
     inner: MessageReceiver,
     /// Set when the server rejects the token, so that the client logs in before its next stream.
@@ -49,7 +49,7 @@ pub struct Receiver<A> {
 }
 
 impl<A: Message + Default> Receiver<A> {
-    /// The next message; `None` when the call has ended well.
+    /// Returns the next message, or `None` if the call has ended successfully.
     ///
     /// # Errors
     /// The call's status.

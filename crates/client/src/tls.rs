@@ -1,7 +1,7 @@
-//! TLS from files, for whoever dials: certificates and keys, authorities, and what a failed handshake is called.
+//! TLS configuration from files: certificates, keys, CAs, and the error texts of failed handshakes.
 //!
-//! The texts are Go's where people search for them. Never watches the files: a server that wants to see them change
-//! does so itself.
+//! Error texts that operators search for match Go's. The files are read once: a caller that supports rotation must
+//! reload them.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ mod reasons;
 mod system;
 mod trust;
 
-/// Why files can't be used.
+/// A TLS file that cannot be read or parsed.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     #[error("open {0}: {1}")]
@@ -32,39 +32,39 @@ pub enum FileError {
     Content(String),
 }
 
-/// A host's name as certificates are checked for it.
+/// Parses a host name or IP address as a TLS server name.
 ///
 /// # Errors
-/// When it is none.
+/// `text` is neither.
 pub fn name(text: &str) -> Result<ServerName<'static>, String> {
     ServerName::try_from(text.to_owned()).map_err(|error| format!("{text}: {error}"))
 }
 
-/// The files of a client that dials; empty names for none.
+/// The TLS files of a client. An empty path means none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Files {
-    /// The certificate shown to servers that ask for one.
+    /// The client certificate, for servers that request one.
     pub cert: String,
     pub key: String,
-    /// Who may vouch for a server; the system's authorities if empty.
+    /// The CA file for verifying servers. If empty, the system's CAs are used.
     pub authorities: String,
-    /// Take whatever certificate a server shows.
+    /// Accepts any server certificate without verification (Go's `InsecureSkipVerify`).
     pub trust_anybody: bool,
 }
 
 impl Files {
-    /// Reads the files.
+    /// Reads the files, and builds a client configuration.
     ///
     /// # Errors
-    /// `FileError`.
+    /// A file cannot be read or is invalid.
     pub fn config(&self) -> Result<ClientConfig, FileError> {
         self.config_with(aws_lc_rs::default_provider())
     }
 
-    /// As [`Files::config`], with other cryptography.
+    /// Like [`Files::config`], with another crypto provider.
     ///
     /// # Errors
-    /// `FileError`.
+    /// A file cannot be read or is invalid.
     pub fn config_with(&self, provider: CryptoProvider) -> Result<ClientConfig, FileError> {
         let (keys, provider) = (provider.key_provider, Arc::new(provider));
         let algorithms = provider.signature_verification_algorithms;

@@ -1,4 +1,4 @@
-//! A watch that outlives the connections it goes over.
+//! A watch that resumes after its connection fails.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use api::{Code, Error, Status};
 use crate::channel::is_stale_token;
 use crate::{Client, Receiver, Sender};
 
-/// Between tries to begin anew.
+/// The delay before reopening the stream.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// One watch on a stream of its own. When the stream breaks it begins a new one behind the last event that it gave.
+/// One watch on its own stream. If the stream fails, the watch resumes after the last event that it returned.
 pub struct Watch {
     client: Client,
     request: WatchCreateRequest,
@@ -22,7 +22,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Begins with the first call of [`Watch::next`].
+    /// The watch starts on the first call of [`Watch::next`].
     pub fn new(client: &Client, request: WatchCreateRequest) -> Watch {
         Watch {
             client: client.clone(),
@@ -32,11 +32,10 @@ impl Watch {
         }
     }
 
-    /// The next answer with events, progress, or the news that the server has ended the watch (`canceled`). May be
-    /// dropped while it waits, and called again.
+    /// Returns the next response with events, a progress notification or a cancellation (`canceled`). Cancel safe.
     ///
     /// # Errors
-    /// A status after which trying again is no use.
+    /// A status that is not retryable.
     pub async fn next(&mut self) -> Result<WatchResponse, Status> {
         loop {
             let Some((_, receiver)) = &mut self.stream else {
@@ -71,11 +70,11 @@ impl Watch {
         }
     }
 
-    /// Asks the server how far it is; [`Watch::next`] gives the answer.
+    /// Requests a progress notification, which [`Watch::next`] returns. Does nothing while no stream is open.
     pub async fn request_progress(&self) {
         if let Some((sender, _)) = &self.stream {
             let progress = RequestUnion::ProgressRequest(WatchProgressRequest {});
-            // A stream that has ended is begun anew by `next`.
+            // If the stream has ended, `next` reopens it.
             let _ = sender
                 .send(&WatchRequest {
                     request_union: Some(progress),
@@ -87,7 +86,7 @@ impl Watch {
     async fn begin(&self) -> Result<(Sender<WatchRequest>, Receiver<WatchResponse>), Status> {
         let (sender, receiver) = self.client.watch().await?;
         let create = RequestUnion::CreateRequest(self.request.clone());
-        // If the stream has ended already, the receiver knows why.
+        // If the stream has already ended, the receiver reports the status.
         let _ = sender
             .send(&WatchRequest {
                 request_union: Some(create),
@@ -96,22 +95,22 @@ impl Watch {
         Ok((sender, receiver))
     }
 
-    /// Where a new stream would have to begin.
+    /// Advances the revision at which a new stream would resume.
     fn remember(&mut self, answer: &WatchResponse) {
         let revision = answer.header.as_ref().map_or(0, |header| header.revision);
         let next = match answer.events.last().and_then(|event| event.kv.as_ref()) {
             Some(last) => last.mod_revision + 1,
             None if answer.canceled => return,
-            // A watch of what is to come begins behind the revision at which it was made.
+            // Without a start revision, the watch begins after the revision at which it was created.
             None if answer.created && self.request.start_revision == 0 => revision + 1,
             None if answer.created => return,
-            // Progress: there is nothing up to here that was not given.
+            // A progress notification: all events up to this revision were delivered.
             None => revision + 1,
         };
         self.request.start_revision = next.max(self.request.start_revision);
     }
 
-    /// Waits before the next try, if there is to be one.
+    /// Drops the stream, and waits before a retry. Returns `error` if it is not retryable.
     async fn pause(&mut self, error: Status) -> Result<(), Status> {
         self.stream = None;
         let halts = !matches!(error.code, Code::Unavailable | Code::Internal) || error.is(Error::NoLeader);

@@ -1,4 +1,4 @@
-//! The client against a small server of its own: endpoints, retries, tokens, streams.
+//! The client against a mock server: endpoints, retries, tokens and streams.
 
 use std::io;
 use std::pin::Pin;
@@ -29,12 +29,12 @@ const AUTHENTICATE: MethodId = 3;
 struct State {
     calls: AtomicU32,
     unavailable: AtomicU32,
-    /// So many calls come with rights that have changed meanwhile.
+    /// The number of calls that will fail with `AuthOldRevision`.
     outdated: AtomicU32,
     hang: AtomicBool,
-    /// How many tokens were given out; calls with another than the last are refused if there are any.
+    /// The number of tokens issued. Once there is one, only the newest is accepted.
     tokens: AtomicU32,
-    /// Where watches were asked to begin.
+    /// The start revision of each watch request.
     watched_from: Mutex<Vec<i64>>,
 }
 
@@ -235,7 +235,7 @@ async fn goes_to_the_next_endpoint() {
     assert_eq!(client.range(&key("a")).await.unwrap().kvs.len(), 1);
 }
 
-/// A stopped process: its kernel takes connections, nobody speaks.
+/// Like a stopped process: the kernel accepts connections, but nothing responds.
 #[tokio::test]
 async fn leaves_an_endpoint_that_says_nothing() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -265,7 +265,7 @@ async fn reads_are_repeated_and_writes_are_not() {
     assert_eq!(server.calls.load(Ordering::SeqCst), 1);
 }
 
-/// Who shows a certificate has no token to renew: the same request is right by the rights of now.
+/// Certificate authentication has no token to renew, so the same request is retried under the new permissions.
 #[tokio::test]
 async fn rights_that_change_on_the_way() {
     let (server, address, _task) = start().await;
@@ -274,7 +274,7 @@ async fn rights_that_change_on_the_way() {
     client.range(&key("a")).await.unwrap();
     assert_eq!(server.calls.swap(0, Ordering::SeqCst), 4);
     server.outdated.store(1, Ordering::SeqCst);
-    // It was refused before anything was done, so a write may be repeated, too.
+    // The server rejected the request without executing it, so a write may be retried too.
     assert_eq!(client.put(&PutRequest::default()).await, Err(Status::from(Error::NoSpace)));
     assert_eq!(server.calls.load(Ordering::SeqCst), 2);
 }
@@ -294,7 +294,7 @@ async fn a_lost_connection_is_replaced() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     task.abort();
-    // Whether the write was done is not known, so it is not sent to the other server.
+    // The write's outcome is unknown, so it is not sent to the other server.
     assert_eq!(write.await.unwrap().unwrap_err().code, Code::Unavailable);
     assert_eq!(client.range(&key("a")).await.unwrap().kvs.len(), 1);
 }
@@ -352,7 +352,7 @@ async fn logs_in_again_when_the_token_is_forgotten() {
     client.range(&key("a")).await.unwrap();
     server.tokens.store(7, Ordering::SeqCst);
     assert!(client.range(&key("a")).await.unwrap().kvs[0].value.starts_with(b"8 "));
-    // A token from elsewhere can't be renewed.
+    // A client without credentials cannot renew its token.
     client.set_token(Some("foreign"));
     let other = self::client(&[&address], |_| {});
     other.set_token(Some("foreign"));
@@ -378,7 +378,7 @@ async fn a_watch_goes_on_behind_its_last_event() {
     );
 }
 
-/// A connection in memory, for a clock that is turned forward.
+/// An in-memory connection, which works with tokio's paused clock.
 struct Pipe(DuplexStream);
 
 impl Io for Pipe {}

@@ -1,5 +1,5 @@
-//! Bodies and the handler of requests that are not gRPC. The same handler serves HTTP/1.1 through hyper, so [`Body`] is
-//! also an [`http_body::Body`], in both directions.
+//! Bodies and the handler trait for non-gRPC requests. The same handler serves HTTP/1.1 through hyper, so [`Body`] both
+//! wraps and implements [`http_body::Body`].
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -11,7 +11,7 @@ use crate::service::{BoxFuture, Connection};
 
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// A request's or response's body: chunks as they come.
+/// A request or response body, read as a sequence of chunks.
 pub struct Body(Kind);
 
 enum Kind {
@@ -29,7 +29,7 @@ impl Body {
         Body(Kind::Full(Some(bytes).filter(|bytes| !bytes.is_empty())))
     }
 
-    /// Any other body (hyper's, a channel's).
+    /// Wraps another body, such as hyper's or a channel's.
     pub fn stream(body: impl http_body::Body<Data = Bytes, Error = BoxError> + Send + 'static) -> Body {
         Body(Kind::Stream(Box::pin(body)))
     }
@@ -57,10 +57,10 @@ impl Body {
         }
     }
 
-    /// The whole body, up to `limit` bytes.
+    /// Reads the entire body, up to `limit` bytes.
     ///
     /// # Errors
-    /// What the body fails with, or "body too large".
+    /// The body's own error, or "body too large".
     pub async fn collect(mut self, limit: usize) -> Result<Bytes, BoxError> {
         let mut whole = Vec::new();
         while let Some(chunk) = self.chunk().await {
@@ -73,7 +73,7 @@ impl Body {
         Ok(Bytes::from(whole))
     }
 
-    /// Whether the body has certainly ended.
+    /// Whether the body is known to have ended. `false` does not guarantee another chunk.
     pub fn is_end(&self) -> bool {
         match &self.0 {
             Kind::Full(bytes) => bytes.is_none(),
@@ -120,7 +120,7 @@ impl From<&'static str> for Body {
     }
 }
 
-/// Answers requests that are not gRPC.
+/// Handles non-gRPC requests.
 pub trait HttpHandler: Send + Sync + 'static {
     fn call(&self, connection: &Connection, request: http::Request<Body>) -> BoxFuture<http::Response<Body>>;
 }

@@ -1,8 +1,8 @@
-//! The messages of a streaming call, between a handler and its connection.
+//! The message queues of a streaming call, between a handler and its connection.
 //!
-//! Both directions of a call share one lock that is held for moments only. Back-pressure: what the handler has not read
-//! is not given back to the peer's window; while the peer does not take what is there, or much waits for it, `send` and
-//! `ready` wait.
+//! Both directions share one briefly held lock, and both apply backpressure. The connection withholds `WINDOW_UPDATE`
+//! while too many received bytes are unread. `send` and `ready` wait while the stream is blocked or the outgoing queue
+//! is full.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -17,12 +17,12 @@ use crate::body::BoxError;
 use crate::ready::SlotWaker;
 use crate::{Encoded, Status};
 
-/// The peer is gone or has reset the call: nothing more can be sent.
+/// The call has ended, for example by a reset or a lost connection, so nothing more can be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the call has ended")]
 pub struct SendError;
 
-/// How the peer's messages end: properly, or with a status.
+/// How the incoming messages end: cleanly, or with an error status.
 pub(crate) type End = Result<(), Status>;
 
 #[derive(Default)]
@@ -30,41 +30,41 @@ struct State {
     incoming: VecDeque<Bytes>,
     incoming_bytes: usize,
     incoming_end: Option<End>,
-    /// The connection withholds window until the handler has read on.
+    /// The connection withholds `WINDOW_UPDATE` until the handler drains `incoming`.
     withheld: bool,
     receiver: Option<Waker>,
     receiver_gone: bool,
     outgoing: VecDeque<Encoded>,
     outgoing_bytes: usize,
     senders: usize,
-    /// A message is on its way and the peer takes no more of it: nothing has to be made for it yet.
+    /// A partly sent message is blocked on the peer, so senders should not produce another yet.
     blocked: bool,
-    /// Those who wait for room, and for the end.
+    /// Tasks that wait for send capacity or for the end of the call.
     waiting: Vec<Waker>,
-    /// The connection takes nothing more.
+    /// The connection accepts no more outgoing messages.
     closed: bool,
 }
 
-/// One call's queues, as the connection sees them.
+/// The connection's handle to the queues of one call.
 pub(crate) struct Shared {
     state: Mutex<State>,
-    /// Set when the call has its stream.
+    /// Set once the call has an HTTP/2 stream.
     connection: OnceLock<Arc<SlotWaker>>,
     incoming_limit: usize,
     outgoing_limit: usize,
 }
 
-/// What the connection finds when it wants to send.
+/// The result of [`Shared::pop`].
 pub(crate) enum Outgoing {
     Message(Encoded),
-    /// Nothing yet.
+    /// The queue is empty, but a sender remains.
     Empty,
-    /// Nothing ever again: all senders are gone.
+    /// The queue is empty, and all senders were dropped.
     End,
 }
 
 impl Shared {
-    /// Makes a call's queues; limits in bytes.
+    /// The limits are in bytes.
     pub(crate) fn new(incoming_limit: usize, outgoing_limit: usize) -> Arc<Shared> {
         Arc::new(Shared {
             state: Mutex::default(),
@@ -74,8 +74,8 @@ impl Shared {
         })
     }
 
-    /// The call has got its stream: from here on the connection is told what happens at our end. It must look once by
-    /// itself.
+    /// Binds the call to its stream, so that senders and the receiver wake the connection. Earlier activity woke
+    /// nothing, so the connection must poll the queues once after this call.
     pub(crate) fn attach(&self, connection: Arc<SlotWaker>) {
         let first = self.connection.set(connection);
         assert!(first.is_ok(), "a call with two streams");
@@ -96,8 +96,8 @@ impl Shared {
         MessageSender { shared: self.clone() }
     }
 
-    /// Hands a message of the peer to the handler. False: the peer should get no more window until the handler has
-    /// read.
+    /// Queues a received message for the handler. Returns `false` if the connection should withhold `WINDOW_UPDATE`
+    /// until the handler has read more.
     pub(crate) fn push(&self, message: Bytes) -> bool {
         let mut state = self.state.lock();
         if state.receiver_gone || state.incoming_end.is_some() {
@@ -113,14 +113,15 @@ impl Shared {
         open
     }
 
-    /// Whether the peer may have more window.
+    /// Whether the connection may send `WINDOW_UPDATE`. If not, the receiver wakes it once the queue has drained to
+    /// half the limit.
     pub(crate) fn accepts(&self) -> bool {
         let mut state = self.state.lock();
         state.withheld = state.incoming_bytes > self.incoming_limit && !state.receiver_gone;
         !state.withheld
     }
 
-    /// The peer has sent all it had, or the call has failed.
+    /// Ends the incoming direction: the peer has half-closed the stream, or the call has failed.
     pub(crate) fn finish(&self, end: End) {
         let mut state = self.state.lock();
         state.incoming_end.get_or_insert(end);
@@ -129,7 +130,7 @@ impl Shared {
         wake(waker);
     }
 
-    /// Ends both directions: the call is over.
+    /// Ends both directions, and discards unsent messages.
     pub(crate) fn close(&self, end: End) {
         let mut state = self.state.lock();
         state.closed = true;
@@ -143,12 +144,12 @@ impl Shared {
         waiting.into_iter().for_each(Waker::wake);
     }
 
-    /// The message taken last is stuck: the peer's window or its socket is full.
+    /// Pauses senders until the next `pop`, because flow control or a full socket blocks the last popped message.
     pub(crate) fn block(&self) {
         self.state.lock().blocked = true;
     }
 
-    /// The next message for the peer, which has taken all before it.
+    /// Takes the next outgoing message. The caller must have framed all earlier ones.
     pub(crate) fn pop(&self) -> Outgoing {
         let mut state = self.state.lock();
         let was_blocked = std::mem::take(&mut state.blocked);
@@ -173,7 +174,6 @@ impl Shared {
         !state.blocked && state.outgoing_bytes < self.outgoing_limit
     }
 
-    /// Whether nobody will read the peer's messages.
     pub(crate) fn receiver_gone(&self) -> bool {
         self.state.lock().receiver_gone
     }
@@ -185,7 +185,7 @@ fn wake(waker: Option<Waker>) {
     }
 }
 
-/// Messages from the peer, whole and in order. Reading them gives the peer its flow control window back.
+/// Receives complete messages from the peer, in order. Reading replenishes the peer's flow control window.
 pub struct MessageReceiver {
     shared: Arc<Shared>,
 }
@@ -194,13 +194,13 @@ impl MessageReceiver {
     /// The next message; `None` when the peer has finished sending.
     ///
     /// # Errors
-    /// On a server code 1 when the call was given up, code 8 for a message above the limit; on a client the call's
-    /// status.
+    /// On a server, `CANCELED` if the call was cancelled, or `RESOURCE_EXHAUSTED` for a message above the size limit.
+    /// On a client, the call's status.
     pub async fn message(&mut self) -> Result<Option<Bytes>, Status> {
         std::future::poll_fn(|cx| self.poll_message(cx)).await
     }
 
-    /// As [`MessageReceiver::message`], to be polled.
+    /// The polling form of [`MessageReceiver::message`].
     pub fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         let mut state = self.shared.state.lock();
         if let Some(message) = state.incoming.pop_front() {
@@ -240,7 +240,7 @@ impl Drop for MessageReceiver {
     }
 }
 
-/// A request's body is a receiver whose "messages" are the chunks.
+/// For a non-gRPC request, each "message" is a chunk of the body.
 impl http_body::Body for MessageReceiver {
     type Data = Bytes;
     type Error = BoxError;
@@ -258,13 +258,13 @@ impl http_body::Body for MessageReceiver {
     }
 }
 
-/// Messages to the peer. Clones feed the same call; on a client, dropping the last one ends our side of it.
+/// Sends messages to the peer. Clones share the call; on a client, dropping the last one half-closes the stream.
 pub struct MessageSender {
     shared: Arc<Shared>,
 }
 
 impl MessageSender {
-    /// Queues a message; waits while the peer takes nothing, or more than the configured bytes wait for it.
+    /// Queues a message, after waiting for [`MessageSender::ready`].
     ///
     /// # Errors
     /// When the call has ended.
@@ -273,7 +273,7 @@ impl MessageSender {
         self.send_now(message)
     }
 
-    /// Queues a message without waiting, whatever waits already: for who keeps count himself.
+    /// Queues a message regardless of the queue limit, for callers that apply their own backpressure.
     ///
     /// # Errors
     /// When the call has ended.
@@ -299,13 +299,14 @@ impl MessageSender {
         self.shared.state.lock().outgoing.len()
     }
 
-    /// Whether there is room for another message now.
+    /// Whether [`MessageSender::send`] would queue a message without waiting.
     pub fn is_ready(&self) -> bool {
         let state = self.shared.state.lock();
         !state.closed && self.shared.has_room(&state)
     }
 
-    /// Ends when there is room for another message: make it then, not earlier.
+    /// Waits until the stream is not blocked and the queue is below its limit. Produce the next message only then, so
+    /// that it holds no memory while the peer is not reading.
     ///
     /// # Errors
     /// When the call has ended.
@@ -313,7 +314,7 @@ impl MessageSender {
         std::future::poll_fn(|cx| self.poll_ready(cx)).await
     }
 
-    /// As [`MessageSender::ready`], to be polled.
+    /// The polling form of [`MessageSender::ready`].
     pub fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<Result<(), SendError>> {
         let mut state = self.shared.state.lock();
         if state.closed {
@@ -330,7 +331,7 @@ impl MessageSender {
         self.shared.state.lock().closed
     }
 
-    /// Ends when the call has ended.
+    /// Waits until the call has ended.
     pub async fn closed(&self) {
         std::future::poll_fn(|cx| {
             let mut state = self.shared.state.lock();

@@ -1,37 +1,38 @@
-//! Limits and times of a connection. The defaults are etcd's and grpc-go's where those have one.
+//! Limits and timeouts of a server connection. The defaults are etcd's and grpc-go's, where those have one.
 
 use std::time::Duration;
 
-/// How a server's connection behaves.
+/// Settings of a server connection.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Whether gRPC is served. Without, its requests go to the HTTP handler like all others.
+    /// Whether to serve gRPC. If `false`, gRPC requests go to the HTTP handler like all others.
     pub grpc: bool,
-    /// Largest request message, in bytes (gRPC code 8 above it).
+    /// Maximum size of a request message, in bytes. A larger one fails with `RESOURCE_EXHAUSTED`.
     pub max_receive_message_bytes: usize,
-    /// Largest response message, in bytes (gRPC code 8 above it).
+    /// Maximum size of a response message, in bytes. A larger one fails with `RESOURCE_EXHAUSTED`.
     pub max_send_message_bytes: usize,
-    /// Most streams open at once; more are refused (`REFUSED_STREAM`).
+    /// Maximum number of open streams. Further streams are reset with `REFUSED_STREAM`.
     pub max_concurrent_streams: u32,
     /// Flow control window of a stream, in bytes.
     pub initial_stream_window: u32,
     /// Flow control window of the connection, in bytes.
     pub initial_connection_window: u32,
-    /// Largest frame we take, in bytes.
+    /// Maximum payload of a received frame, in bytes.
     pub max_frame_bytes: u32,
-    /// Largest header list, in bytes as RFC 9113 6.5.2 counts.
+    /// Maximum size of a header list, in bytes as defined by RFC 9113 6.5.2.
     pub max_header_list_bytes: u32,
-    /// Bytes of answers that a streaming handler may queue before `send` waits.
+    /// Response bytes that a streaming handler may queue before `send` waits.
     pub stream_queue_bytes: usize,
-    /// After this long without a byte from the peer it is pinged.
+    /// Ping the client after receiving nothing for this long.
     pub keepalive_interval: Duration,
-    /// How long the answer to that ping may take before the connection is closed.
+    /// Close the connection if nothing arrives for this long after a keepalive ping.
     pub keepalive_timeout: Duration,
-    /// Pings that come faster than this are strikes; the third in a row ends the connection (`too_many_pings`).
+    /// A client ping sooner than this after the previous one is a strike. The third strike closes the connection with
+    /// `too_many_pings`. Sending headers or data resets the count.
     pub keepalive_min_interval: Duration,
-    /// Whether pings without an open stream are judged by the same interval (else by two hours).
+    /// Whether `keepalive_min_interval` also applies while no call is open. If `false`, the minimum is then two hours.
     pub keepalive_without_streams: bool,
-    /// How long a connection may take to send the preface.
+    /// Timeout for the client's HTTP/2 preface.
     pub handshake_timeout: Duration,
 }
 

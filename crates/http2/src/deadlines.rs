@@ -1,16 +1,17 @@
-//! When which call runs out of time. Calls that ended are only forgotten when their moment comes, or when they are the
-//! most.
+//! A min-heap of call deadlines. Entries of finished calls are removed lazily: when they expire, or by a sweep once the
+//! heap has doubled in size.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use tokio::time::Instant;
 
-/// Entries that may lie here before ended calls are looked for.
+/// Smaller heaps are never swept.
 const SWEEP_FROM: usize = 1024;
 
 #[derive(Default)]
 pub(crate) struct Deadlines {
+    /// Deadline, slot and stream ID. Slots are reused, so the ID identifies the call.
     heap: BinaryHeap<Reverse<(Instant, u32, u32)>>,
     sweep_at: usize,
 }
@@ -29,7 +30,7 @@ impl Deadlines {
         self.heap.peek().map(|Reverse((at, _, _))| *at)
     }
 
-    /// Takes a call whose moment has come.
+    /// Removes an expired entry, and returns its slot and stream ID. The call may have finished already.
     pub(crate) fn pop(&mut self, now: Instant) -> Option<(u32, u32)> {
         if self.next()? > now {
             return None;

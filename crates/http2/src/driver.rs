@@ -1,9 +1,10 @@
-//! Drives a connection: one task that reads, lets its role work, and writes all that came of it at once.
+//! The I/O loop of a connection, shared by client and server.
 //!
-//! Knows sockets and time, but not what a stream is for: that is the [`Role`]'s. A round is: read once, look at the
-//! calls that were woken, frame what may be sent, write once.
+//! The driver owns the socket and the timer, and a [`Role`] owns the calls. Each round reads once, polls the woken
+//! calls, frames their output, and writes it in one batch.
 //!
-//! A connection gives up once: from then on nothing but its last bytes and the moment of its end matter ([`Phase`]).
+//! Closing is irreversible: after [`Phase::Open`], the driver processes no more frames or wakeups, and only flushes and
+//! lingers until a deadline.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -19,54 +20,55 @@ use crate::frame::{self, ErrorCode, FrameHeader, HEADER_LEN};
 use crate::ready::{Ready, SHUTDOWN, SlotWaker, TIMER};
 use crate::wire::{Event, Fault, OUTPUT_MARK, Wire};
 
-/// Bytes read at once.
+/// Maximum size of one read.
 const READ_BYTES: usize = 64 * 1024;
-/// Nothing is read while this much waits to be written: a peer that does not read gets nothing done.
+/// Reading pauses while more output than this is pending, so a peer that does not read cannot cause more work.
 const READ_MARK: usize = 2 * OUTPUT_MARK;
-/// Rounds before other tasks get their turn.
+/// The driver yields to other tasks after this many rounds.
 const ROUNDS: usize = 16;
-/// How long a finished connection waits for the peer to close it.
+/// How long to wait for the peer's close after shutting down the write side.
 const LINGER: Duration = Duration::from_secs(1);
-/// How long it may take to write its last bytes.
+/// How long a closing connection may take to write its pending output.
 const LAST_WRITE: Duration = Duration::from_secs(10);
-/// What our keep-alive pings carry.
+/// The payload of keepalive pings.
 const KEEPALIVE_PING: [u8; 8] = *b"keepaliv";
 
 thread_local! {
-    /// Where every connection of the thread reads to: an idle connection holds no buffer.
+    /// The read buffer of all connections on this thread, so that an idle connection holds none.
     static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// What a connection is for.
+/// The client or server logic of a connection.
 pub(crate) trait Role {
     type Call;
 
     fn wire(&mut self) -> &mut Wire<Self::Call>;
 
-    /// Works on what a frame means.
+    /// Handles a received frame that `Wire` has validated.
     fn event(&mut self, event: Event<'_>) -> Result<(), Fault>;
 
-    /// The stream was reset by us (the frame is written).
+    /// Ends the call after a stream error. The driver has already queued `RST_STREAM`.
     fn stream_fault(&mut self, id: u32, code: ErrorCode);
 
-    /// The waker of a slot, or one of the role's own numbers, was woken.
+    /// Handles a wakeup of a stream's slot, or of a reserved slot that the role owns (`COMMANDS`).
     fn woken(&mut self, slot: u32);
 
-    /// The slot may be able to send.
+    /// The stream in this slot may be able to send again.
     fn pump(&mut self, slot: u32);
 
-    /// The next moment at which `on_time` has something to do.
+    /// When `on_timer` must next be called.
     fn next_time(&self) -> Option<Instant>;
 
     fn on_time(&mut self, now: Instant);
 
-    /// The caller wants the connection to end gracefully.
+    /// Starts a graceful shutdown.
     fn shutdown(&mut self);
 
     /// Whether the connection may be closed now.
     fn is_done(&mut self) -> bool;
 
-    /// The connection is gone: all calls end. `why` is empty for a regular end.
+    /// Ends all calls, because the connection is closing. `reason` is empty for a clean close. May be called
+    /// repeatedly.
     fn end(&mut self, why: &str);
 }
 
@@ -75,21 +77,20 @@ pub(crate) trait Role {
 pub(crate) struct KeepAlive {
     pub interval: Option<Duration>,
     pub timeout: Duration,
-    /// Also while no call is open.
+    /// Also ping while no stream is open.
     pub without_streams: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Open,
-    /// Writes what is left until the moment has come, then closes.
+    /// Writes the pending output, then shuts down the write side. Times out at this deadline.
     Flushing(Instant),
-    /// Our side is closed; the peer's bytes are thrown away until it closes, or the moment has come.
+    /// The write side is shut down. Discards input until the peer closes or this deadline passes.
     Lingering(Instant),
 }
 
 impl Phase {
-    /// When a connection that ends is closed at the latest.
     fn ends_at(self) -> Option<Instant> {
         match self {
             Phase::Open => None,
@@ -104,16 +105,16 @@ enum Step {
     Ended,
 }
 
-/// A connection's future; ends with the connection.
+/// The future that runs a connection until it closes.
 pub(crate) struct Driver<IO, R: Role, F> {
     io: IO,
     role: R,
     ready: Arc<Ready>,
     shutdown: Option<Pin<Box<F>>>,
     shutdown_waker: Arc<SlotWaker>,
-    /// What is still to come of the client's preface.
+    /// The bytes of the client's preface that have not arrived yet.
     preface: &'static [u8],
-    /// A frame that has not arrived whole.
+    /// The start of a partly received frame.
     leftover: Vec<u8>,
     woken: Vec<u32>,
     phase: Phase,
@@ -140,7 +141,7 @@ where
         shutdown: Option<F>,
     ) -> Driver<IO, R, F> {
         let shutdown_waker = SlotWaker::new(&ready, SHUTDOWN);
-        // Has the request polled for the first time.
+        // Schedules the first poll of `shutdown`, which registers its waker.
         shutdown_waker.notify();
         Driver {
             io,
@@ -162,7 +163,7 @@ where
         }
     }
 
-    /// Expects the client's preface within the time given.
+    /// Requires the client's preface within `timeout`.
     pub(crate) fn expect_preface(mut self, within: Duration) -> Driver<IO, R, F> {
         self.preface = frame::PREFACE;
         self.handshake_by = Some(Instant::now() + within);
@@ -184,7 +185,7 @@ where
             match self.send(cx) {
                 Poll::Ready(Ok(true)) => return Step::Again,
                 Poll::Ready(Err(why)) => return self.ended(&why),
-                // The socket was not asked for what has come meanwhile, so it would not wake us either.
+                // Reading was paused, so no read waker is registered. Run another round instead of sleeping.
                 Poll::Ready(Ok(false)) if held => return Step::Again,
                 Poll::Ready(Ok(false)) | Poll::Pending => {}
             }
@@ -200,7 +201,8 @@ where
 
     // ---- reading ----
 
-    /// Reads once and works on the frames, unless reading is held up. Ready: there may be more.
+    /// Reads once and processes the frames, unless reading is paused. `Ready(Ok)` means that more input may be
+    /// available.
     fn read(&mut self, cx: &mut Context<'_>, held: bool) -> Poll<Result<(), String>> {
         if held || matches!(self.phase, Phase::Flushing(_)) {
             return Poll::Pending;
@@ -227,7 +229,7 @@ where
         outcome
     }
 
-    /// Works on bytes, of which the first `kept` are those left over.
+    /// The first `leftover_len` of `bytes` come from the previous read.
     fn received(&mut self, bytes: &[u8], kept: usize) {
         let now = Instant::now();
         self.last_read = now;
@@ -256,7 +258,7 @@ where
         }
     }
 
-    /// Takes one frame off `rest`; false: it is not there whole.
+    /// Consumes one frame, or a part of the preface, from `rest`. Returns `false` if more bytes are needed.
     fn frame(&mut self, rest: &mut &[u8]) -> Result<bool, Fault> {
         if !self.preface.is_empty() {
             let part = self.preface.len().min(rest.len());
@@ -284,7 +286,7 @@ where
         }
     }
 
-    /// Tells the peer why the connection ends.
+    /// Handles a connection error: queues GOAWAY, ends all calls, and starts to close.
     fn fail(&mut self, code: ErrorCode, why: &'static str) {
         let wire = self.role.wire();
         let last = wire.last_peer_stream;
@@ -293,13 +295,13 @@ where
         self.phase = Phase::Flushing(Instant::now() + LAST_WRITE);
     }
 
-    /// Ends a connection whose peer takes nothing any more: there is no use in a last word.
+    /// Closes without GOAWAY, because an unresponsive peer would not read it.
     fn abandon(&mut self, why: &str) {
         self.role.end(why);
         self.phase = Phase::Flushing(Instant::now());
     }
 
-    // ---- calls and time ----
+    // ---- wakeups and timers ----
 
     fn look_at_woken(&mut self) {
         let mut woken = std::mem::take(&mut self.woken);
@@ -360,7 +362,6 @@ where
         }
     }
 
-    /// The next moment at which there is something to do.
     fn next_time(&self) -> Option<Instant> {
         if let Some(end) = self.phase.ends_at() {
             return Some(end);
@@ -372,10 +373,9 @@ where
         [self.handshake_by, self.role.next_time(), keepalive].into_iter().flatten().min()
     }
 
-    /// Sets the timer to that moment.
     fn arm(&mut self) {
         let Some(next) = self.next_time() else { return };
-        // A timer that is too early costs one look; setting it anew for each frame would cost more.
+        // A timer that fires early costs one spurious wakeup, which is cheaper than resetting it for every frame.
         if self.sleep_until.is_some_and(|until| until <= next) {
             return;
         }
@@ -394,7 +394,7 @@ where
 
     // ---- writing ----
 
-    /// Frames and writes. Ready(true): another round may write more.
+    /// Frames pending data and writes it. `Ready(Ok(true))` requests another round.
     fn send(&mut self, cx: &mut Context<'_>) -> Poll<Result<bool, String>> {
         while self.role.wire().out.len() <= OUTPUT_MARK {
             let Some(slot) = self.role.wire().next_queued() else { break };
@@ -408,7 +408,7 @@ where
             Poll::Ready(Err(error)) => return Poll::Ready(Err(error.to_string())),
             Poll::Ready(Ok(())) => {}
         }
-        // TLS keeps what it has sealed until it is flushed.
+        // TLS buffers encrypted records until a flush.
         match Pin::new(&mut self.io).poll_flush(cx) {
             Poll::Pending => return Poll::Pending,
             Poll::Ready(Err(error)) => return Poll::Ready(Err(error.to_string())),
@@ -429,7 +429,7 @@ where
     }
 }
 
-/// A connection that is dropped with calls open must not leave anyone waiting for them.
+/// Ends the open calls, so that no caller or handler waits forever.
 impl<IO, R: Role, F> Drop for Driver<IO, R, F> {
     fn drop(&mut self) {
         self.role.end("the connection was dropped");

@@ -1,7 +1,7 @@
-//! An encoded message on its way out: a few bytes in place, or a list of shared chunks.
+//! An encoded outgoing message: a few inline bytes, or a list of reference-counted chunks.
 //!
-//! A small answer costs no allocation; a large one is written around the stored bytes it holds. Never knows frames or
-//! windows: `output` takes as many bytes as those allow.
+//! A small response needs no allocation, and a large one is written from the stored bytes without copying them. `wire`
+//! consumes as many bytes at a time as frame size and flow control allow.
 
 use std::collections::VecDeque;
 
@@ -9,7 +9,7 @@ use bytes::{Buf, Bytes};
 
 use crate::shelf::Again;
 
-/// Chunks from this size on are shared with the socket's write instead of copied.
+/// Chunks of at least this size are passed to the socket write by reference. Smaller ones are copied.
 pub(crate) const SHARE_FROM: usize = 4096;
 
 /// One encoded message.
@@ -24,26 +24,26 @@ pub(crate) enum Repr {
     Renewable(Box<Renewable>),
 }
 
-/// What is left of a message that can be made again.
+/// The unsent part of a message that can be regenerated.
 #[derive(Clone, Debug)]
 pub(crate) struct Renewable {
     rest: Encoded,
-    /// Bytes that follow the rest and are not here: nobody has made them yet.
+    /// The number of bytes after `rest` that have not been produced yet.
     missing: usize,
-    /// Bytes of the whole message.
+    /// The length of the entire message, including bytes already consumed.
     len: usize,
     again: Again,
 }
 
 impl Encoded {
-    /// Messages up to this size are kept in place.
+    /// Messages up to this size are stored inline.
     pub const INLINE: usize = 62;
 
     pub fn empty() -> Encoded {
         Encoded::copy_from(&[])
     }
 
-    /// A message of the given bytes; copies them.
+    /// Copies the bytes into a new message.
     pub fn copy_from(message: &[u8]) -> Encoded {
         if message.len() > Encoded::INLINE {
             return Encoded(Repr::One(Bytes::copy_from_slice(message)));
@@ -73,12 +73,12 @@ impl Encoded {
         })
     }
 
-    /// Starts a message that is put together from small pieces and shared bytes.
+    /// Starts a message that is assembled from copied and shared bytes.
     pub fn builder() -> Builder {
         Builder::default()
     }
 
-    /// A message in several pieces, which follow each other.
+    /// The concatenation of `chunks`, without copying.
     pub fn from_pieces(pieces: Vec<Bytes>) -> Encoded {
         Encoded(Repr::Many {
             len: pieces.iter().map(Bytes::len).sum(),
@@ -86,21 +86,22 @@ impl Encoded {
         })
     }
 
-    /// Says how the message, of which this is the end, can be made again: then nobody has to keep it for a peer that
-    /// does not read. `len`: of the whole message.
+    /// Attaches a regenerator, so that the response budget can evict the message while the peer is not reading. `self`
+    /// is a suffix of the message, and `len` is the length of the entire message.
     #[must_use]
     pub fn renewable(self, len: usize, again: Again) -> Encoded {
         self.begins(0, len, again)
     }
 
-    /// As [`Encoded::renewable`], but `missing` bytes more follow, which are made when the peer wants them.
+    /// Like [`Encoded::regenerable`], but `missing` more bytes follow `self`. They are produced when the peer can
+    /// receive them.
     #[must_use]
     pub fn begins(self, missing: usize, len: usize, again: Again) -> Encoded {
         let rest = self;
         Encoded(Repr::Renewable(Box::new(Renewable { rest, missing, len, again })))
     }
 
-    /// Bytes that are here.
+    /// The number of remaining bytes that are in memory.
     pub(crate) fn made(&self) -> usize {
         match &self.0 {
             Repr::Renewable(renewable) => renewable.rest.len(),
@@ -108,12 +109,12 @@ impl Encoded {
         }
     }
 
-    /// Whether all that is left to be taken is here.
+    /// Whether all remaining bytes are in memory.
     pub fn is_made(&self) -> bool {
         self.made() == self.len()
     }
 
-    /// What is here of the message, and, if it is renewable, the length of the whole and how it is made.
+    /// Returns the bytes in memory and, for a regenerable message, its total length and its regenerator.
     pub fn into_parts(self) -> (Encoded, Option<(usize, Again)>) {
         match self.0 {
             Repr::Renewable(renewable) => (renewable.rest, Some((renewable.len, renewable.again))),
@@ -121,14 +122,14 @@ impl Encoded {
         }
     }
 
-    /// Takes the next `count` bytes off, as one piece.
+    /// Removes the first `count` bytes, and returns a contiguous copy.
     pub fn split_to(&mut self, count: usize) -> Bytes {
         let mut piece = Vec::with_capacity(count);
         self.take_into(count, &mut piece);
         Bytes::from(piece)
     }
 
-    /// What is left to be taken, in bytes.
+    /// The number of remaining bytes, including those not produced yet.
     pub fn len(&self) -> usize {
         match &self.0 {
             Repr::Inline { start, end, .. } => usize::from(end - start),
@@ -142,7 +143,7 @@ impl Encoded {
         self.len() == 0
     }
 
-    /// The whole message as one piece; copies if it is in several.
+    /// Returns the bytes in memory as one buffer. Copies unless they are a single shared chunk.
     pub fn into_bytes(self) -> Bytes {
         match self.0 {
             Repr::Inline { start, end, data } => Bytes::copy_from_slice(&data[usize::from(start)..usize::from(end)]),
@@ -156,7 +157,7 @@ impl Encoded {
         }
     }
 
-    /// Takes the next `count` bytes: small pieces through `copy`, large ones through `share`.
+    /// Moves the next `count` bytes to `sink`: small chunks through `copy`, large ones through `share`.
     pub(crate) fn take_into(&mut self, mut count: usize, sink: &mut impl Sink) {
         assert!(count <= self.made(), "taking more of a message than there is");
         match &mut self.0 {
@@ -182,7 +183,7 @@ impl Encoded {
     }
 }
 
-/// What is here, read from front to back.
+/// Covers only the bytes in memory.
 impl Buf for Encoded {
     fn remaining(&self) -> usize {
         self.made()
@@ -211,7 +212,7 @@ fn take_chunk(chunk: &mut Bytes, count: usize, sink: &mut impl Sink) {
     }
 }
 
-/// Where the bytes of a message go.
+/// A destination for message bytes, by copy or by reference.
 pub(crate) trait Sink {
     fn copy(&mut self, bytes: &[u8]);
     fn share(&mut self, bytes: Bytes);
@@ -247,7 +248,7 @@ impl From<Bytes> for Encoded {
     }
 }
 
-/// Puts a message together: small pieces are copied into one buffer, large shared ones are kept as they are.
+/// Assembles a message. Small writes are copied into one buffer, and large shared chunks are kept by reference.
 #[derive(Default)]
 pub struct Builder {
     tail: Vec<u8>,
@@ -256,17 +257,17 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Room for small pieces, in bytes.
+    /// Reserves capacity in [`Builder::buffer`], in bytes.
     pub fn reserve(&mut self, additional: usize) {
         self.tail.reserve(additional);
     }
 
-    /// The buffer for small pieces (a [`bytes::BufMut`]); append only.
+    /// The buffer for small writes (a [`bytes::BufMut`]). Only append to it.
     pub fn buffer(&mut self) -> &mut Vec<u8> {
         &mut self.tail
     }
 
-    /// Appends shared bytes: copied when copying is cheaper.
+    /// Appends `bytes` by reference, or copies them if they are small.
     pub fn share(&mut self, bytes: &Bytes) {
         if bytes.len() < SHARE_FROM {
             self.tail.extend_from_slice(bytes);

@@ -1,12 +1,12 @@
-//! Frames of RFC 9113: the 9-byte header, error codes, settings, and what each control frame looks like.
+//! Frame encoding of RFC 9113: the 9-byte header, error codes, settings and control frames.
 //!
-//! Never keeps state: what a frame means on a connection is `wire`'s business.
+//! This module is stateless. `wire` applies frames to the connection state.
 
 pub(crate) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub(crate) const HEADER_LEN: usize = 9;
-/// Frame size that needs no setting.
+/// The initial value of `SETTINGS_MAX_FRAME_SIZE`.
 pub(crate) const DEFAULT_MAX_FRAME: usize = 16_384;
-/// Window that needs no setting.
+/// The initial flow control window of streams and connections.
 pub(crate) const DEFAULT_WINDOW: u32 = 65_535;
 pub(crate) const MAX_WINDOW: i64 = (1 << 31) - 1;
 pub(crate) const MAX_STREAM_ID: u32 = (1 << 31) - 1;
@@ -15,7 +15,7 @@ pub(crate) const MAX_STREAM_ID: u32 = (1 << 31) - 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ErrorCode(pub u32);
 
-#[allow(dead_code)] // The list is the RFC's.
+#[allow(dead_code)] // Lists every code of the RFC, used or not.
 impl ErrorCode {
     pub(crate) const NO_ERROR: ErrorCode = ErrorCode(0);
     pub(crate) const PROTOCOL_ERROR: ErrorCode = ErrorCode(1);
@@ -108,7 +108,7 @@ pub(crate) fn unpadded(header: FrameHeader, payload: &[u8]) -> Option<&[u8]> {
     rest.len().checked_sub(usize::from(padding)).map(|len| &rest[..len])
 }
 
-/// A big-endian number at the start of a payload whose length is known to suffice.
+/// Reads a big-endian `u32`. The caller must have checked that `payload` has at least 4 bytes.
 pub(crate) fn number(payload: &[u8]) -> u32 {
     u32::from_be_bytes([payload[0], payload[1], payload[2], payload[3]])
 }

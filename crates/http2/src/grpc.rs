@@ -1,4 +1,4 @@
-//! gRPC over HTTP/2: message framing, statuses in trailers, time-outs. Texts are grpc-go's.
+//! gRPC over HTTP/2: message framing, status trailers and timeouts. Error messages match grpc-go's.
 
 use std::io::{ErrorKind, Read as _};
 use std::time::Duration;
@@ -10,17 +10,18 @@ use crate::{Code, Status};
 
 /// Bytes before each message: a compression flag and the length.
 const PREFIX_LEN: usize = 5;
-/// Room made for a message before its bytes are there (memory that is not touched costs nothing yet).
+/// Caps the buffer that is reserved from a message's length prefix, before its bytes arrive. Untouched pages use no
+/// physical memory.
 const FIRST_ROOM: usize = 1024 * 1024;
 
-/// Puts messages together from DATA payloads.
+/// Reassembles gRPC messages from DATA payloads.
 #[derive(Default)]
 pub(crate) struct Assembler {
     prefix: [u8; PREFIX_LEN],
     prefix_len: u8,
-    /// What is there of a message that came in several frames.
+    /// The received part of a message that spans several frames.
     partial: Vec<u8>,
-    /// The messages may be compressed, by gzip.
+    /// The stream's `grpc-encoding` is gzip, so messages may be compressed.
     gzip: bool,
 }
 
@@ -32,10 +33,10 @@ impl Assembler {
         }
     }
 
-    /// Takes the next message off `data`; `None` when more bytes are needed (then `data` is used up).
+    /// Consumes the next message from `data`. Returns `None`, with all of `data` consumed, if more bytes are needed.
     ///
     /// # Errors
-    /// Code 8 for a message above `limit`, code 13 for one that is compressed otherwise than was said.
+    /// `RESOURCE_EXHAUSTED` for a message above `limit`. `INTERNAL` if its compression does not match `grpc-encoding`.
     pub(crate) fn next(&mut self, data: &mut &[u8], limit: usize) -> Result<Option<Bytes>, Status> {
         let Some(message) = self.next_as_sent(data, limit)? else {
             return Ok(None);
@@ -94,7 +95,8 @@ impl Assembler {
         Ok(Some(Bytes::from(message)))
     }
 
-    /// Whether no message has begun that lacks its end. Half a prefix is none, as grpc-go has it.
+    /// Whether the stream may end here without truncating a message. As in grpc-go, a partial length prefix does not
+    /// count as a message.
     pub(crate) fn is_between_messages(&self) -> bool {
         usize::from(self.prefix_len) < PREFIX_LEN
     }
@@ -104,7 +106,7 @@ impl Assembler {
     }
 }
 
-/// Undoes gzip, and stops where the message grows over the limit: a few bytes may stand for gigabytes.
+/// Decompresses gzip. Stops after `limit` bytes, because a few input bytes can expand to gigabytes.
 fn inflate(message: &[u8], limit: usize) -> Result<Bytes, Status> {
     let mut whole = Vec::new();
     let mut decoder = MultiGzDecoder::new(message).take(limit as u64 + 1);
@@ -129,7 +131,7 @@ fn inflate(message: &[u8], limit: usize) -> Result<Bytes, Status> {
     Err(Status::new(code, text))
 }
 
-/// Refuses to send a message above the limit. grpc-go's text starts with "grpc: " for unary answers alone.
+/// Rejects an outgoing message above `limit`. grpc-go prefixes the error with "grpc: " only for unary responses.
 pub(crate) fn check_sent(len: usize, limit: usize, start: &str) -> Result<(), Status> {
     if len <= limit {
         return Ok(());
@@ -149,10 +151,10 @@ pub(crate) fn is_grpc(content_type: &[u8]) -> bool {
         .is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
 }
 
-/// Reads `grpc-timeout`: up to eight digits and a unit.
+/// Parses `grpc-timeout`: up to eight digits and a unit.
 ///
 /// # Errors
-/// What is wrong with it.
+/// grpc-go's error message for the malformed value.
 pub(crate) fn parse_timeout(text: &[u8]) -> Result<Duration, String> {
     let refuse = |why: &str| Err(format!("malformed grpc-timeout: transport: timeout {why}: {}", quoted(text)));
     let (unit, digits) = match text {
@@ -178,15 +180,15 @@ pub(crate) fn parse_timeout(text: &[u8]) -> Result<Duration, String> {
     Ok(from(digits.iter().fold(0, |number, digit| number * 10 + u64::from(digit - b'0'))))
 }
 
-/// A text in an error.
+/// Quotes a header name or value for an error message.
 pub(crate) fn quoted(text: &[u8]) -> String {
     format!("{:?}", String::from_utf8_lossy(text))
 }
 
-/// Checks metadata that is sent in base64: with padding or without, and several values may be joined by commas.
+/// Validates the base64 of a `-bin` metadata value. Padding is optional, and commas may separate several values.
 ///
 /// # Errors
-/// What is wrong with it.
+/// grpc-go's error message, with the offset of the invalid byte.
 pub(crate) fn check_binary(name: &[u8], value: &[u8]) -> Result<(), String> {
     let mut start = 0;
     for part in value.split(|&byte| byte == b',') {
@@ -202,12 +204,12 @@ pub(crate) fn check_binary(name: &[u8], value: &[u8]) -> Result<(), String> {
     Ok(())
 }
 
-/// Where a text stops to be base64, as Go counts. It is padded if its length allows that.
+/// The offset at which Go's decoder reports invalid base64. Padding is allowed only if the length is a multiple of 4.
 fn misfit(text: &[u8]) -> Option<usize> {
     let is_digit = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/');
     let digits = text.iter().take_while(|byte| is_digit(byte)).count();
     let end = match (&text[digits..], digits % 4) {
-        // A digit alone is less than a byte.
+        // A single digit encodes less than a byte.
         ([], 1) => return Some(digits - 1),
         ([], _) => return None,
         ([b'=', b'=', ..], 2) if text.len().is_multiple_of(4) => digits + 2,
@@ -217,7 +219,7 @@ fn misfit(text: &[u8]) -> Option<usize> {
     Some(end).filter(|&end| end < text.len())
 }
 
-/// Writes `grpc-timeout` with the finest unit that fits eight digits; never shorter than asked.
+/// Formats `grpc-timeout` in the finest unit that fits eight digits, rounding up.
 pub(crate) fn format_timeout(timeout: Duration) -> String {
     const UNITS: [(u128, char); 6] = [
         (1, 'n'),
@@ -237,7 +239,7 @@ pub(crate) fn format_timeout(timeout: Duration) -> String {
     String::from("99999999H")
 }
 
-/// Percent-encodes a status text: printable ASCII but `%` stays.
+/// Percent-encodes `grpc-message`. Printable ASCII other than `%` is unchanged.
 pub(crate) fn encode_message(message: &str) -> Vec<u8> {
     const HEX: &[u8; 16] = b"0123456789ABCDEF";
     let mut out = Vec::with_capacity(message.len());
@@ -251,7 +253,7 @@ pub(crate) fn encode_message(message: &str) -> Vec<u8> {
     out
 }
 
-/// Undoes `encode_message`; what is no encoding stays as it is.
+/// The inverse of `encode_message`. Invalid escapes are kept literally.
 pub(crate) fn decode_message(message: &[u8]) -> String {
     let mut out = Vec::with_capacity(message.len());
     let mut rest = message;
@@ -314,7 +316,7 @@ mod tests {
         assert_eq!(format_timeout(Duration::from_nanos(10)), "10n");
     }
 
-    /// Verdicts of Go's `encoding/base64`, as grpc-go asks for them.
+    /// The expected results are those of Go's `encoding/base64`, as grpc-go calls it.
     #[test]
     fn binary_metadata() {
         for good in ["", "YQ", "YQ==", "YR==", "YWI", "YWI=", "YWJj", "YWJjZA", "+/+/"] {
@@ -341,7 +343,7 @@ mod tests {
         }
     }
 
-    /// gRPC's specification has it so; Go refuses them.
+    /// A proxy may join values. The gRPC specification allows this, although grpc-go rejects it.
     #[test]
     fn binary_metadata_that_a_proxy_has_joined() {
         for good in ["YQ,Yg", "YQ==,Yg==", "YQ==, YWI=", "YQ,"] {
@@ -371,7 +373,7 @@ mod tests {
             let message = encoder.finish().unwrap();
             [&[1][..], &(message.len() as u32).to_be_bytes(), &message].concat()
         };
-        // Compressed and plain messages may follow each other.
+        // A stream may mix compressed and uncompressed messages.
         let all = [packed(1000), vec![0, 0, 0, 0, 1, 9], packed(1001)].concat();
         let (mut data, mut assembler) = (&all[..], Assembler::new(true));
         assert_eq!(assembler.next(&mut data, 1000).unwrap().unwrap(), vec![7; 1000]);

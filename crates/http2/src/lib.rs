@@ -1,14 +1,18 @@
-//! HTTP/2 and gRPC for the hot path: a server and a client, each connection one task.
+//! An HTTP/2 and gRPC server and client, with one task per connection.
 //!
-//! Bytes from a socket become a message handed to a [`Service`], whose answer becomes bytes again. Knows nothing of
-//! etcd: methods are numbers that the service gives out, messages are [`bytes::Bytes`]. Never opens or accepts a socket
-//! (the caller hands over anything that reads and writes), never spawns a task a request (a handler's future is polled
-//! inside its connection's task; a handler that computes for long spawns for itself), never retries.
+//! The server decodes requests, passes them to a [`Service`], and encodes its responses. The crate does not depend on
+//! etcd's types: the service assigns method IDs, and messages are [`bytes::Bytes`]. The caller supplies the connected
+//! socket and handles retries. Handler futures are polled in the connection's task, so a handler must offload long
+//! computations itself.
 //!
-//! Code map: `frame` (the 9-byte header and the payloads), `hpack` (header compression), `flow` (windows), `output`
-//! (what waits to be written), `wire` (the protocol state of a connection, without I/O), `server` and `client` (the two
-//! roles that drive a `wire` over a socket), `grpc` (message framing, statuses, time-outs), `channel` (messages of a
-//! streaming call).
+//! Modules:
+//!
+//! - `frame`, `hpack`, `grpc`: frame encoding, header compression, and gRPC framing, statuses and timeouts.
+//! - `wire`: the protocol state of a connection, including flow control, without I/O.
+//! - `driver`, `output`: the I/O loop and its write queue.
+//! - `server`, `client`: the two roles that the driver runs.
+//! - `channel`: the message queues of a streaming call.
+//! - `response_budget`: the process-wide memory budget for unread responses.
 
 mod body;
 pub mod channel;

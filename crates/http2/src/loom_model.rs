@@ -6,7 +6,7 @@ use std::task::{Wake, Waker};
 use loom::sync::atomic::{AtomicUsize, Ordering};
 use loom::thread;
 
-/// The product's source, compiled against `sync` below.
+/// The production source, compiled against `sync` below.
 #[path = "ready.rs"]
 #[expect(clippy::duplicate_mod, dead_code)]
 mod ready;

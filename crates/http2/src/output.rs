@@ -1,8 +1,8 @@
-//! What waits to be written: one buffer of copied bytes with large shared chunks between them, written with one call a
-//! wake-up.
+//! A connection's write queue: one buffer of copied bytes, interleaved with large shared chunks and written with
+//! vectored I/O.
 //!
-//! Never decides what may be sent (`wire` does). An idle connection holds no buffer: buffers go back to a small pool of
-//! the thread.
+//! `wire` decides what may be sent. An empty queue returns its buffer to a small per-thread pool, so an idle connection
+//! holds none.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -15,9 +15,9 @@ use tokio::io::AsyncWrite;
 
 use crate::encoded::Sink;
 
-/// Slices handed to one vectored write.
+/// Maximum number of slices in one vectored write.
 const MAX_SLICES: usize = 64;
-/// Buffers above this size are not kept.
+/// Larger buffers are freed instead of pooled.
 const POOLED_BYTES: usize = 512 * 1024;
 const POOLED_BUFFERS: usize = 8;
 const FIRST_BYTES: usize = 4096;
@@ -27,25 +27,25 @@ thread_local! {
 }
 
 enum Part {
-    /// The next bytes of the buffer.
+    /// This many bytes from the buffer.
     Copied(usize),
     Shared(Bytes),
 }
 
-/// The bytes on their way to the peer, in order.
+/// Bytes not yet written to the socket, in order.
 #[derive(Default)]
 pub(crate) struct Output {
     buffer: Vec<u8>,
-    /// How much of the buffer is written.
+    /// The length of the buffer prefix that has been written.
     written: usize,
-    /// How much of the buffer `parts` speaks of; the rest comes after all parts.
+    /// The end of the buffer range that `parts` covers. Later bytes follow the last part.
     parted: usize,
     parts: VecDeque<Part>,
     shared_bytes: usize,
 }
 
 impl Output {
-    /// Bytes that wait.
+    /// The number of unwritten bytes.
     pub(crate) fn len(&self) -> usize {
         self.buffer.len() - self.written + self.shared_bytes
     }
@@ -54,7 +54,7 @@ impl Output {
         self.len() == 0
     }
 
-    /// The end of the queue, to append to.
+    /// The tail of the queue. Only append to it.
     pub(crate) fn buffer(&mut self) -> &mut Vec<u8> {
         if self.buffer.capacity() == 0 {
             self.buffer = POOL.with_borrow_mut(Vec::pop).unwrap_or_else(|| Vec::with_capacity(FIRST_BYTES));
@@ -62,7 +62,7 @@ impl Output {
         &mut self.buffer
     }
 
-    /// Writes as much as the peer takes.
+    /// Writes until the queue is empty or the socket would block.
     pub(crate) fn poll_write<IO: AsyncWrite + Unpin>(
         &mut self,
         io: &mut IO,
@@ -141,7 +141,7 @@ impl Output {
         if self.is_empty() {
             self.release();
         } else if self.written > POOLED_BYTES {
-            // A peer that never quite catches up must not make the buffer grow for ever.
+            // Compact, or the buffer grows without bound if the peer never drains it completely.
             self.buffer.drain(..self.written);
             self.parted -= self.written;
             self.written = 0;
@@ -184,7 +184,7 @@ impl Sink for Output {
 mod tests {
     use super::*;
 
-    /// Takes a few bytes a call.
+    /// Accepts at most `step` bytes per write.
     struct Slow {
         taken: Vec<u8>,
         step: usize,

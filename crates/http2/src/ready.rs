@@ -1,7 +1,7 @@
-//! Which calls of a connection were woken: their wakers put a number on a list, and the connection's task is woken once
-//! for all.
+//! A connection's ready list. Each call's waker adds its slot to the list, and the connection task is woken once for
+//! all of them.
 //!
-//! While the task runs, a wake-up only adds to the list: the task looks at it again before it sleeps.
+//! While the task runs, a wakeup only adds to the list, because the task checks the list again before it sleeps.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,12 +9,12 @@ use std::task::{Wake, Waker};
 
 use super::sync::{AtomicBool, Mutex};
 
-/// Numbers above all streams' slots.
+/// Reserved slots, above those of all streams.
 pub(crate) const SHUTDOWN: u32 = u32::MAX;
 pub(crate) const TIMER: u32 = u32::MAX - 1;
 pub(crate) const COMMANDS: u32 = u32::MAX - 2;
 
-/// The list of one connection.
+/// The slots that were woken since the task last took the list.
 #[derive(Default)]
 pub(crate) struct Ready {
     state: Mutex<State>,
@@ -28,7 +28,7 @@ struct State {
 }
 
 impl Ready {
-    /// The task starts to run.
+    /// Marks the task as running, and registers its waker.
     pub(crate) fn begin(&self, waker: &Waker) {
         let mut state = self.state.lock();
         state.running = true;
@@ -38,13 +38,13 @@ impl Ready {
         }
     }
 
-    /// Swaps the list with an empty one.
+    /// Moves the woken slots to `into`, which must be empty.
     pub(crate) fn take(&self, into: &mut Vec<u32>) {
         assert!(into.is_empty(), "the last list was not worked off");
         std::mem::swap(&mut self.state.lock().woken, into);
     }
 
-    /// The task wants to sleep; false if something was woken meanwhile.
+    /// Marks the task as sleeping. Returns `false` instead if a slot was woken in the meantime.
     pub(crate) fn sleep(&self) -> bool {
         let mut state = self.state.lock();
         state.running = !state.woken.is_empty();
@@ -57,7 +57,7 @@ impl Ready {
         if state.running {
             return;
         }
-        // One wake-up is enough until the task runs.
+        // One wakeup is enough until the task runs.
         state.running = true;
         let task = state.task.take();
         drop(state);
@@ -67,8 +67,7 @@ impl Ready {
     }
 }
 
-/// Wakes one slot. Made once a slot and used by all calls that come to live there: a wake-up that is too late costs an
-/// idle look.
+/// Wakes one slot. Successive calls in the slot reuse it, so a late wakeup costs only a spurious poll.
 pub(crate) struct SlotWaker {
     ready: Arc<Ready>,
     slot: u32,
@@ -84,7 +83,7 @@ impl SlotWaker {
         })
     }
 
-    /// Called by the task before it looks at the slot.
+    /// The task must call this before it polls the slot.
     pub(crate) fn rearm(&self) {
         // Not a store: the task has to see what a waker that still finds the flag set has published.
         self.queued.swap(false, Ordering::AcqRel);

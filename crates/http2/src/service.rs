@@ -1,4 +1,4 @@
-//! The seam between transport and handlers: what a service is asked, and what it is told about a call.
+//! The interface between the transport and gRPC handlers.
 
 use std::any::Any;
 use std::future::Future;
@@ -12,27 +12,27 @@ use crate::{Encoded, MessageReceiver, MessageSender, Status};
 
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send + 'static>>;
 
-/// What the caller of [`crate::serve_connection`] knows about a connection (peer address, TLS client certificate, ...),
-/// handed to each call untouched.
+/// Per-connection data from the caller of [`crate::serve_connection`], such as the peer address and the TLS client
+/// certificate. Each call receives it unchanged.
 pub type Connection = Arc<dyn Any + Send + Sync>;
 
-/// A method's number, given out by [`Service::route`] and handed back with each call.
+/// Identifies a method. [`Service::route`] assigns it, and the transport passes it back with each call.
 pub type MethodId = u32;
 
-/// Where a path leads.
+/// The result of routing a request path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
-    /// One request, one answer: [`Service::unary`] is called when the request is complete.
+    /// A unary method: [`Service::unary`] is called once the request message has arrived.
     Unary(MethodId),
-    /// Everything else: [`Service::stream`] is called as soon as the headers are there.
+    /// A streaming method: [`Service::stream`] is called as soon as the headers arrive.
     Stream(MethodId),
-    /// Answered with code 12, `unknown method <m> for service <svc>`.
+    /// Fails with `UNIMPLEMENTED`: `unknown method <m> for service <svc>`.
     UnknownMethod,
-    /// Answered with code 12, `unknown service <svc>`.
+    /// Fails with `UNIMPLEMENTED`: `unknown service <svc>`.
     UnknownService,
 }
 
-/// The answer of a unary call. `Ready` costs no allocation; `Later` is polled inside the connection's task.
+/// The response of a unary handler. `Ready` needs no allocation; `Later` is polled in the connection's task.
 pub enum Reply {
     Ready(Result<Encoded, Status>),
     Later(BoxFuture<Result<Encoded, Status>>),
@@ -44,7 +44,7 @@ impl Reply {
     }
 }
 
-/// What happens to a call, for metrics. Sizes are those of messages without gRPC's 5-byte prefix.
+/// An event in a call's lifecycle, for metrics. Message sizes exclude gRPC's 5-byte prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallEvent {
     Started,
@@ -54,26 +54,26 @@ pub enum CallEvent {
     Sent {
         bytes: usize,
     },
-    /// The last event of a call, with its gRPC code. A call that the peer gave up ends with code 1.
+    /// The last event of a call, with its gRPC code. A call that the client cancelled reports `CANCELED`.
     Handled {
         code: u8,
-        /// Since its headers came.
+        /// The time since the request headers arrived.
         took: std::time::Duration,
     },
 }
 
-/// gRPC handlers. All calls come from the connection's task: what takes long belongs on another thread.
+/// gRPC handlers. All methods run in the connection's task, so they must move slow work to another thread.
 pub trait Service: Send + Sync + 'static {
     /// Looks up `/service/method`.
     fn route(&self, service: &str, method: &str) -> Route;
 
-    /// Answers a unary call. The future is dropped when the peer resets the stream, the deadline passes or the
-    /// connection ends.
+    /// Handles a unary call. The future is dropped if the client resets the stream, the deadline passes, or the
+    /// connection closes.
     fn unary(&self, method: MethodId, cx: Context, message: Bytes) -> Reply;
 
-    /// Runs a streaming call until the future ends; queued messages are sent before its status. Dropped as in
-    /// [`Service::unary`]; then `requests` ends with an error and `answers` is closed, for whom they were given away
-    /// to.
+    /// Runs a streaming call until the future completes. Queued messages are sent before its status. The future is
+    /// dropped as in [`Service::unary`]; a task that still holds `requests` then gets an error, and finds `responses`
+    /// closed.
     fn stream(
         &self,
         method: MethodId,
@@ -82,16 +82,16 @@ pub trait Service: Send + Sync + 'static {
         answers: MessageSender,
     ) -> BoxFuture<Result<(), Status>>;
 
-    /// Told of each step of a routed call.
+    /// Called for each event of a routed call.
     fn observe(&self, _method: MethodId, _event: CallEvent) {}
 }
 
-/// What a handler knows about its call.
+/// The per-call data that a handler receives.
 #[derive(Clone)]
 pub struct Context {
     pub connection: Connection,
     pub metadata: Metadata,
-    /// From `grpc-timeout`. The transport answers code 4 by itself when it passes.
+    /// From `grpc-timeout`. When it passes, the transport fails the call with `DEADLINE_EXCEEDED`.
     pub deadline: Option<Instant>,
 }
 
@@ -102,7 +102,8 @@ impl Context {
     }
 }
 
-/// The request's headers but for those of the protocol itself (`:…`, `te`, `content-type`, `grpc-*`) and `user-agent`.
+/// The request headers, without `user-agent` and protocol fields (pseudo-headers, `te`, `content-type`,
+/// `content-length`, `host`, and `grpc-*` other than `-bin` fields).
 #[derive(Clone, Default, Debug)]
 pub struct Metadata {
     fields: Vec<(Bytes, Bytes)>,
@@ -113,7 +114,7 @@ impl Metadata {
         Metadata::default()
     }
 
-    /// Adds a field; names are lower case.
+    /// Adds a field. `name` must be lowercase.
     pub fn push(&mut self, name: impl Into<Bytes>, value: impl Into<Bytes>) {
         self.fields.push((name.into(), value.into()));
     }
@@ -123,7 +124,7 @@ impl Metadata {
         self.fields.iter().find(|(n, _)| n == name.as_bytes()).map(|(_, v)| v.as_ref())
     }
 
-    /// The first value of a field, if it is text.
+    /// The first value of a field, if it is valid UTF-8.
     pub fn text(&self, name: &str) -> Option<&str> {
         self.get(name).and_then(|value| std::str::from_utf8(value).ok())
     }

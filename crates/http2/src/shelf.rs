@@ -1,7 +1,9 @@
-//! Messages that wait for peers that do not read. The process keeps them up to a limit; what goes beyond it is made
-//! again when its peer reads on, or, where that can't be done, given up.
+//! The process-wide memory budget for responses that clients have not read. A blocked stream parks its unsent bytes
+//! here, and they may be evicted while the budget is exceeded. When the client resumes, an evicted message is
+//! regenerated if possible; otherwise its call fails.
 //!
-//! Only idle messages are evicted, and no message waits for room: a peer that reads never depends on other peers.
+//! Only idle messages are evicted, and parking never waits, so a client that keeps reading never depends on other
+//! clients.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,18 +18,18 @@ use tokio::time::Instant;
 
 use crate::{BoxFuture, Code, Encoded, Status};
 
-/// Bytes that wait for peers in the whole process.
+/// The default budget for unread responses in the process, in bytes.
 pub const SHELF_BYTES: usize = 128 << 20;
-/// Messages with less left than this stay with their call.
+/// A smaller remainder stays with its call, outside the budget.
 pub(crate) const SHELVED_FROM: usize = 1 << 10;
-/// A message that can be made again keeps its place for so long after its peer last took some of it.
+/// A regenerable message becomes evictable this long after its client last read from it.
 const STALE: Duration = Duration::from_secs(1);
-/// One that can't.
+/// The same for a message whose eviction fails its call.
 const GIVEN_UP: Duration = Duration::from_secs(10);
 
 type Produced = BoxFuture<Result<Encoded, Status>>;
 
-/// Makes a message again, byte for byte.
+/// Regenerates an evicted message. The result must be identical, byte for byte.
 #[derive(Clone)]
 pub struct Again(Source);
 
@@ -42,12 +44,13 @@ impl Again {
         Again(Source::Whole(Arc::new(make)))
     }
 
-    /// For a message that is produced as the peer reads: `read` returns some bytes from an offset on, and none at the end.
+    /// For a message that is produced as the client reads. `read` returns a chunk that starts at the given offset, or
+    /// an empty one at the end.
     pub fn in_chunks(read: impl Fn(usize) -> Produced + Send + Sync + 'static) -> Again {
         Again(Source::Chunks(Arc::new(read)))
     }
 
-    /// The whole message.
+    /// Regenerates the entire message.
     pub fn make(&self) -> Produced {
         let read = match &self.0 {
             Source::Whole(make) => return make(),
@@ -64,7 +67,7 @@ impl Again {
         })
     }
 
-    /// The next bytes of a message of `len` bytes.
+    /// Regenerates bytes from `offset` on. Fails if the result does not fit the original length `len`.
     async fn resume(self, offset: usize, len: usize) -> Result<Encoded, Status> {
         let next = match &self.0 {
             Source::Chunks(read) => Some(read(offset).await?).filter(|chunk| (1..=len - offset).contains(&chunk.len())),
@@ -91,21 +94,21 @@ struct Item {
     since: Instant,
 }
 
-/// By the order in which they came.
+/// Keyed by ID, and therefore ordered by age.
 type Items = BTreeMap<u64, Item>;
 
 #[derive(Default)]
 struct State {
-    /// Bytes charged for all that is here.
+    /// The total size of all parked messages.
     bytes: usize,
-    /// The most that they were since somebody asked.
+    /// The maximum of `bytes` since the last `take_unread_response_peak`.
     peak: usize,
     next: u64,
     renewable: Items,
     others: Items,
 }
 
-/// Where messages wait.
+/// The parked messages, and the limit on their total size.
 pub(crate) struct Shelf {
     most: AtomicUsize,
     state: Mutex<State>,
@@ -149,14 +152,15 @@ impl Shelf {
         number
     }
 
-    /// Takes messages away until no more than `most` bytes are here, if it may: only idle ones.
+    /// Evicts idle messages, regenerable ones first, until at most `limit` bytes remain. Returns them, so that the
+    /// caller can free them outside the lock.
     fn clear(&self, state: &mut State, most: usize, now: Instant) -> Vec<Item> {
         let mut gone = self.clear_old(state, |state| &mut state.renewable, most, STALE, now);
         gone.extend(self.clear_old(state, |state| &mut state.others, most, GIVEN_UP, now));
         gone
     }
 
-    /// Takes those messages away that have lain for so long, the oldest first.
+    /// Evicts from one map, oldest first, while `limit` is exceeded.
     fn clear_old(
         &self,
         state: &mut State,
@@ -190,7 +194,7 @@ impl Shelf {
     }
 }
 
-/// Replaces [`SHELF_BYTES`].
+/// Overrides [`DEFAULT_RESPONSE_BUDGET`].
 pub fn set_response_budget(bytes: usize) {
     SHELF.most.store(bytes, Ordering::Relaxed);
 }
@@ -200,29 +204,30 @@ pub fn sweep_responses() {
     SHELF.sweep();
 }
 
-/// Bytes that wait for peers at the moment.
+/// The bytes currently charged to the response budget.
 pub fn shelved_bytes() -> usize {
     SHELF.state.lock().bytes
 }
 
-/// The most bytes that waited for peers since this was last asked.
+/// Returns the peak of [`unread_response_bytes`] since the previous call, and resets it.
 pub fn take_shelved_peak() -> usize {
     let mut state = SHELF.state.lock();
     let bytes = state.bytes;
     std::mem::replace(&mut state.peak, bytes)
 }
 
-/// Whether long messages that nobody reads at once would lose their place, so that a beginning does for now.
+/// Whether more than half of the response budget is in use. Large responses then risk eviction, so a handler should
+/// produce only their first chunk up front.
 pub fn is_crowded() -> bool {
     shelved_bytes() > SHELF.most() / 2
 }
 
-/// A message that its peer does not take at the moment.
+/// The unsent part of a message, charged to the response budget until the client reads again.
 pub struct Waiting {
     shelf: &'static Shelf,
     /// `None` if the next bytes are still to be produced.
     number: Option<u64>,
-    /// Bytes of the whole message, and those that the peer has taken.
+    /// The length of the entire message. `sent` is the offset at which it resumes.
     len: usize,
     taken: usize,
     again: Option<Again>,
@@ -230,7 +235,7 @@ pub struct Waiting {
 }
 
 impl Waiting {
-    /// Lays down what is left of a message.
+    /// Parks the remainder of a message.
     pub fn new(message: Encoded) -> Waiting {
         Waiting::on(&SHELF, message)
     }
@@ -249,10 +254,10 @@ impl Waiting {
         }
     }
 
-    /// The rest of the message, for a peer that takes more of it.
+    /// Takes the message back, regenerating it if necessary. Call this when the client can receive more.
     ///
     /// # Errors
-    /// Code 8 when it was given up; else why it can't be made again.
+    /// `RESOURCE_EXHAUSTED` if the message was evicted and has no regenerator, or the regenerator's error.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Encoded, Status>> {
         if self.making.is_none() {
             if let Some(rest) = self.number.and_then(|number| self.shelf.take(number)) {
@@ -303,7 +308,7 @@ mod tests {
         Encoded::from((0..len).map(|n| n as u8).collect::<Vec<_>>())
     }
 
-    /// A message of that length, and how often it was made again.
+    /// A message of `len` bytes, and a count of its regenerations.
     fn renewable(len: usize) -> (Encoded, Arc<AtomicUsize>) {
         let made = Arc::new(AtomicUsize::new(0));
         let count = made.clone();
@@ -318,7 +323,7 @@ mod tests {
         std::future::poll_fn(|cx| waiting.poll(cx)).await
     }
 
-    /// More than there is room for: all of them are kept or made again, and go on where they were.
+    /// Over budget, each message is either kept or regenerated, and resumes at its offset.
     #[tokio::test(start_paused = true)]
     async fn what_was_taken_away_is_made_again() {
         let shelf = shelf(1000);
@@ -333,7 +338,7 @@ mod tests {
         shelf.sweep();
         assert!(shelf.state.lock().bytes <= 1000);
         assert!(shelf.state.lock().peak > 700, "the peak outlives what made it");
-        // Nobody reads for a while: then the first to read again finds a place.
+        // Resume the newest first. Only the oldest were evicted.
         for (waiting, made) in waiting.iter_mut().zip(&made).rev() {
             let message = rest(waiting).await.unwrap();
             assert_eq!(message.into_bytes(), bytes(300).into_bytes().slice(100..));
@@ -362,7 +367,6 @@ mod tests {
         assert_eq!(made.load(Ordering::Relaxed), 1);
     }
 
-    /// One that is larger than the shelf finds a place, too.
     #[tokio::test(start_paused = true)]
     async fn a_very_long_one() {
         let shelf = shelf(1000);

@@ -1,9 +1,9 @@
-//! What a call ends with: a gRPC code and its text.
+//! The gRPC status of a failed call: a code and a message.
 
 use std::borrow::Cow;
 use std::fmt;
 
-/// The gRPC status codes that the transport itself gives; handlers may use any number up to 16.
+/// A gRPC status code. The constants cover those that the transport uses; handlers may return any code up to 16.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Code(pub u8);
 
@@ -20,13 +20,13 @@ impl Code {
     pub const UNAUTHENTICATED: Code = Code(16);
 }
 
-/// A failed call's code and text.
+/// The code and message of a failed call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     pub code: Code,
     pub message: Cow<'static, str>,
-    /// The server goes away and has done nothing of the call. If nothing was answered yet, its client is not given the
-    /// status, but told to make the call elsewhere (`REFUSED_STREAM`).
+    /// The server is shutting down and has not processed the call. If no response has started, the client gets GOAWAY
+    /// and `REFUSED_STREAM` instead of this status, so that it retries on another connection.
     pub unprocessed: bool,
 }
 
@@ -39,12 +39,12 @@ impl Status {
         }
     }
 
-    /// The text that Go's `context.Canceled` has.
+    /// Uses the message of Go's `context.Canceled`.
     pub fn canceled() -> Status {
         Status::new(Code::CANCELED, "context canceled")
     }
 
-    /// The text that Go's `context.DeadlineExceeded` has.
+    /// Uses the message of Go's `context.DeadlineExceeded`.
     pub fn deadline_exceeded() -> Status {
         Status::new(Code::DEADLINE_EXCEEDED, "context deadline exceeded")
     }

@@ -1,4 +1,4 @@
-//! The open streams of a connection: found by their number, kept in reused slots.
+//! The open streams of a connection, stored in reusable slots and indexed by stream ID.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::ready::{Ready, SlotWaker};
 
-/// One stream, with what its role keeps about it.
+/// The flow control state of a stream, and the role's state in `call`.
 pub(crate) struct Stream<T> {
     pub id: u32,
     pub opened: Instant,
@@ -16,16 +16,16 @@ pub(crate) struct Stream<T> {
     pub send_window: i64,
     /// Bytes that the peer may send.
     pub recv_window: i64,
-    /// Bytes received and not given back to the peer's window.
+    /// Received bytes not yet returned by a `WINDOW_UPDATE`.
     pub recv_unacked: u32,
-    /// The peer has ended its side.
+    /// The peer has sent `END_STREAM`.
     pub remote_closed: bool,
-    /// Already waits to be pumped.
+    /// The slot is in the connection's `send_queue` or `window_blocked` list.
     pub queued: bool,
     pub call: T,
 }
 
-/// Stream numbers are already spread; a multiplication is hash enough.
+/// Stream IDs are distinct and roughly sequential, so a multiplicative hash suffices.
 #[derive(Default)]
 pub(crate) struct IdHasher(u64);
 
@@ -104,13 +104,13 @@ impl<T> Streams<T> {
         self.by_id.values().copied().collect()
     }
 
-    /// The slot's waker, made when first asked for.
+    /// The slot's waker, created on first use.
     pub(crate) fn waker(&mut self, slot: u32, ready: &Arc<Ready>) -> Arc<SlotWaker> {
         let waker = &mut self.slots[slot as usize].waker;
         waker.get_or_insert_with(|| SlotWaker::new(ready, slot)).clone()
     }
 
-    /// Called before a woken slot is looked at.
+    /// Must be called before a woken slot is polled.
     pub(crate) fn rearm(&self, slot: u32) {
         if let Some(waker) = self.slots.get(slot as usize).and_then(|slot| slot.waker.as_ref()) {
             waker.rearm();

@@ -1,4 +1,4 @@
-//! The server against peers that take nothing of what it says: each connection gives up once, and ends.
+//! Tests the server against peers that do not read: the connection must close or recover, without spinning.
 
 #[path = "it/common/mod.rs"]
 mod common;
@@ -17,7 +17,7 @@ const HEADERS: u8 = 1;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 
-/// A socket whose other side has said something and takes nothing. Who tries to write again and again is caught.
+/// Yields `input`, and never accepts a write. Panics if the server retries writes in a busy loop.
 struct Stuck {
     said: &'static [u8],
     tries: u32,
@@ -49,7 +49,6 @@ impl AsyncWrite for Stuck {
     }
 }
 
-/// After how many seconds the server gives such a peer up.
 async fn given_up_after(said: &'static [u8], shutdown: impl Future<Output = ()> + Send) -> u64 {
     let started = Instant::now();
     let connection: http2::Connection = Arc::new(String::new());
@@ -64,16 +63,16 @@ async fn who_takes_nothing_is_left() {
     let never = std::future::pending::<()>;
     let greeting = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat().leak();
     let nonsense = [PREFACE, &frame(PING, 0, 0, &[0; 8])].concat().leak();
-    // Pinged after two hours, and 20 s for the answer.
+    // The keepalive ping after two hours, plus its 20 s timeout.
     assert_eq!(given_up_after(greeting, never()).await, 7220);
-    // The rest: 10 s for the last word, after the 120 s for the preface, the fault, and the second for the ping before
-    // the end.
+    // The other cases take the 10 s flush timeout. It starts after the 120 s handshake timeout, at the protocol error,
+    // and after the 1 s drain ping timeout, respectively.
     assert_eq!(given_up_after(&PREFACE[..4], never()).await, 130);
     assert_eq!(given_up_after(nonsense, never()).await, 10);
     assert_eq!(given_up_after(greeting, async {}).await, 11);
 }
 
-/// While much waits to be written nothing is read; that ends when the peer takes all of it at once, too.
+/// Reading pauses while much output is pending. It must resume even if the peer drains all of that output at once.
 #[tokio::test(start_paused = true)]
 async fn who_reads_late_is_heard_again() {
     let toy = Arc::new(Toy::default());
@@ -94,7 +93,7 @@ async fn who_reads_late_is_heard_again() {
         call.push(value.len() as u8);
         call.extend(value.bytes());
     }
-    // The answers are more than the pipe and the server's patience hold together.
+    // The responses exceed the pipe's capacity plus the output size at which the server pauses reading.
     for number in 0..25_000 {
         theirs.write_all(&frame(HEADERS, 5, 2 * number + 1, &call)).await.unwrap();
     }

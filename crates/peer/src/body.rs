@@ -1,4 +1,4 @@
-//! The bodies that go out and come in.
+//! HTTP bodies: outgoing ([`Body`]) and incoming ([`RequestBody`]).
 
 use std::future::Future;
 use std::io;
@@ -13,11 +13,11 @@ use tokio::time::Sleep;
 use crate::snapshot::Image;
 use crate::writer::StreamBody;
 
-/// What we send: an answer, a posted message, a stream, or a snapshot.
+/// An outgoing body: a response, a pipeline message, a stream or a snapshot.
 pub enum Body {
     Full(Option<Bytes>),
     Stream(Box<StreamBody>),
-    /// What goes before the image, and the image.
+    /// The framed MsgSnap (`head`), followed by the database image.
     Image {
         head: Option<Bytes>,
         image: Image,
@@ -60,7 +60,7 @@ impl http_body::Body for Body {
 
 type Inner = Pin<Box<dyn http_body::Body<Data = Bytes, Error = io::Error> + Send>>;
 
-/// What a peer sends us. It may be slow, but not silent: nothing for longer than the patience is an error.
+/// The body of a peer's request. The transfer may take any time, but fails if no data arrives within the idle timeout.
 pub struct RequestBody {
     inner: Inner,
     patience: Duration,
@@ -68,7 +68,7 @@ pub struct RequestBody {
 }
 
 impl RequestBody {
-    /// A body whose sender may be silent for `patience` at a time.
+    /// Wraps `body`, so that a read fails after `idle_timeout` without data.
     pub fn new<B>(body: B, patience: Duration) -> RequestBody
     where
         B: http_body::Body<Data = Bytes> + Send + 'static,
@@ -81,15 +81,15 @@ impl RequestBody {
         }
     }
 
-    /// The next bytes; `None` at the end.
+    /// Returns the next chunk, or `None` at the end of the body.
     ///
     /// # Errors
-    /// When the connection breaks, or says nothing for too long.
+    /// The connection fails, or the idle timeout expires.
     pub async fn chunk(&mut self) -> Option<io::Result<Bytes>> {
         std::future::poll_fn(|cx| self.poll_chunk(cx)).await
     }
 
-    /// The whole body, unless it is longer than `limit` bytes.
+    /// Reads the entire body, up to `limit` bytes.
     ///
     /// # Errors
     /// As for [`RequestBody::chunk`]; [`io::ErrorKind::FileTooLarge`] beyond the limit.
@@ -112,7 +112,7 @@ impl RequestBody {
                 Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
                 Poll::Ready(Some(Ok(frame))) => {
                     self.silence = None;
-                    // Trailers mean nothing here.
+                    // Trailers are ignored.
                     if let Ok(data) = frame.into_data() {
                         return Poll::Ready(Some(Ok(data)));
                     }

@@ -1,7 +1,7 @@
-//! Requests to peers over HTTP/1.1.
+//! The HTTP/1.1 client for requests to peers.
 //!
-//! Never follows a redirect and never sends twice what may have arrived: only a request that did not leave is tried on
-//! a new connection.
+//! It follows no redirects, and never resends a request that may have arrived. Only a request that was never sent is
+//! retried on a new connection.
 
 use std::io;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use crate::seam::{Connect, Io};
 use crate::shared::Shared;
 use crate::url::PeerUrl;
 
-/// The longest answer to a posted message or a probe, in bytes.
+/// Maximum size in bytes of the response to a POST or a probe.
 const ANSWER_LIMIT: usize = 64 * 1024;
 
-/// How long a connection may be stuck.
+/// `read` and `write` limit the time without progress, not the total time. `None` disables the limit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Patience {
     pub dial: Duration,
@@ -41,21 +41,21 @@ pub(crate) async fn dial(
     Ok(Deadlines::new(stream, patience.read, patience.write))
 }
 
-/// The next bytes of an answer.
+/// Returns the next chunk of a response body.
 async fn next_chunk(body: &mut Incoming) -> Option<io::Result<Bytes>> {
     use http_body::Body as _;
     loop {
         let frame = std::future::poll_fn(|cx| std::pin::Pin::new(&mut *body).poll_frame(cx)).await?;
         match frame.map(|frame| frame.into_data()) {
             Ok(Ok(data)) => return Some(Ok(data)),
-            // Trailers.
+            // Trailers are ignored.
             Ok(Err(_)) => {}
             Err(error) => return Some(Err(io::Error::other(error))),
         }
     }
 }
 
-/// The whole of an answer, unless it is longer than `limit` bytes.
+/// Reads an entire response body, up to `limit` bytes.
 async fn read_all(mut body: Incoming, limit: usize) -> io::Result<Bytes> {
     let mut whole = BytesMut::new();
     while let Some(chunk) = next_chunk(&mut body).await {
@@ -72,12 +72,12 @@ pub(crate) fn host(url: &PeerUrl) -> HeaderValue {
     HeaderValue::from_str(url.address()).unwrap_or(HeaderValue::from_static("peer"))
 }
 
-/// A request's outline for this URL.
+/// Starts a request with the `Host` header of `url`.
 pub(crate) fn request(url: &PeerUrl, method: Method, path: &str) -> http::request::Builder {
     Request::builder().method(method).uri(path).header("host", host(url))
 }
 
-/// Posts one request after another, keeping its connection between them.
+/// Sends one request at a time, and reuses its connection while the URL stays the same.
 pub(crate) struct Poster {
     shared: Arc<Shared>,
     patience: Patience,
@@ -93,7 +93,7 @@ impl Poster {
         }
     }
 
-    /// Sends a request and reads the whole answer.
+    /// Sends a request and reads the entire response.
     pub async fn ask(&mut self, url: &PeerUrl, request: Request<Body>) -> Result<(StatusCode, Bytes), Unanswered> {
         self.pool.take_if(|(held, _)| held != url);
         let (_, pool) = self.pool.get_or_insert_with(|| {

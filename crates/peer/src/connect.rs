@@ -1,4 +1,4 @@
-//! The deadlines that every connection between members has.
+//! Read and write deadlines for peer connections.
 
 use std::future::Future;
 use std::io;
@@ -9,16 +9,16 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-/// One direction's patience.
+/// Limits how long one direction of a connection may make no progress.
 struct Patience {
     limit: Option<Duration>,
     waiting_since: Option<Instant>,
-    /// Never later than the end of the wait. Moving it for every message would cost more than a few early wakeups.
+    /// Never set later than the deadline. Resetting it for every message would cost more than a few early wakeups.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl Patience {
-    /// Passes on what has happened; turns a wait that is too long into an error.
+    /// Returns `polled`, or `TimedOut` once the operation has been pending for `limit`.
     fn judge<T>(&mut self, cx: &mut Context<'_>, happened: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         let Some(limit) = self.limit.filter(|_| happened.is_pending()) else {
             self.waiting_since = None;
@@ -35,7 +35,7 @@ impl Patience {
         }
     }
 
-    /// Restarts a wait. The timer still wakes the task, which then sets it again.
+    /// Restarts the current wait. The timer still fires at the old deadline, and `check` then resets it.
     fn renew(&mut self) {
         if let Some(since) = &mut self.waiting_since {
             *since = Instant::now();
@@ -43,8 +43,8 @@ impl Patience {
     }
 }
 
-/// A connection that fails when a read or a write makes no progress for too long. What is written sets the patience
-/// with reads anew: who still sends a snapshot cannot expect the answer yet.
+/// A connection that fails when a read or a write makes no progress for too long. Each write restarts the read timeout,
+/// because no response is due while a snapshot is still being sent.
 pub(crate) struct Deadlines<S> {
     inner: S,
     read: Patience,
@@ -156,7 +156,7 @@ mod tests {
         let mut near = Deadlines::new(near, None, Some(LIMIT));
         let started = Instant::now();
         let reader = async {
-            // Makes room once, in time.
+            // One read before the deadline restarts the write timeout.
             sleep(Duration::from_secs(2)).await;
             far.read_u64().await.expect("bytes");
             far

@@ -1,7 +1,7 @@
-//! Answers what peers ask under `/raft`: streams, posted messages, snapshots, probes.
+//! The HTTP handlers under `/raft`: streams, pipeline messages, snapshots and probes.
 //!
-//! The order of the checks, the statuses and the texts are etcd's: members tell refusals apart by them, and stop for
-//! good on some. Never answers 403, which Go takes for the word that it was removed, whatever it stands for.
+//! The order of checks, the status codes and the error texts match etcd's, because members distinguish rejections by
+//! them, and stop permanently on some. No handler returns 403: etcd takes any 403 to mean that it was removed.
 
 use std::io;
 use std::time::{Instant, SystemTime};
@@ -26,7 +26,7 @@ use crate::writer::StreamKind;
 const UNKNOWN_SENDER: &str = "UNKNOWN_SNAPSHOT_SENDER";
 
 impl Transport {
-    /// Answers a request under `/raft`; any other path is 404. `remote` is the sender's address, for the metrics.
+    /// Handles a request under `/raft`, and returns 404 for other paths. `remote` is the sender's address, for metrics.
     pub async fn handle(&self, request: Request<RequestBody>, remote: &str) -> Response<Body> {
         match request.uri().path() {
             "/raft" => self.pipeline(request, remote).await,
@@ -68,7 +68,7 @@ impl Transport {
             }
         };
         self.shared.metrics.received_bytes(MemberId(message.from()), length);
-        // Nobody sends this but to find out who is here.
+        // MsgHup is local to Raft, so on the network it is only an identity probe.
         let asks_who = message.r#type() == MessageType::MsgHup;
         let Err(undelivered) = self.shared.deliver(message) else {
             let mut answer = empty(StatusCode::NO_CONTENT);
@@ -80,7 +80,7 @@ impl Transport {
         if let Undelivered::Refused(refusal) = &undelivered {
             self.warn("failed to process Raft message", refusal);
         }
-        // Go breaks the connection off; so do we, behind the answer.
+        // etcd aborts the connection here. Close it too, but after the response.
         let mut answer = text(StatusCode::INTERNAL_SERVER_ERROR, "error processing raft message");
         answer.headers_mut().insert("connection", HeaderValue::from_static("close"));
         answer
@@ -126,7 +126,7 @@ impl Transport {
             metrics.snapshot_receive_failure(&from.to_string());
             return text(StatusCode::BAD_REQUEST, "wrong raft message type");
         }
-        // Whoever may not send a snapshot shall not fill our disk first.
+        // Reject the sender before its image can fill the disk.
         if let Err(undelivered) = self.shared.admit_message(&message) {
             metrics.snapshot_receive_failure(&from.to_string());
             return unprocessed(&undelivered);
@@ -196,7 +196,7 @@ impl Transport {
             return Err((StatusCode::GONE, "removed member"));
         }
         if !self.is_peer(from) {
-            // Perhaps our log is behind, and this is a member that joined later.
+            // The sender may be a new member whose addition this member has not applied yet.
             self.add_remote_as(from, headers);
             self.shared.warn_seldom("failed to find remote peer in cluster", &fields);
             return Err((StatusCode::NOT_FOUND, "error sender not found"));
@@ -208,12 +208,12 @@ impl Transport {
         }
         match self.attach(from, kind, request.extensions().get().cloned()) {
             Some(stream) => Ok(Response::new(Body::Stream(Box::new(stream)))),
-            // Removed this very moment.
+            // The peer was removed since the check above.
             None => Err((StatusCode::NOT_FOUND, "error sender not found")),
         }
     }
 
-    /// Whether the sender may talk to us at all: its version first, its cluster then.
+    /// Checks the sender's version, then its cluster ID, like etcd's `checkClusterCompatibilityFromHeader`.
     fn admit(&self, headers: &HeaderMap) -> Result<(), &'static str> {
         let shared = &self.shared;
         let server = version::stated(headers.get("x-server-version"));
@@ -268,7 +268,7 @@ impl Transport {
     }
 }
 
-/// Why the message before an image could not be read.
+/// A failure to read the MsgSnap that precedes an image.
 #[derive(Debug, thiserror::Error)]
 enum HeadError {
     #[error(transparent)]
@@ -283,7 +283,7 @@ async fn read_snapshot_head(mut body: RequestBody) -> Result<(Message, ImageRead
         match decoder.frame()? {
             Some(Frame::Message(message)) => return Ok((message, ImageReader::new(decoder.into_rest(), body))),
             Some(Frame::LinkHeartbeat) => {
-                // Not a snapshot either; the caller says so.
+                // The caller rejects this, like any message that is not a MsgSnap.
                 return Ok((Message::default(), ImageReader::new(Bytes::new(), body)));
             }
             None => {}
@@ -295,7 +295,7 @@ async fn read_snapshot_head(mut body: RequestBody) -> Result<(Message, ImageRead
     }
 }
 
-/// A member id in lower- or upper-case hex.
+/// Parses a member ID in lower- or upper-case hex.
 fn parse_id(text: &str) -> Option<MemberId> {
     let digits = text.bytes().all(|byte| byte.is_ascii_hexdigit());
     u64::from_str_radix(text, 16).ok().filter(|_| digits).map(MemberId)
@@ -309,7 +309,7 @@ fn plain(status: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
     answer
 }
 
-/// As Go's `http.Error`: the words and a newline.
+/// Like Go's `http.Error`: a plain text body that ends in a newline.
 fn text(status: StatusCode, words: &str) -> Response<Body> {
     let mut answer = plain(status, format!("{words}\n"));
     let nosniff = HeaderValue::from_static("nosniff");

@@ -1,9 +1,9 @@
-//! Traffic between members, as Go's rafthttp speaks it: streams, posted messages, snapshots, probes.
+//! The peer transport, compatible with etcd's rafthttp: streams, pipeline POSTs, snapshots and probes.
 //!
-//! MsgApp out, MsgAppResp back, and a quorum commits. Messages are dropped rather than waited for, and one slow peer
-//! never slows the others. Never looks into raft, the log or the database: messages go to a [`Host`], images come and
-//! go as bytes. Never makes TLS of its own: connections out come from a [`Connect`], those in are handed to
-//! [`Transport::serve`].
+//! Sending never blocks. A message is dropped if its queue is full, so one slow peer never delays the others. This
+//! crate does not access Raft state, the WAL or the database: it delivers messages to a [`Host`], and treats snapshot
+//! images as bytes. It does not set up TLS either: outgoing connections come from a [`Connect`], and the caller passes
+//! accepted ones to [`Transport::serve`].
 
 pub mod codec;
 

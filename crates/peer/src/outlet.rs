@@ -1,6 +1,6 @@
-//! A connection that two can write to: the HTTP server, and, while an endless answer waits for more, whoever has it.
+//! Lets the thread that produces a message write it to an idle stream's connection, bypassing the HTTP server.
 //!
-//! To wake the connection's task costs more than most writes, and the writer's message is late by it.
+//! Waking the connection's task costs more than most writes, and delays the message.
 
 use std::io;
 use std::pin::Pin;
@@ -13,29 +13,29 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::seam::Io;
 
-/// The HTTP server's half.
+/// The HTTP server's handle to the connection.
 pub(crate) struct Joint<S>(Arc<Mutex<Way<S>>>);
 
 struct Way<S> {
     stream: S,
-    /// What had no room when it was written past the HTTP server: goes before all that follows.
+    /// The unwritten remainder of a direct write. It is sent before any later data.
     rest: BytesMut,
-    /// The HTTP server has nothing to write, and will not have before the answer's body gives it something.
+    /// The HTTP server has nothing to write until the response body yields another chunk.
     free: bool,
 }
 
-/// The other half, which a request finds among its extensions.
+/// The handle for direct writes. The server stores it in each HTTP/1.1 request's extensions.
 pub(crate) type Outlet = Arc<dyn Direct>;
 
 pub(crate) trait Direct: Send + Sync {
-    /// The HTTP server has something to write: nobody writes past it until it has.
+    /// Blocks direct writes until the HTTP server has flushed the data that it is about to write.
     fn hold(&self);
 
-    /// Whether [`Direct::write`] may be called: by who holds the answer's body back meanwhile.
+    /// Whether [`DirectWrite::write`] may be called. The caller must keep the response body from yielding meanwhile.
     fn is_free(&self) -> bool;
 
-    /// Writes past the HTTP server, never waiting. If this is false, the connection's task has to be woken: it writes
-    /// what is left, and finds out what is wrong.
+    /// Writes without blocking. If this returns false, the caller must wake the connection's task, which writes the
+    /// remainder or encounters the error.
     fn write(&self, bytes: &[u8]) -> bool;
 }
 
@@ -54,14 +54,14 @@ impl<S: Io> Direct for Mutex<Way<S>> {
     }
 
     fn is_free(&self) -> bool {
-        // Whoever has it is writing.
+        // If the lock is held, the connection is in use.
         self.try_lock().is_some_and(|way| way.free)
     }
 
     fn write(&self, bytes: &[u8]) -> bool {
         let mut way = self.lock();
         way.free = false;
-        // Nobody is woken by this one: the task asks again for itself, and then also meets any error.
+        // No waker is needed: after an incomplete write, the task polls with its own, and also sees any error.
         let mut cx = Context::from_waker(Waker::noop());
         let written = match Pin::new(&mut way.stream).poll_write(&mut cx, bytes) {
             Poll::Ready(Ok(written)) => written,

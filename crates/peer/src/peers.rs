@@ -1,4 +1,4 @@
-//! One peer, and one remote: the parts that talk to it and the choice between them.
+//! Per-destination state: a `Peer` routes messages to its streams or its pipeline, and a `Remote` has only a pipeline.
 
 use std::sync::Arc;
 
@@ -64,19 +64,19 @@ impl Peer {
         self.urls.update(urls);
     }
 
-    /// Queues a message where it belongs, or drops it. Never waits.
+    /// Queues a message, or drops it if the queue is full. Never blocks.
     pub fn send(&self, message: Message) {
         if let Err((message, channel)) = self.offer(message) {
             report_dropped(&self.shared, self.id, message, channel);
         }
     }
 
-    /// Gives back what has no room, with the name of the queue that has none.
-    #[allow(clippy::result_large_err)] // it is what came in
+    /// If the chosen queue is full, returns the message and the queue's name.
+    #[allow(clippy::result_large_err)] // returns the argument to the caller
     fn offer(&self, message: Message) -> Result<(), (Message, &'static str)> {
         let kind = message.r#type();
         let mut message = message;
-        // A snapshot may be large, and nothing shall wait behind it.
+        // A MsgSnap may be large, so it uses the pipeline, where it cannot block a stream.
         if kind != MessageType::MsgSnap {
             let appends = (kind == MessageType::MsgApp).then_some((&self.msgapp, StreamKind::MsgApp));
             for (slot, stream) in appends.into_iter().chain([(&self.message, StreamKind::Message)]) {
@@ -90,13 +90,12 @@ impl Peer {
         self.pipeline.offer(message).map_err(|message| (message, "pipeline"))
     }
 
-    /// Sends off what was queued.
+    /// Starts writing the messages that `send` queued on the streams.
     pub fn push(&self) {
         self.msgapp.push(&self.shared, self.id);
         self.message.push(&self.shared, self.id);
     }
 
-    /// The sender of one snapshot.
     pub fn snapshot_sending(&self) -> Sending {
         Sending {
             shared: self.shared.clone(),
@@ -111,7 +110,7 @@ impl Peer {
         self.slot(kind).attach(&self.shared, self.id, &self.status, outlet)
     }
 
-    /// Whether the peer reads this stream of ours.
+    /// Whether the peer has a connection open for this outgoing stream.
     pub fn is_attached(&self, kind: StreamKind) -> bool {
         self.slot(kind).is_open()
     }
@@ -132,7 +131,7 @@ impl Drop for Peer {
     }
 }
 
-/// Somebody who is not a member as far as our log goes, but has spoken to us: can be answered, by POST alone.
+/// A sender that is not in this member's view of the membership. It can be reached only through the pipeline.
 pub(crate) struct Remote {
     shared: Arc<Shared>,
     id: MemberId,

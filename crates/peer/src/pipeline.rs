@@ -1,4 +1,4 @@
-//! Messages as single POSTs: for a peer without a stream, and for one that is not a peer yet.
+//! The pipeline: one POST per message, for peers without an open stream and for remotes.
 
 use std::io;
 use std::sync::Arc;
@@ -19,9 +19,9 @@ use crate::shared::{Shared, Task};
 use crate::status::Status;
 use crate::url::{PeerUrl, Urls};
 
-/// Messages that wait to be posted.
+/// Capacity of a pipeline's queue, in messages.
 pub const PIPELINE_QUEUE: usize = 64;
-/// Posts under way at a time.
+/// Maximum POSTs in flight per pipeline.
 const WORKERS: usize = 4;
 
 pub(crate) struct Pipeline {
@@ -29,7 +29,6 @@ pub(crate) struct Pipeline {
     _workers: Vec<Task>,
 }
 
-/// Why a post failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PostError {
     #[error(transparent)]
@@ -69,8 +68,8 @@ impl Pipeline {
         }
     }
 
-    /// Gives the message back when 64 wait already.
-    #[allow(clippy::result_large_err)] // it is what came in
+    /// Returns the message if the queue is full.
+    #[allow(clippy::result_large_err)] // returns the argument to the caller
     pub fn offer(&self, message: Message) -> Result<(), Message> {
         self.queue.try_send(message).map_err(|error| match error {
             TrySendError::Full(message) | TrySendError::Closed(message) => message,
@@ -133,7 +132,7 @@ impl Worker {
     }
 }
 
-/// A POST with all that peers want to know of us.
+/// Builds a POST with the headers that identify this member.
 pub(crate) fn post_request(
     shared: &Shared,
     url: &PeerUrl,
@@ -147,7 +146,7 @@ pub(crate) fn post_request(
     Ok(request)
 }
 
-/// What an answer to a posted message or snapshot means. That this member was removed is told by streams alone.
+/// Checks the response to a message or snapshot POST. Only stream responses can report this member's removal.
 pub(crate) fn judge_answer(
     shared: &Shared,
     peer: MemberId,

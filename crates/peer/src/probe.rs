@@ -1,4 +1,4 @@
-//! Probes: how long a peer takes to answer, and how far its clock is from ours.
+//! The prober, which measures the round-trip time to a peer and the clock drift.
 
 use std::io;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::seam::{Level, Value};
 use crate::shared::Shared;
 use crate::url::Urls;
 
-/// Clocks further apart than this are worth a line in the log.
+/// A larger clock drift is logged as a warning.
 const DRIFT_LIMIT: Duration = Duration::from_secs(1);
 
 /// Probes one peer until the task is dropped.
@@ -50,7 +50,7 @@ pub(crate) async fn run(shared: Arc<Shared>, peer: MemberId, urls: Arc<Urls>) {
             Err(error) => Some(error.to_string()),
         };
         problem.iter().for_each(|problem| shared.metrics.probe_failed(peer, problem));
-        // Told when it begins, not every time.
+        // Log only the transition to unhealthy.
         if let Some(problem) = problem.as_ref().filter(|_| healthy) {
             let fields = [
                 ("remote-peer-id", Value::from(peer)),
@@ -68,7 +68,7 @@ fn judge_clock(shared: &Shared, peer: MemberId, body: &[u8], round_trip: Duratio
     let Some(theirs) = theirs else {
         return;
     };
-    // They looked at their clock half a round trip ago, more or less.
+    // The peer read its clock about half a round trip ago.
     let ours = SystemTime::now() - round_trip / 2;
     let drift = ours.duration_since(theirs).unwrap_or_else(|ahead| ahead.duration());
     if drift > DRIFT_LIMIT {
@@ -81,13 +81,13 @@ fn judge_clock(shared: &Shared, peer: MemberId, body: &[u8], round_trip: Duratio
     }
 }
 
-/// The answer to a probe.
+/// The response body of `/raft/probing`.
 pub(crate) fn answer(now: SystemTime) -> String {
     let now = Timestamp::try_from(now).unwrap_or_default();
     format!("{{\"OK\":true,\"Now\":\"{now}\"}}\n")
 }
 
-/// The time in an answer to a probe.
+/// Extracts the peer's time from a probe response.
 fn stated_time(answer: &str) -> Option<SystemTime> {
     let (_, rest) = answer.split_once("\"Now\":\"")?;
     let time: Timestamp = rest.split('"').next()?.parse().ok()?;

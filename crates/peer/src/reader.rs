@@ -1,4 +1,4 @@
-//! The other half of a stream: a GET to the peer, whose endless answer is read, again and again.
+//! The receiving side of a stream: sends a GET to the peer, decodes the response body, and redials when it ends.
 
 use std::io;
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use crate::url::{PeerUrl, Urls};
 use crate::version;
 use crate::writer::{Slot, StreamKind};
 
-/// The longest explanation of a refusal that is read, in bytes.
+/// Maximum size in bytes of a 412 response body.
 const REASON_LIMIT: usize = 64 * 1024;
 
-/// Messages after which the other tasks run: one of them takes the messages from their bounded queue.
+/// The reader yields after this many messages, so that the task that drains the bounded receive queue can run.
 const MESSAGES_PER_TURN: usize = 256;
 
 type Response = StreamResponse<Deadlines<Box<dyn Io>>>;
@@ -66,7 +66,7 @@ impl DialError {
         )
     }
 
-    /// What the answer says of us, if there was one.
+    /// The peer's view of this member, if the response reveals it.
     fn reception(&self) -> Option<Reception> {
         match self {
             DialError::Removed => Some(Reception::Removed),
@@ -140,7 +140,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Reads an answer's status, which says a lot.
+    /// Checks the version header and the status of the response.
     async fn check(&self, response: &mut Response) -> Result<(), DialError> {
         let stated = version::stated(response.server_version.as_ref());
         let own = self.shared.version;
@@ -228,7 +228,7 @@ impl Reader {
     }
 }
 
-/// The words of a 412, which are told apart by their text alone.
+/// Returns the error text for a 412 response. Only the body distinguishes the causes.
 pub(crate) fn explain_refusal(shared: &Shared, peer: MemberId, body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let text = text.strip_suffix('\n').unwrap_or(&text);
@@ -248,7 +248,8 @@ pub(crate) fn explain_refusal(shared: &Shared, peer: MemberId, body: &[u8]) -> S
     }
 }
 
-/// An entry stays in the Raft log. Among heartbeats and responses, a small one would keep a whole read buffer of them.
+/// Copies small payloads out of the read buffer. An entry stays in the Raft log, where it would otherwise pin a buffer
+/// that holds mostly heartbeats and responses.
 fn unshare_entries(mut frame: Frame) -> Frame {
     const MAX_COPIED_BYTES: usize = 16 << 10;
     if let Frame::Message(message) = &mut frame

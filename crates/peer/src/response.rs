@@ -12,13 +12,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::seam::Io;
 
-/// Also the limit of the response headers.
+/// The size of the read buffer, which also limits the response headers.
 const BUFFER_BYTES: usize = 64 << 10;
-/// A read gets at least this much room.
+/// Minimum spare capacity for a read.
 const MIN_READ_BYTES: usize = 16 << 10;
 const MAX_HEADERS: usize = 100;
 
-/// What the body continues with.
+/// The part of the body that comes next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Expect {
     /// This many bytes, and then the end.
@@ -142,7 +142,7 @@ impl<S: Io> StreamResponse<S> {
         }
     }
 
-    /// The whole body, unless it is longer than `limit` bytes.
+    /// Reads the entire body, up to `limit` bytes.
     pub async fn read_all(&mut self, limit: usize) -> io::Result<Vec<u8>> {
         let mut whole = Vec::new();
         while let Some(bytes) = self.next().await? {

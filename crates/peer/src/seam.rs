@@ -1,7 +1,6 @@
-//! What this crate asks of the member around it: raft's door, the removed members, the log, the metrics, pages,
-//! connections.
+//! The traits that the embedding member implements: Raft delivery, connections, other endpoints, logging and metrics.
 //!
-//! All of it is called from network tasks, so nothing here may block; what waits is a future.
+//! Network tasks call them, so no method may block. Methods that wait return a future.
 
 use std::fmt;
 use std::future::Future;
@@ -21,10 +20,10 @@ use crate::url::PeerUrl;
 
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Messages the member should be able to queue from its peers, once for proposals and once for everything else.
+/// Recommended capacity of each of the host's two receive queues: one for proposals, one for all other messages.
 pub const RECEIVE_QUEUE: usize = 4096;
 
-/// Why raft did not take a message.
+/// Why the host rejected a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error("receiving buffer is full")]
@@ -33,34 +32,34 @@ pub enum Refusal {
     Stopped,
 }
 
-/// How somebody who answers at a peer's URL takes us.
+/// How the server at a peer's URL regards this member, according to its response to a stream request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reception {
-    /// As a member of its cluster.
+    /// It accepts this member as part of its cluster.
     Welcome,
-    /// Not at all: it does not know us, is not the one we mean, or is of another cluster.
+    /// It does not know this member, is not the intended peer, is incompatible, or belongs to another cluster.
     Stranger,
-    /// As one that was a member once.
+    /// It claims that this member was removed.
     Removed,
 }
 
-/// The member, as its peers' traffic sees it. None of these calls may come back into the transport: it may hold its
-/// locks.
+/// The transport's interface to the member. The transport may hold its locks during a call, so an implementation must
+/// not call back into it.
 pub trait Host: Send + Sync + 'static {
-    /// Queues a message for raft. Never blocks.
+    /// Queues a message for Raft. Must not block.
     ///
     /// # Errors
-    /// When the queue is full or raft has stopped: the message is lost, which raft bears.
+    /// The queue is full, or Raft has stopped. The message is lost, which Raft tolerates.
     fn process(&self, message: Message) -> Result<(), Refusal>;
 
-    /// Queues a proposal that a follower forwarded. Never blocks. A queue of its own, because proposals may have to
-    /// wait for a leader and nothing else may wait behind them.
+    /// Queues a proposal that a follower forwarded. Must not block. Proposals need a separate queue, because they may
+    /// have to wait for a leader, and must not delay other messages.
     ///
     /// # Errors
     /// As for [`Host::process`].
     fn propose(&self, message: Message) -> Result<(), Refusal>;
 
-    /// Whether this id belonged to a member that was removed. Asked for every message: must be cheap.
+    /// Whether `id` belongs to a removed member. Called for every message, so it must be cheap.
     fn is_removed(&self, id: MemberId) -> bool;
 
     /// A message to this peer was lost.
@@ -70,41 +69,42 @@ pub trait Host: Send + Sync + 'static {
     /// exited. Reported at most once per stream.
     fn report_gone(&self, _id: MemberId) {}
 
-    /// This proposal for the leader certainly did not leave: it may be made again without being made twice. Other
-    /// messages that are lost raft repeats by itself, but nobody repeats a client's request.
+    /// Returns a proposal that was certainly never sent, so the host can resend it without duplicating it. Raft
+    /// retransmits other lost messages, but not proposals.
     fn unsent(&self, proposal: Message);
 
-    /// A snapshot for this peer has arrived, or not.
+    /// Reports whether a snapshot transfer to this peer succeeded.
     fn report_snapshot(&self, id: MemberId, arrived: bool);
 
-    /// Somebody at this URL of a peer has answered to our wish for a stream: told at every attempt, ten times a second
-    /// while it fails. What to believe of it, and who it was, is for the member to find out: an address may be wrong,
-    /// and a peer mistaken.
+    /// Reports the response to a stream request at one of a peer's URLs. Called for every attempt: by default, ten
+    /// times per second while a stream is rejected. The host must verify the claim and its source, because the address
+    /// may be wrong or the peer mistaken.
     fn received(&self, peer: MemberId, at: &PeerUrl, reception: Reception);
 
-    /// Stores the image that follows `message` (a MsgSnap) so that raft can be given the message next; answers its size
-    /// in bytes. The message itself comes through [`Host::process`] afterwards.
+    /// Stores the image that follows `message`, a MsgSnap, and returns its size in bytes. The transport then delivers
+    /// the message through [`Host::process`].
     fn receive_snapshot<'a>(&'a self, message: &'a Message, image: ImageReader) -> BoxFuture<'a, io::Result<u64>>;
 }
 
-/// A connection's two directions.
+/// A bidirectional byte stream.
 pub trait Io: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Io for T {}
 
 /// Makes connections to peers.
 pub trait Connect: Send + Sync + 'static {
-    /// A connection ready for HTTP/1.1: for `https` and `unixs` the TLS handshake is done, with no ALPN or `http/1.1`
-    /// alone.
+    /// Returns a connection that is ready for HTTP/1.1. For `https` and `unixs`, the TLS handshake must be complete,
+    /// with ALPN absent or only `http/1.1`.
     fn connect<'a>(&'a self, url: &'a PeerUrl) -> BoxFuture<'a, io::Result<Box<dyn Io>>>;
 }
 
-/// What the peer port serves beside `/raft*`: `/members`, `/version`, `/leases`, ...
+/// The peer listener's endpoints outside `/raft`, such as `/members`, `/version` and `/leases`.
 pub trait Pages: Send + Sync + 'static {
+    /// Handles a request to one of these endpoints.
     fn answer(&self, request: Request<RequestBody>) -> BoxFuture<'_, Response<Bytes>>;
 }
 
-/// How much a line of the log matters.
+/// The severity of a log message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
     Debug,
@@ -113,7 +113,7 @@ pub enum Level {
     Error,
 }
 
-/// A field's value.
+/// The value of a log field.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
     Text(String),
@@ -167,45 +167,45 @@ pub trait Log: Send + Sync + 'static {
     fn write(&self, level: Level, message: &str, fields: &[(&'static str, Value)]);
 }
 
-/// What is counted, under etcd's names. Each does nothing unless implemented.
+/// Metrics hooks, documented with the etcd metrics that they feed. Each defaults to a no-op.
 #[allow(unused_variables)]
 pub trait Metrics: Send + Sync + 'static {
     /// `etcd_network_peer_sent_bytes_total{To}`.
     fn sent_bytes(&self, to: MemberId, bytes: u64) {}
-    /// `etcd_network_peer_received_bytes_total{From}`; link heartbeats count for member 0.
+    /// `etcd_network_peer_received_bytes_total{From}`. Link heartbeats are not counted.
     fn received_bytes(&self, from: MemberId, bytes: u64) {}
     /// `etcd_network_peer_sent_failures_total{To}`.
     fn sent_failure(&self, to: MemberId) {}
-    /// `etcd_network_peer_received_failures_total{From}`: a member's hex id, or the remote address.
+    /// `etcd_network_peer_received_failures_total{From}`. `from` is a member ID in hex, or the remote address.
     fn received_failure(&self, from: &str) {}
     /// `etcd_network_peer_round_trip_time_seconds{To}`.
     fn round_trip(&self, to: MemberId, time: Duration) {}
     fn probe_failed(&self, to: MemberId, error: &str) {}
     /// The result of an attempt to open a stream: no error if it succeeded.
     fn dialled(&self, to: MemberId, error: Option<&str>) {}
-    /// `etcd_network_active_peers{Local,Remote}` by one up or down; each down also counts in
+    /// Increments or decrements `etcd_network_active_peers{Local,Remote}`. A decrement also increments
     /// `etcd_network_disconnected_peers_total`.
     fn peer_active(&self, remote: MemberId, active: bool) {}
-    /// `etcd_network_snapshot_send_inflights_total{To}` one up.
+    /// Increments `etcd_network_snapshot_send_inflights_total{To}`.
     fn snapshot_send_started(&self, to: MemberId) {}
-    /// `etcd_network_snapshot_send_inflights_total{To}` one down; with a time `.._send_success` and
-    /// `.._send_total_duration_seconds`, else `.._send_failures`.
+    /// Decrements `etcd_network_snapshot_send_inflights_total{To}`. With a duration, also updates `.._send_success` and
+    /// `.._send_total_duration_seconds`; without one, `.._send_failures`.
     fn snapshot_send_ended(&self, to: MemberId, took: Option<Duration>) {}
-    /// `etcd_network_snapshot_receive_inflights_total{From}` one up.
+    /// Increments `etcd_network_snapshot_receive_inflights_total{From}`.
     fn snapshot_receive_started(&self, from: MemberId) {}
-    /// `etcd_network_snapshot_receive_inflights_total{From}` one down; with a time also `.._receive_success` and
-    /// `.._receive_total_duration_seconds`.
+    /// Decrements `etcd_network_snapshot_receive_inflights_total{From}`. With a duration, also updates
+    /// `.._receive_success` and `.._receive_total_duration_seconds`.
     fn snapshot_receive_ended(&self, from: MemberId, took: Option<Duration>) {}
-    /// `etcd_network_snapshot_receive_failures{From}`: a member's hex id, or `UNKNOWN_SNAPSHOT_SENDER`.
+    /// `etcd_network_snapshot_receive_failures{From}`. `from` is a member ID in hex, or `UNKNOWN_SNAPSHOT_SENDER`.
     fn snapshot_receive_failure(&self, from: &str) {}
 }
 
-/// Counts nothing.
+/// Discards all metrics.
 pub struct NoMetrics;
 
 impl Metrics for NoMetrics {}
 
-/// Writes nothing.
+/// Discards all log messages.
 pub struct NoLog;
 
 impl Log for NoLog {

@@ -1,7 +1,7 @@
-//! Serves connections of the peer port: HTTP/1.1, with etcd's deadlines.
+//! Serves HTTP/1.1 on the peer listener's connections, with etcd's timeouts.
 //!
-//! An idle connection, a slow head and a silent body end after five seconds, a write that makes no progress too. A
-//! stream lives by its heartbeats, and a snapshot may take as long as it keeps coming.
+//! Idle connections, incomplete request headers, stalled bodies and blocked writes time out, by default after five
+//! seconds. Link heartbeats keep a stream alive, and a snapshot may take any time while it makes progress.
 
 use std::convert::Infallible;
 use std::io;
@@ -22,11 +22,11 @@ use crate::seam::{Io, Pages};
 use crate::transport::Transport;
 
 impl Transport {
-    /// Serves one accepted connection, TLS already taken off, until it ends. After `stop` says true, what is under way
-    /// may take as long as a silence is borne; streams end when their peers are removed.
+    /// Serves an accepted connection, after any TLS handshake, until it closes. Once `stop` is true, a request in
+    /// flight has [`Timing::silence`](crate::Timing::silence) to complete. A stream ends when its peer is removed.
     ///
     /// # Errors
-    /// What broke the connection; for the log at debug level.
+    /// The connection failed. The caller should log this at debug level.
     pub async fn serve<S>(
         &self,
         stream: S,
@@ -39,13 +39,13 @@ impl Transport {
     {
         let silence = self.shared.config.timing.silence;
         let (stream, outlet) = outlet::share(stream);
-        // Reading has its deadlines above: during an answer nothing is read, and that is no silence.
+        // No read deadline here, because nothing arrives during a response. Headers and bodies have their own.
         let stream = TokioIo::new(Deadlines::new(stream, None, Some(silence)));
         let service = service_fn(|request: Request<Incoming>| {
             let (pages, remote, outlet) = (pages.clone(), &remote, outlet.clone());
             async move {
                 let mut request = request.map(|body| RequestBody::new(body, silence));
-                // Older ones know no chunks.
+                // Direct writes use chunked encoding, which HTTP/1.0 lacks.
                 if request.version() == Version::HTTP_11 {
                     request.extensions_mut().insert(outlet);
                 }
@@ -59,7 +59,7 @@ impl Transport {
             .title_case_headers(true);
         let mut connection = pin!(builder.serve_connection(stream, service));
         let stopped = async {
-            // An error means that nobody can say stop any more.
+            // An error means that the sender was dropped, so no stop can follow.
             if stop.wait_for(|stop| *stop).await.is_err() {
                 std::future::pending::<()>().await;
             }

@@ -1,4 +1,4 @@
-//! What every part of the transport knows: who we are, our limits of patience, the doors to the member around us.
+//! State shared by the transport's tasks: the member's identity, timeouts and hooks.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,50 +15,51 @@ use tokio::task::JoinHandle;
 use crate::seam::{Connect, Host, Level, Log, Metrics, Refusal, Value};
 use crate::version::{self, MajorMinor};
 
-/// The header that tells one life of a member from another, in the answer to a posted MsgHup: two processes may take
-/// themselves for the same member, and an address may lead back to whoever asks. Go's answers have none.
+/// The header that identifies a process incarnation, in the response to a POSTed MsgHup. Two processes may claim the
+/// same member ID, and an address may lead back to the sender. etcd does not send it.
 pub const LIFE: HeaderName = HeaderName::from_static("x-etcd-life");
 
-/// Between two lines that say the same of what comes with every heartbeat and every attempt.
+/// Minimum interval between repeats of a warning that every heartbeat or dial would trigger.
 const REPETITION_PAUSE: Duration = Duration::from_secs(10);
 
-/// Who this member is.
+/// This member's identity and timeouts.
 #[derive(Clone, Debug)]
 pub struct Config {
     pub id: MemberId,
     pub cluster: ClusterId,
-    /// Another number for each life of the member.
+    /// The incarnation: a number that differs for each start of the member.
     pub life: u64,
     /// The advertised peer URLs.
     pub urls: Vec<String>,
-    /// The version we state; [`api::SERVER_VERSION`] in the product.
+    /// The advertised server version; [`api::SERVER_VERSION`] in production.
     pub version: String,
-    /// The oldest cluster we take part in; [`api::MIN_CLUSTER_VERSION`] in the product.
+    /// The minimum cluster version that this member supports; [`api::MIN_CLUSTER_VERSION`] in production.
     pub min_cluster_version: String,
     pub timing: Timing,
 }
 
-/// How long and how often; the defaults are etcd's.
+/// Timeouts and intervals. The defaults follow etcd's.
 #[derive(Clone, Debug)]
 pub struct Timing {
-    /// To get a connection and its answer to a stream's request: one second and an election timeout.
+    /// The timeout for connecting, and again for the response to a stream request: one second plus the election
+    /// timeout.
     pub dial: Duration,
-    /// Between two attempts to open a stream.
+    /// The interval between attempts to open a stream.
     pub redial: Duration,
-    /// How long a stream, a sender of a request or an idle connection may be silent, and a write be stuck.
+    /// The idle timeout of streams, incoming requests and connections, which also limits a blocked write.
     pub silence: Duration,
-    /// Between two heartbeats on a stream.
+    /// The interval between link heartbeats on a stream.
     pub link_heartbeat: Duration,
-    /// How long a peer may take to answer a posted message.
+    /// The timeout for the response to a pipeline POST, and for a blocked write of any POST.
     pub post_answer: Duration,
-    /// How long a peer may take to store a snapshot that it has received in full.
+    /// The timeout for the response to a snapshot, from its last byte. The peer stores the image meanwhile.
     pub snapshot_answer: Duration,
-    /// Between two probes.
+    /// The interval between probes.
     pub probe: Duration,
 }
 
 impl Timing {
-    /// etcd's times for this election timeout.
+    /// The defaults for the given election timeout.
     pub fn for_election(timeout: Duration) -> Timing {
         let silence = Duration::from_secs(5);
         Timing {
@@ -79,7 +80,7 @@ impl Default for Timing {
     }
 }
 
-/// A configuration that cannot be stated to peers.
+/// A configuration that cannot be expressed in request headers.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error("not a version: {0:?}")]
@@ -92,13 +93,14 @@ pub(crate) struct Shared {
     pub config: Config,
     pub version: MajorMinor,
     pub min_cluster_version: MajorMinor,
-    /// What every request to a peer says of us.
+    /// The headers that identify this member in stream requests and POSTs.
     pub headers: HeaderMap,
     pub host: Arc<dyn Host>,
     pub connector: Arc<dyn Connect>,
     pub metrics: Arc<dyn Metrics>,
     pub log: Arc<dyn Log>,
     pub runtime: Handle,
+    /// When each rate-limited warning was last logged.
     said: Mutex<HashMap<&'static str, Instant>>,
 }
 
@@ -136,7 +138,7 @@ impl Shared {
         self.config.id
     }
 
-    /// A line with our own id first, as etcd's are.
+    /// Logs with `local-member-id` as the first field, as etcd does.
     pub fn log(&self, level: Level, message: &str, fields: &[(&'static str, Value)]) {
         if !self.log.is_on(level) {
             return;
@@ -146,7 +148,7 @@ impl Shared {
         self.log.write(level, message, &all);
     }
 
-    /// A message to a peer is lost before any of it has left.
+    /// Reports a message that was dropped before any of it was sent.
     pub fn lost_unsent(&self, peer: MemberId, message: Message) {
         self.host.report_unreachable(peer);
         if message.r#type() == MessageType::MsgProp {
@@ -154,7 +156,7 @@ impl Shared {
         }
     }
 
-    /// Whether a message is for us and from somebody who may send it.
+    /// Checks that the sender was not removed, and that the message is addressed to this member.
     pub fn admit_message(&self, message: &Message) -> Result<(), Undelivered> {
         let (from, to) = (MemberId(message.from()), MemberId(message.to()));
         if self.host.is_removed(from) {
@@ -162,7 +164,7 @@ impl Shared {
             return Err(Undelivered::FromRemoved);
         }
         if to != self.id() {
-            // Whoever only asks who is here does not name himself.
+            // An identity probe has no sender, and is expected to mismatch.
             if from.0 != 0 {
                 let fields = [("mismatch-member-id", to.into()), ("remote-peer-id", from.into())];
                 self.warn_seldom("rejected Raft message to mismatch member", &fields);
@@ -172,7 +174,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Says this now and then, however often it happens.
+    /// Logs a warning at most once per `WARNING_INTERVAL` for each `message`.
     pub fn warn_seldom(&self, message: &'static str, fields: &[(&'static str, Value)]) {
         let mut said = self.said.lock();
         if said.get(message).is_none_or(|last| last.elapsed() >= REPETITION_PAUSE) {
@@ -182,10 +184,10 @@ impl Shared {
         }
     }
 
-    /// Gives a message from the network to raft.
+    /// Passes a received message to the host.
     pub fn deliver(&self, message: Message) -> Result<(), Undelivered> {
         self.admit_message(&message)?;
-        // What a member says to itself has no business on the network.
+        // Raft's local message types are never valid from the network, and are dropped.
         use MessageType as T;
         match message.r#type() {
             T::MsgHup | T::MsgBeat | T::MsgUnreachable | T::MsgSnapStatus | T::MsgCheckQuorum => Ok(()),
@@ -196,7 +198,7 @@ impl Shared {
     }
 }
 
-/// Why a message did not reach raft.
+/// Why a message did not reach Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Undelivered {
     #[error("cannot process message from removed member")]
@@ -207,7 +209,7 @@ pub(crate) enum Undelivered {
     Refused(Refusal),
 }
 
-/// A task that ends when this is dropped.
+/// A spawned task that is aborted on drop.
 pub(crate) struct Task(JoinHandle<()>);
 
 impl Task {

@@ -1,7 +1,7 @@
-//! Snapshots: a MsgSnap and behind it the database's image, from one member's file to another's.
+//! Snapshot transfer: one POST that carries a MsgSnap, followed by the database image.
 //!
-//! The image passes through in chunks, a few at a time; it is never whole in memory. One that is shorter or longer than
-//! was announced breaks the connection, so that the receiver cannot take it for whole.
+//! The image is streamed through a small queue of chunks, and is never fully in memory. If it differs from its
+//! announced size, the sender aborts the connection, so that the receiver cannot accept it as complete.
 
 use std::io;
 use std::sync::Arc;
@@ -22,24 +22,24 @@ use crate::shared::Shared;
 use crate::status::Status;
 use crate::url::Urls;
 
-/// Snapshots under way to all peers together.
+/// Maximum outgoing snapshots in flight, across all peers.
 pub const SNAPSHOTS_IN_FLIGHT: usize = 16;
-/// Chunks of an image that wait for the network.
+/// Capacity of an outgoing image's queue, in chunks.
 const IMAGE_QUEUE: usize = 8;
 
-/// A database image on its way out.
+/// An outgoing database image.
 pub struct Image {
     chunks: mpsc::Receiver<io::Result<Bytes>>,
     size: u64,
     left: u64,
 }
 
-/// Where the image's bytes go in.
+/// The producer's end of an [`Image`].
 pub struct ImageWriter {
     chunks: mpsc::Sender<io::Result<Bytes>>,
 }
 
-/// An image of `size` bytes and the writer of its bytes.
+/// Creates an image of `size` bytes, and the writer that supplies them.
 pub fn image(size: u64) -> (ImageWriter, Image) {
     let (sender, chunks) = mpsc::channel(IMAGE_QUEUE);
     let image = Image { chunks, size, left: size };
@@ -47,19 +47,19 @@ pub fn image(size: u64) -> (ImageWriter, Image) {
 }
 
 impl ImageWriter {
-    /// Waits for room. For threads outside the runtime.
+    /// Like [`ImageWriter::write`], for threads outside the runtime.
     ///
     /// # Errors
-    /// When the transfer has failed: the rest is not wanted.
+    /// The transfer has ended. The caller should stop writing.
     pub fn blocking_write(&self, chunk: Bytes) -> io::Result<()> {
         let sent = self.chunks.blocking_send(Ok(chunk));
         sent.map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 
-    /// Waits for room.
+    /// Queues a chunk, and waits while the queue is full.
     ///
     /// # Errors
-    /// When the transfer has failed: the rest is not wanted.
+    /// The transfer has ended. The caller should stop writing.
     pub async fn write(&self, chunk: Bytes) -> io::Result<()> {
         let sent = self.chunks.send(Ok(chunk)).await;
         sent.map_err(|_| io::ErrorKind::BrokenPipe.into())
@@ -88,9 +88,9 @@ impl Image {
     }
 }
 
-/// A database image on its way in.
+/// An incoming database image.
 pub struct ImageReader {
-    /// What came together with the message before it.
+    /// Image bytes that were read along with the MsgSnap.
     first: Option<Bytes>,
     body: RequestBody,
 }
@@ -103,10 +103,10 @@ impl ImageReader {
         }
     }
 
-    /// The next bytes; `None` at the end of the whole image.
+    /// Returns the next chunk, or `None` once the image is complete.
     ///
     /// # Errors
-    /// When the sender broke off or fell silent: what was read is not an image.
+    /// The sender aborted or timed out. The caller must discard the partial image.
     pub async fn chunk(&mut self) -> Option<io::Result<Bytes>> {
         match self.first.take() {
             Some(first) => Some(Ok(first)),
@@ -115,18 +115,18 @@ impl ImageReader {
     }
 }
 
-/// One snapshot's way to one peer.
+/// Sends one snapshot to one peer.
 pub(crate) struct Sending {
     pub shared: Arc<Shared>,
     pub peer: MemberId,
     pub urls: Arc<Urls>,
     pub status: Arc<Status>,
-    /// Turns true, or loses its sender, when the peer is removed.
+    /// Becomes true, or closes, when the peer is removed.
     pub stop: watch::Receiver<bool>,
 }
 
 impl Sending {
-    /// Sends and reports to raft, whatever happens.
+    /// Sends the snapshot, and always reports the outcome to Raft.
     pub async fn run(mut self, message: Message, image: Image) {
         let started = Instant::now();
         let size = image.size();

@@ -1,4 +1,4 @@
-//! Whether a peer can be talked to, and since when.
+//! Tracks whether a peer is active, and since when (etcd's `peerStatus`).
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use crate::seam::{Level, Value};
 use crate::shared::Shared;
 
-/// One peer's state, told by whatever part last spoke with it.
+/// Updated by the peer's streams, pipeline and snapshot senders. The latest report wins.
 pub(crate) struct Status {
     shared: Arc<Shared>,
     peer: MemberId,
@@ -29,7 +29,7 @@ impl Status {
         *self.since.lock()
     }
 
-    /// Something has worked.
+    /// Records a successful exchange with the peer.
     pub fn activate(&self) {
         let mut since = self.since.lock();
         if since.is_some() {
@@ -42,7 +42,7 @@ impl Status {
             .write(Level::Info, "peer became active", &[("peer-id", self.peer.into())]);
     }
 
-    /// Something has failed: `source` did `action`. Told in the log only when it is news.
+    /// Records that `action` failed on `source`. Only the transition to inactive is logged as a warning.
     pub fn deactivate(&self, source: &str, action: &str, reason: &str) {
         let text = || format!("failed to {action} {} on {source} ({reason})", self.peer);
         let mut since = self.since.lock();
@@ -62,7 +62,7 @@ impl Status {
 }
 
 impl Drop for Status {
-    /// A peer that is dropped is active no more.
+    /// Keeps the gauge of active peers correct when a peer is removed.
     fn drop(&mut self) {
         if self.since.lock().take().is_some() {
             self.shared.metrics.peer_active(self.peer, false);

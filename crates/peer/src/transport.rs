@@ -1,4 +1,4 @@
-//! All peers together: who they are, and the one door for messages to them.
+//! The set of peers and remotes, and the entry point for sending to them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use crate::snapshot::{Image, SNAPSHOTS_IN_FLIGHT};
 use crate::url::{UrlError, parse_all};
 use crate::writer::{StreamBody, StreamKind};
 
-/// Remotes that are remembered. They come from requests, so there is an end to it.
+/// Maximum number of remotes. Incoming requests add them, so they need a bound.
 const REMOTES_LIMIT: usize = 128;
 
-/// The traffic of one member with its peers. Clones are the same transport.
+/// One member's transport to its peers. Clones share the same state.
 #[derive(Clone)]
 pub struct Transport {
     pub(crate) shared: Arc<Shared>,
@@ -33,15 +33,15 @@ pub struct Transport {
 struct Members {
     peers: HashMap<u64, Peer>,
     remotes: HashMap<u64, Remote>,
-    /// Once stopped, nobody is added any more.
+    /// Once set, no peer or remote can be added.
     stopped: bool,
 }
 
 impl Transport {
-    /// A transport without peers, whose tasks run on `runtime`.
+    /// Creates a transport without peers, whose tasks run on `runtime`.
     ///
     /// # Errors
-    /// When what the configuration says cannot be said to peers.
+    /// A version is malformed, or a URL is not a valid header value.
     pub fn new(
         config: Config,
         host: Arc<dyn Host>,
@@ -57,15 +57,15 @@ impl Transport {
         })
     }
 
-    /// What tells this life of the member from others ([`Config::life`]).
+    /// The number that identifies this process incarnation ([`Config::life`]).
     pub fn life(&self) -> u64 {
         self.shared.config.life
     }
 
-    /// Begins to talk with a member. One that is there already stays as it is.
+    /// Adds a peer and starts dialing it. Does nothing if it already exists.
     ///
     /// # Errors
-    /// When an URL is none.
+    /// `urls` is empty, or has an invalid URL.
     pub fn add_peer(&self, id: MemberId, urls: &[String]) -> Result<(), UrlError> {
         let urls = parse_all(urls)?;
         let mut members = self.members.write();
@@ -80,14 +80,14 @@ impl Transport {
         Ok(())
     }
 
-    /// Notes where somebody who is not our peer can be answered.
+    /// Adds a remote: a sender that is not a known member, but must be able to get responses.
     ///
     /// # Errors
-    /// When an URL is none.
+    /// `urls` is empty, or has an invalid URL.
     pub fn add_remote(&self, id: MemberId, urls: &[String]) -> Result<(), UrlError> {
         let urls = parse_all(urls)?;
         let mut members = self.members.write();
-        // A peer and its remote would only compete.
+        // A peer has its own pipeline, so it needs no remote.
         let known = members.peers.contains_key(&id.0) || members.remotes.contains_key(&id.0);
         if members.stopped || known || id == self.shared.id() || members.remotes.len() >= REMOTES_LIMIT {
             return Ok(());
@@ -99,10 +99,10 @@ impl Transport {
         Ok(())
     }
 
-    /// Gives a peer its new URLs. What is open stays open.
+    /// Replaces a peer's URLs. Open streams are unaffected.
     ///
     /// # Errors
-    /// When an URL is none.
+    /// `urls` is empty, or has an invalid URL.
     pub fn update_peer(&self, id: MemberId, urls: &[String]) -> Result<(), UrlError> {
         let urls = parse_all(urls)?;
         if let Some(peer) = self.members.read().peers.get(&id.0) {
@@ -113,7 +113,7 @@ impl Transport {
         Ok(())
     }
 
-    /// Stops talking with a member. What its streams have queued still leaves, if it reads.
+    /// Removes a peer or remote. Messages already queued on its streams are still sent, if it keeps reading.
     pub fn remove_peer(&self, id: MemberId) {
         let mut members = self.members.write();
         let removed = (members.peers.remove(&id.0), members.remotes.remove(&id.0));
@@ -124,7 +124,7 @@ impl Transport {
         }
     }
 
-    /// Stops talking with everybody; peers can be added again.
+    /// Removes all peers and remotes. They can be added again.
     pub fn remove_all(&self) {
         let mut members = self.members.write();
         let all = (std::mem::take(&mut members.peers), std::mem::take(&mut members.remotes));
@@ -132,13 +132,13 @@ impl Transport {
         drop(all);
     }
 
-    /// Stops for good. Peers that ask for a stream are not known any more.
+    /// Stops permanently. Later stream requests are rejected as from an unknown sender.
     pub fn stop(&self) {
         self.members.write().stopped = true;
         self.remove_all();
     }
 
-    /// Hands a batch of raft's messages to their peers' queues. Never waits: what has no room is dropped and its peer
+    /// Queues a batch of Raft messages. Never blocks: if a queue is full, the message is dropped and its peer is
     /// reported unreachable.
     pub fn send(&self, messages: Vec<Message>) {
         let members = self.members.read();
@@ -163,8 +163,8 @@ impl Transport {
         members.peers.values().for_each(Peer::push);
     }
 
-    /// Sends a MsgSnap and its image in the background; raft is told the outcome. Beyond 16 at a time the answer is
-    /// failure at once.
+    /// Sends a MsgSnap and its image in the background, and reports the outcome through [`Host::report_snapshot`].
+    /// Fails at once if the peer is unknown, or [`SNAPSHOTS_IN_FLIGHT`] transfers are running.
     pub fn send_snapshot(&self, message: Message, image: Image) {
         let to = MemberId(message.to());
         let sending = self.members.read().peers.get(&to.0).map(Peer::snapshot_sending);
@@ -189,30 +189,30 @@ impl Transport {
         }
     }
 
-    /// Since when this peer can be talked to without a failure; `None` if it cannot, or is no peer.
+    /// When the peer last became active; `None` if it is inactive or unknown.
     pub fn active_since(&self, id: MemberId) -> Option<Instant> {
         self.members.read().peers.get(&id.0)?.status.active_since()
     }
 
-    /// How many peers can be talked to.
+    /// The number of active peers.
     pub fn active_peers(&self) -> usize {
         let members = self.members.read();
         members.peers.values().filter(|peer| peer.status.active_since().is_some()).count()
     }
 
-    /// The ids of all peers, ascending.
+    /// The IDs of all peers, in ascending order.
     pub fn peers(&self) -> Vec<MemberId> {
         let mut ids: Vec<MemberId> = self.members.read().peers.keys().copied().map(MemberId).collect();
         ids.sort_unstable();
         ids
     }
 
-    /// Whether this peer reads that stream of ours now.
+    /// Whether the peer has a connection open for this outgoing stream.
     pub fn is_attached(&self, id: MemberId, kind: StreamKind) -> bool {
         self.members.read().peers.get(&id.0).is_some_and(|peer| peer.is_attached(kind))
     }
 
-    /// Makes the stream for a peer's GET; `None` if it is no peer.
+    /// Creates the response body for a peer's stream request; `None` if the peer is unknown.
     pub(crate) fn attach(&self, id: MemberId, kind: StreamKind, outlet: Option<Outlet>) -> Option<StreamBody> {
         self.members.read().peers.get(&id.0).map(|peer| peer.attach(kind, outlet))
     }

@@ -1,6 +1,6 @@
-//! Peer URLs, and which of a peer's several is used.
+//! Peer URLs, and failover among the URLs of one peer.
 //!
-//! Never resolves a name; that is the connector's work.
+//! Name resolution is left to the connector.
 
 use std::fmt;
 
@@ -15,14 +15,14 @@ pub struct PeerUrl {
     address: String,
 }
 
-/// Text that is no peer URL.
+/// An invalid peer URL.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a peer URL: {0:?}")]
 pub struct UrlError(String);
 
 impl PeerUrl {
     /// # Errors
-    /// When the scheme is another one, or host and port are not both there.
+    /// The scheme is unsupported, or a TCP address is not `host:port`.
     pub fn parse(text: &str) -> Result<PeerUrl, UrlError> {
         let text = text.trim();
         let wrong = || UrlError(text.to_owned());
@@ -34,13 +34,13 @@ impl PeerUrl {
             "unixs" => (true, true),
             _ => return Err(wrong()),
         };
-        // The user is for proxies that ask for one; members do not show it to each other.
+        // User information is for proxies that require it. Members do not send it to each other.
         let address = if unix {
             address
         } else {
             address.rsplit_once('@').map_or(address, |(_, address)| address)
         };
-        // What is written into requests (Host) must be visible ASCII.
+        // The address becomes the Host header, so it must be visible ASCII.
         if address.is_empty() || !address.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(wrong());
         }
@@ -59,12 +59,12 @@ impl PeerUrl {
         })
     }
 
-    /// Whether TLS is spoken there.
+    /// Whether the scheme uses TLS.
     pub fn is_secure(&self) -> bool {
         self.secure
     }
 
-    /// Whether it is a socket file.
+    /// Whether the address is a Unix socket.
     pub fn is_unix(&self) -> bool {
         self.unix
     }
@@ -74,7 +74,7 @@ impl PeerUrl {
         &self.address
     }
 
-    /// The name without the port, as TLS wants it.
+    /// The host without port or brackets, for use as the TLS server name.
     pub fn host(&self) -> &str {
         let host = self.address.rsplit_once(':').map_or(self.address.as_str(), |(host, _)| host);
         host.trim_start_matches('[').trim_end_matches(']')
@@ -87,10 +87,8 @@ impl fmt::Display for PeerUrl {
     }
 }
 
-/// Parses all or none.
-///
 /// # Errors
-/// The first text that is no peer URL, or that there is none at all.
+/// `texts` is empty, or has an invalid URL.
 pub fn parse_all(texts: &[String]) -> Result<Vec<PeerUrl>, UrlError> {
     if texts.is_empty() {
         return Err(UrlError(String::new()));
@@ -98,7 +96,7 @@ pub fn parse_all(texts: &[String]) -> Result<Vec<PeerUrl>, UrlError> {
     texts.iter().map(|text| PeerUrl::parse(text)).collect()
 }
 
-/// A peer's URLs. One is used until it fails; then the next, round and round.
+/// Picks one of a peer's URLs until it fails, then the next in round-robin order.
 pub(crate) struct Urls {
     inner: Mutex<(Vec<PeerUrl>, usize)>,
 }
@@ -121,7 +119,7 @@ impl Urls {
         inner.0[inner.1].clone()
     }
 
-    /// Moves on, unless somebody else has already.
+    /// Advances to the next URL, unless another task has already moved past `url`.
     pub fn failed(&self, url: &PeerUrl) {
         let mut inner = self.inner.lock();
         let (urls, picked) = &mut *inner;
@@ -131,7 +129,7 @@ impl Urls {
     }
 }
 
-/// All of them, with commas between.
+/// Formats all URLs, separated by commas.
 impl fmt::Display for Urls {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let texts: Vec<String> = self.inner.lock().0.iter().map(ToString::to_string).collect();

@@ -1,12 +1,12 @@
-//! Which members may talk to each other.
+//! Version compatibility checks between members.
 
-/// Major and minor of a semantic version; order is theirs.
+/// The major and minor parts of a semantic version. Tuple order is version order.
 pub(crate) type MajorMinor = (u64, u64);
 
-/// What a member that states no version is taken for.
+/// The version assumed if the header is absent.
 const UNSTATED: MajorMinor = (2, 0);
 
-/// Reads `3.7.1`, with or without what semantic versions may carry behind. `None` if it is no such version.
+/// Parses a version such as `3.7.1`, with an optional pre-release or build suffix.
 pub(crate) fn parse(text: &str) -> Option<MajorMinor> {
     let core = text.split(['-', '+']).next()?;
     let mut parts = core.split('.').map(|part| part.parse::<u64>().ok());
@@ -14,12 +14,12 @@ pub(crate) fn parse(text: &str) -> Option<MajorMinor> {
     (patch.is_some() && parts.next().is_none()).then_some((major, minor))
 }
 
-/// A header's version; `None` when it is there and makes no sense.
+/// Returns `None` only if the header is present and malformed.
 pub(crate) fn stated(header: Option<&http::HeaderValue>) -> Option<MajorMinor> {
     header.map_or(Some(UNSTATED), |value| parse(value.to_str().ok()?))
 }
 
-/// Whether a sender of this version, which takes clusters from `sender_minimum` on, may talk to us.
+/// Whether each side's version is at least the other's minimum cluster version.
 pub(crate) fn compatible(
     sender: MajorMinor,
     sender_minimum: MajorMinor,
@@ -29,7 +29,7 @@ pub(crate) fn compatible(
     sender >= own_minimum && sender_minimum <= own
 }
 
-/// Whether a member that answers with this version writes streams we can read.
+/// Whether a peer of version `remote` supports both stream types.
 pub(crate) fn streams_supported(remote: MajorMinor, own: MajorMinor) -> bool {
     remote >= own || matches!(remote, (2, 1..=3) | (3.., _))
 }

@@ -1,7 +1,7 @@
-//! Our half of a stream: the body of the answer to a peer's GET, endless until the peer goes.
+//! The sending side of a stream: the response body of a peer's GET, which lasts until the peer disconnects.
 //!
-//! Messages queue up, within bounds; whatever is there when the connection can take more becomes one chunk, so that one
-//! write carries many frames. Who brings them writes them, if the connection rests, else its task does.
+//! Messages wait in a bounded queue, and are batched into one chunk whenever the connection is writable. The sending
+//! thread writes the chunk itself if the connection is idle. Otherwise the connection's task does.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,18 +21,18 @@ use crate::seam::{Level, Value};
 use crate::shared::Shared;
 use crate::status::Status;
 
-/// Messages that wait for a stream.
+/// Capacity of a stream's queue, in messages.
 pub const STREAM_QUEUE: usize = 4096;
-/// Messages after which a chunk goes out even if more wait.
+/// Maximum messages per chunk.
 const CHUNK_MESSAGES: usize = 2048;
-/// Bytes after which a chunk goes out even if more wait.
+/// A chunk takes no further message once it has this many bytes.
 const CHUNK_BYTES: usize = 128 * 1024;
-/// Who has messages more often than this leaves them to the connection's task, which writes more at a time.
+/// Flushes at shorter intervals are left to the connection's task, which writes larger batches.
 const REST: Duration = Duration::from_micros(300);
-/// A chunk's length as HTTP/1.1 has it, in as many digits as any takes.
+/// A placeholder for an HTTP/1.1 chunk size line, wide enough for any chunk.
 const CHUNK_HEAD: &[u8; 10] = b"00000000\r\n";
 
-/// The two streams between two members, in each direction.
+/// The two streams that a member opens to each peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamKind {
     MsgApp,
@@ -40,7 +40,7 @@ pub enum StreamKind {
 }
 
 impl StreamKind {
-    /// As in the path.
+    /// The name in the URL path.
     pub fn path_name(self) -> &'static str {
         match self {
             StreamKind::MsgApp => "msgapp",
@@ -48,7 +48,7 @@ impl StreamKind {
         }
     }
 
-    /// As in the log.
+    /// The name in log messages.
     pub fn log_name(self) -> &'static str {
         match self {
             StreamKind::MsgApp => "stream MsgApp v2",
@@ -57,29 +57,29 @@ impl StreamKind {
     }
 }
 
-/// A connection's stream, between those who have messages and the connection's task.
+/// The state that sending threads share with the connection's task.
 struct Line {
     queued: VecDeque<Message>,
-    /// Ends after what is queued.
+    /// The stream ends once `queued` is drained.
     closed: bool,
     /// The connection's task, while it waits for messages.
     task: Option<Waker>,
-    /// The way past the task.
+    /// Bypasses the task. `None` if the connection does not support direct writes.
     outlet: Option<Outlet>,
-    /// Reused for what takes that way.
+    /// A reusable buffer for direct writes.
     chunk: BytesMut,
-    /// When somebody last had messages.
+    /// The time of the last flush that had messages.
     pushed: Instant,
 }
 
-/// What the messages of one connection become.
+/// The frame encoder of one connection.
 struct Encoder {
     kind: StreamKind,
     msgapp: MsgAppEncoder,
 }
 
 impl Encoder {
-    /// Puts the messages, or as many as one chunk takes, behind what is there.
+    /// Moves messages from `queued` to the end of `out`, until the chunk is full.
     fn put(&mut self, queued: &mut VecDeque<Message>, out: &mut BytesMut) {
         let mut messages = 0;
         while messages < CHUNK_MESSAGES && out.len() < CHUNK_BYTES {
@@ -93,21 +93,21 @@ impl Encoder {
     }
 }
 
-/// A connection, as its peer's slot has it.
+/// An attached stream connection.
 struct Connection {
     line: Mutex<Line>,
-    /// Belongs to the connection's task while it has something to write, else to who holds the line.
+    /// Used by the connection's task while it has data to write, otherwise by the holder of the `queue` lock.
     encoder: Mutex<Encoder>,
 }
 
-/// A message that a stream does not take.
+/// Returns the message that a stream could not queue.
 pub(crate) enum Unqueued {
     Full(Message),
     /// There is no connection.
     Closed(Message),
 }
 
-/// The place where a peer's connection of one kind is attached.
+/// The outgoing stream of one kind to one peer (etcd's `streamWriter`). At most one connection is attached.
 pub(crate) struct Slot {
     kind: StreamKind,
     attached: Mutex<Option<Arc<Connection>>>,
@@ -123,8 +123,8 @@ impl Slot {
         }
     }
 
-    /// Queues the message if there is room for it. It leaves with the next [`Slot::push`].
-    #[allow(clippy::result_large_err)] // it is what came in
+    /// Queues a message, which is sent on the next [`StreamWriter::flush`].
+    #[allow(clippy::result_large_err)] // returns the argument to the caller
     pub fn offer(&self, message: Message) -> Result<(), Unqueued> {
         let attached = self.attached.lock();
         let Some(connection) = &*attached else {
@@ -138,7 +138,7 @@ impl Slot {
         Ok(())
     }
 
-    /// Writes what is queued if the connection rests, else has its task do it.
+    /// Writes the queued messages directly if the connection is idle. Otherwise wakes the connection's task.
     pub fn push(&self, shared: &Shared, peer: MemberId) {
         let Some(connection) = self.attached.lock().clone() else { return };
         let mut line = connection.line.lock();
@@ -147,7 +147,8 @@ impl Slot {
         }
         let now = Instant::now();
         let rests = now - std::mem::replace(&mut line.pushed, now) > REST && line.task.is_some();
-        // Only a fenced proposal is retried if it is written to a peer that has gone. The task checks for that first.
+        // An unfenced proposal is not retried if it is written to a peer that has exited. Leave it to the task, which
+        // first checks for a closed connection.
         let is_unfenced = |message: &Message| message.r#type() == MessageType::MsgProp && message.term() == 0;
         let rests = rests && !line.queued.iter().any(is_unfenced);
         if let Some(outlet) = line.outlet.clone().filter(|outlet| rests && outlet.is_free()) {
@@ -170,7 +171,7 @@ impl Slot {
             }
         }
         let task = line.task.take();
-        // It may run at once, and wants the line.
+        // The task may run at once, and needs the lock.
         drop(line);
         if let Some(task) = task {
             task.wake();
@@ -181,7 +182,7 @@ impl Slot {
         self.attached.lock().is_some()
     }
 
-    /// Waits until the peer has no connection here.
+    /// Waits until no connection is attached.
     pub async fn closed(&self) {
         loop {
             let detached = self.detached.notified();
@@ -192,14 +193,14 @@ impl Slot {
         }
     }
 
-    /// Ends the stream after what is queued.
+    /// Ends the stream once the queued messages are written.
     pub fn close(&self) {
         if let Some(connection) = self.attached.lock().take() {
             close(&connection.line);
         }
     }
 
-    /// Makes the body for a new connection, which takes the place of an older one.
+    /// Attaches a new connection, closes any previous one, and returns the response body.
     pub fn attach(
         self: &Arc<Slot>,
         shared: &Arc<Shared>,
@@ -208,7 +209,7 @@ impl Slot {
         outlet: Option<Outlet>,
     ) -> StreamBody {
         if let Some(outlet) = &outlet {
-            // The answer's head comes first.
+            // The response headers must be written first.
             outlet.hold();
         }
         let line = Line {
@@ -257,7 +258,7 @@ impl Slot {
         }
     }
 
-    /// Takes this connection off, if it is still the one in use.
+    /// Detaches `connection`. Returns false if it was already replaced or closed.
     fn detach(&self, connection: &Arc<Connection>) -> bool {
         let mut attached = self.attached.lock();
         let current = attached.as_ref().is_some_and(|attached| Arc::ptr_eq(attached, connection));
@@ -280,7 +281,7 @@ fn close(line: &Mutex<Line>) {
     }
 }
 
-/// One connection's stream.
+/// The response body of one stream connection.
 pub struct StreamBody {
     shared: Arc<Shared>,
     peer: MemberId,
@@ -288,7 +289,7 @@ pub struct StreamBody {
     slot: Arc<Slot>,
     connection: Arc<Connection>,
     outlet: Option<Outlet>,
-    /// What is written next. Nobody waits for the line while it is encoded.
+    /// Messages taken from the queue, so that they can be encoded without holding its lock.
     taken: VecDeque<Message>,
     heartbeat: Interval,
 }
@@ -296,7 +297,7 @@ pub struct StreamBody {
 impl StreamBody {
     pub(crate) fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let mut out = BytesMut::new();
-        // Also on a busy stream: the peer's patience is with the connection, but its own link check is with us.
+        // Link heartbeats are sent at a fixed interval, even on a busy stream.
         if self.heartbeat.poll_tick(cx).is_ready() {
             match self.slot.kind {
                 StreamKind::MsgApp => put_msgapp_heartbeat(&mut out),
@@ -310,7 +311,7 @@ impl StreamBody {
                 if line.closed {
                     return Poll::Ready(None);
                 }
-                // The heartbeat's timer holds our waker, too: a tick that was ready has written.
+                // `poll_tick` returned `Pending`, since `out` is empty, so the heartbeat timer has the waker too.
                 line.task = Some(cx.waker().clone());
                 return Poll::Pending;
             }
@@ -326,7 +327,7 @@ impl StreamBody {
 }
 
 impl Drop for StreamBody {
-    /// The connection is gone: by the peer's or the network's doing, if it was still the one in use.
+    /// If the connection is still attached, the peer or the network closed it: reports that, and the unsent messages.
     fn drop(&mut self) {
         if !self.slot.detach(&self.connection) {
             return;

@@ -1,10 +1,10 @@
-//! Whom one trusts: certificates from a file, by the names under which others refer to them.
+//! A pool of trusted certificates, indexed by subject.
 
 use std::collections::HashMap;
 
 use crate::{Certificate, Refusal, pem};
 
-/// Trusted certificates: authorities, and whoever is trusted by itself.
+/// Trusted certificates (Go's `CertPool`): CAs, and leaf certificates that are trusted directly.
 #[derive(Clone, Debug, Default)]
 pub struct Authorities {
     certificates: Vec<Certificate>,
@@ -12,11 +12,10 @@ pub struct Authorities {
 }
 
 impl Authorities {
-    /// Those of a file that somebody has named. Text that is no sound block is passed over, and so nobody may be
-    /// trusted at all.
+    /// Parses a configured CA file. Malformed PEM blocks and other text are skipped, so the result may be empty.
     ///
     /// # Errors
-    /// For a sound block that holds no certificate, such as a key: whoever gave this file meant another.
+    /// A well-formed block is not a certificate. A private key, for example, suggests that the wrong file was given.
     pub fn read(file: &[u8]) -> Result<Authorities, Refusal> {
         let mut authorities = Authorities::default();
         for block in pem::blocks(file) {
@@ -25,8 +24,7 @@ impl Authorities {
         Ok(authorities)
     }
 
-    /// Adds what can be read of one of the system's files: a single odd certificate among hundreds is no reason to
-    /// trust none.
+    /// Adds the valid certificates of a system CA file. One invalid certificate must not disable hundreds of others.
     pub fn add_readable(&mut self, file: &[u8]) {
         let blocks = pem::blocks(file).into_iter();
         let blocks = blocks.filter(|block| block.label == "CERTIFICATE" && block.headers.is_empty());
@@ -47,7 +45,7 @@ impl Authorities {
         self.certificates.is_empty()
     }
 
-    /// The encoded names of all.
+    /// The DER-encoded subjects.
     pub fn subjects(&self) -> impl Iterator<Item = &[u8]> {
         self.certificates.iter().map(Certificate::subject)
     }
@@ -57,18 +55,18 @@ impl Authorities {
         numbers.map(|number| &self.certificates[*number])
     }
 
-    /// Whether this very certificate is trusted.
+    /// Whether this exact certificate is trusted.
     pub(crate) fn contain(&self, certificate: &Certificate) -> bool {
         self.named(&certificate.subject).any(|trusted| trusted.der == certificate.der)
     }
 
-    /// Those that may have signed a certificate, the likeliest first.
+    /// The candidate issuers of a certificate, most likely first.
     pub(crate) fn issuers<'a>(&'a self, of: &Certificate) -> Vec<&'a Certificate> {
         by_key(self.named(&of.issuer).collect(), of)
     }
 }
 
-/// Sorts those of the issuer's name by what is said of its key: the same, nothing on one side, another.
+/// Sorts candidate issuers by key identifier: matching first, then absent on one side, then different.
 pub(crate) fn by_key<'a>(mut named: Vec<&'a Certificate>, of: &Certificate) -> Vec<&'a Certificate> {
     let wanted = &of.extensions.issuer_key_id;
     named.sort_by_key(|issuer| match &issuer.extensions.key_id {

@@ -1,6 +1,6 @@
-//! One certificate: what it says, and whether it can be read at all.
+//! Certificate parsing.
 //!
-//! Strict where Go is: who refuses a certificate for its encoding must do so for everybody.
+//! It is as strict as Go's parser, so that etcd and Quorate reject the same encodings.
 
 use x509_parser::asn1_rs::{Any, Tag};
 use x509_parser::oid_registry::{OID_X509_COMMON_NAME, OID_X509_ORGANIZATION_NAME};
@@ -11,23 +11,23 @@ use crate::names::Names;
 use crate::signature::{Key, Scheme};
 use crate::{KeyKind, Refusal};
 
-/// A certificate that could be read.
+/// A parsed certificate.
 #[derive(Clone, Debug)]
 pub struct Certificate {
     pub(crate) der: Vec<u8>,
-    /// What its authority has signed, how, and the signature.
+    /// The DER-encoded TBSCertificate, which `signature` covers.
     pub(crate) signed: Vec<u8>,
     pub(crate) scheme: Scheme,
     pub(crate) signature: Vec<u8>,
     pub(crate) is_version_3: bool,
     pub(crate) serial: Vec<u8>,
-    /// Both names as they are encoded: that is how they are compared.
+    /// The issuer and the subject stay DER-encoded, because they are compared bytewise.
     pub(crate) issuer: Vec<u8>,
     pub(crate) subject: Vec<u8>,
     common_name: String,
-    /// What people know it by: common name, organisation or serial number.
+    /// The name in error messages: the common name, else the organization, else the serial number.
     pub(crate) label: String,
-    /// Seconds since 1970.
+    /// Unix time in seconds.
     pub(crate) not_before: i64,
     pub(crate) not_after: i64,
     pub(crate) key: Key,
@@ -35,10 +35,10 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    /// Reads one certificate and nothing behind it.
+    /// Parses exactly one DER-encoded certificate.
     ///
     /// # Errors
-    /// When Go would not read it either.
+    /// The certificate is malformed by Go's rules, or is followed by other data.
     pub fn read(der: &[u8]) -> Result<Certificate, Refusal> {
         let (rest, parsed) = X509Certificate::from_der(der).map_err(|_| Refusal::other("malformed certificate"))?;
         if !rest.is_empty() {
@@ -55,7 +55,7 @@ impl Certificate {
         }
         let (subject, _) = (names(&parsed.subject)?, names(&parsed.issuer)?);
         let named = |oid| subject.iter().filter(move |(kind, _)| **kind == oid).map(|(_, text)| text.clone());
-        // Of several common names Go takes the last.
+        // Go uses the last of several common names.
         let common_name = named(OID_X509_COMMON_NAME).next_back().unwrap_or_default();
         let is_version_3 = parsed.version == X509Version::V3;
         Ok(Certificate {
@@ -93,12 +93,12 @@ impl Certificate {
         &self.common_name
     }
 
-    /// The alternative names.
+    /// The subject alternative names (SANs).
     pub fn names(&self) -> &Names {
         &self.extensions.names
     }
 
-    /// The subject as it is encoded.
+    /// The DER-encoded subject.
     pub fn subject(&self) -> &[u8] {
         &self.subject
     }
@@ -108,30 +108,30 @@ impl Certificate {
         &self.serial
     }
 
-    /// Of which kind the key is.
+    /// The algorithm of the public key.
     pub fn key_kind(&self) -> KeyKind {
         self.key.kind
     }
 
-    /// The key as a `SubjectPublicKeyInfo`.
+    /// The DER-encoded `SubjectPublicKeyInfo`.
     pub fn key_info(&self) -> &[u8] {
         &self.key.info
     }
 
-    /// The key alone.
+    /// The `subjectPublicKey` bytes, without the algorithm identifier.
     pub fn key_bits(&self) -> &[u8] {
         &self.key.bits
     }
 }
 
-/// The parts of a name with their kinds.
+/// The attributes of a distinguished name, as OID and decoded value.
 fn names<'a>(name: &'a X509Name<'_>) -> Result<Vec<(&'a x509_parser::asn1_rs::Oid<'a>, String)>, Refusal> {
     name.iter_attributes()
         .map(|part| Ok((part.attr_type(), text(part.attr_value())?)))
         .collect()
 }
 
-/// A text in one of the encodings of names.
+/// Decodes an attribute value from one of the ASN.1 string types.
 fn text(value: &Any<'_>) -> Result<String, Refusal> {
     let bytes = value.data;
     let invalid = |kind: &str| Refusal::other(format!("invalid RDNSequence: invalid attribute value: {kind}"));
@@ -146,14 +146,14 @@ fn text(value: &Any<'_>) -> Result<String, Refusal> {
         }),
         Tag::Ia5String => ascii("IA5String", u8::is_ascii),
         Tag::NumericString => ascii("NumericString", |byte| byte.is_ascii_digit() || *byte == b' '),
-        // Everybody reads T.61 as Latin-1.
+        // By common practice, T.61 is decoded as Latin-1.
         Tag::T61String => Ok(bytes.iter().map(|byte| char::from(*byte)).collect()),
         Tag::BmpString => wide(bytes).ok_or_else(|| invalid("invalid BMPString")),
         other => Err(invalid(&format!("unsupported string type: {}", other.0))),
     }
 }
 
-/// Two bytes a character, and none of those beyond that.
+/// Decodes UCS-2, rejecting surrogates and noncharacters.
 fn wide(bytes: &[u8]) -> Option<String> {
     let bytes = bytes.strip_suffix(&[0, 0]).unwrap_or(bytes);
     let (pairs, []) = bytes.as_chunks::<2>() else {

@@ -1,24 +1,23 @@
-//! From a certificate to somebody who is trusted: which chains there are, and which of them count.
+//! Chain building and validation, from a leaf certificate to a trusted root.
 
 use crate::authorities::by_key;
 use crate::extensions::Basic;
 use crate::{Authorities, Certificate, Hint, KeyKind, Refusal, constraints, policies};
 
-/// What somebody shows a certificate for.
+/// The extended key usage that a chain must permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     Server,
     Client,
 }
 
-/// So many signatures are looked at for one certificate: more have only those who want to keep others busy.
+/// Maximum signature checks per verification, which bounds the CPU time that a crafted chain can take.
 const MOST_SIGNATURES: u32 = 100;
 
-/// Checks that trusted authorities vouch for the first of the certificates that somebody has sent. The others may stand
-/// between.
+/// Verifies that the leaf, `sent[0]`, chains to one of `authorities`. The rest of `sent` are candidate intermediates.
 ///
 /// # Errors
-/// Why they don't.
+/// No valid chain exists, or the leaf does not match `host`.
 pub fn verify(
     sent: &[Certificate],
     authorities: &Authorities,
@@ -53,12 +52,12 @@ pub fn verify(
     verdict
 }
 
-/// What concerns a chain as a whole.
+/// Checks the properties of a complete chain: policies, extended key usage and name constraints.
 fn judge(chain: &[&Certificate], purpose: Purpose) -> Result<(), Refusal> {
     if !policies::hold(chain) {
         return Err(Refusal::other("no valid chains built: 1 candidate chains with invalid policies"));
     }
-    // An authority passes on no purpose that it does not have.
+    // A CA's extended key usage also restricts the certificates below it.
     let serves = |certificate: &&Certificate| {
         certificate.extensions.purposes.is_none_or(|purposes| {
             purposes.any
@@ -83,15 +82,15 @@ struct Search<'a> {
     between: &'a [Certificate],
     now: i64,
     signatures: u32,
-    /// What was found, each from the end to somebody trusted.
+    /// The complete chains, each from the leaf to a trusted certificate.
     chains: Vec<Vec<&'a Certificate>>,
 }
 
 impl<'a> Search<'a> {
-    /// Looks for all ways on from the last certificate of a chain.
+    /// Finds every path from the last certificate of `chain` to a trusted one.
     ///
     /// # Errors
-    /// When there is none.
+    /// There is no such path.
     fn extend(&mut self, chain: &[&'a Certificate]) -> Result<(), Refusal> {
         let (found, last) = (self.chains.len(), chain[chain.len() - 1]);
         let trusted = self.authorities.issuers(last).into_iter().map(|issuer| (issuer, true));
@@ -134,7 +133,7 @@ impl<'a> Search<'a> {
 }
 
 impl Certificate {
-    /// Checks what must be so of every certificate in a chain.
+    /// The checks for every certificate in a chain: critical extensions and the validity period.
     fn check_use(&self, now: i64) -> Result<(), Refusal> {
         if self.extensions.has_unknown_critical {
             return Err(Refusal::other("unhandled critical extension"));
@@ -146,8 +145,8 @@ impl Certificate {
         }
     }
 
-    /// The same of those above the end, with so many others between. Who is trusted needs no word of its own that it is
-    /// an authority.
+    /// Checks a CA that has `intermediates_below` certificates between it and the leaf. Only an intermediate needs the
+    /// CA flag here.
     fn check_as_authority(&self, is_trusted: bool, between: usize, now: i64) -> Result<(), Refusal> {
         self.check_use(now)?;
         let basic = self.extensions.basic;
@@ -162,11 +161,11 @@ impl Certificate {
         }
     }
 
-    /// Checks that this certificate's holder has signed another, and may.
+    /// Checks that this certificate may sign certificates, and that its key signed `other`.
     fn has_signed(&self, other: &Certificate) -> Result<(), Refusal> {
         let is_authority = match self.extensions.basic {
             Some(Basic { is_authority, .. }) => is_authority,
-            // Before version 3 nobody could say so.
+            // Basic constraints exist only since version 3.
             None => !self.is_version_3,
         };
         if !is_authority || self.extensions.may_sign == Some(false) {
@@ -177,8 +176,8 @@ impl Certificate {
         self.key.has_signed(other.scheme, &other.signed, &other.signature)
     }
 
-    /// Whether both stand for the same holder, though somebody else may have signed: who comes twice in a chain leads
-    /// in a circle.
+    /// Whether both have the same subject, key and SANs, regardless of their issuers. This detects loops through
+    /// cross-signed certificates.
     fn is_the_same_as(&self, other: &Certificate) -> bool {
         self.subject == other.subject
             && self.key.info == other.key.info

@@ -1,4 +1,4 @@
-//! Name constraints: for whom an authority may sign, and for whom not.
+//! Name constraints: the names for which a CA may and may not issue certificates.
 
 use std::net::IpAddr;
 
@@ -7,7 +7,7 @@ use x509_parser::extensions::{GeneralName, GeneralSubtree, NameConstraints};
 use crate::names::{Names, address, is_domain};
 use crate::{Certificate, Refusal, uri};
 
-/// The constraints that one certificate lays on those below it.
+/// The name constraints that a CA imposes on the certificates below it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Constraints {
     permitted: Subtrees,
@@ -22,7 +22,7 @@ struct Subtrees {
     uris: Vec<String>,
 }
 
-/// Names in the form in which constraints are held against them.
+/// A certificate's SANs, parsed for matching against constraints.
 struct Claims<'c> {
     names: &'c Names,
     /// Local part and domain.
@@ -31,7 +31,7 @@ struct Claims<'c> {
 }
 
 impl Constraints {
-    /// The constraints, and whether all of them are of kinds that are known here.
+    /// Also returns whether all constraints are of supported name types.
     pub fn read(constraints: &NameConstraints<'_>) -> Result<(Constraints, bool), Refusal> {
         if constraints.permitted_subtrees.is_none() && constraints.excluded_subtrees.is_none() {
             return Err(Refusal::other("empty name constraints extension"));
@@ -121,10 +121,10 @@ impl Subtrees {
     }
 }
 
-/// Checks the names of each certificate of a chain, the first being its end, against what those above it allow.
+/// Checks each certificate's SANs against the constraints of all certificates above it. `chain[0]` is the leaf.
 ///
 /// # Errors
-/// The first name that somebody may not sign for.
+/// The first name that violates a constraint, or cannot be parsed.
 pub(crate) fn check(chain: &[&Certificate]) -> Result<(), String> {
     for (number, certificate) in chain.iter().enumerate() {
         let mut above = chain[number + 1..]
@@ -142,7 +142,7 @@ pub(crate) fn check(chain: &[&Certificate]) -> Result<(), String> {
 
 impl Claims<'_> {
     /// # Errors
-    /// For names that no constraint can be held against.
+    /// An email address or a URI cannot be matched against constraints.
     fn of(names: &Names) -> Result<Claims<'_>, String> {
         let email = |text: &String| mailbox(text).ok_or_else(|| format!("cannot parse rfc822Name {text:?}"));
         Ok(Claims {
@@ -153,7 +153,7 @@ impl Claims<'_> {
     }
 }
 
-/// The host of a URI without its port. Addresses and nothing at all can't be matched.
+/// The lower-case host of a URI, without its port. An empty host or an IP address cannot be matched.
 fn host(text: &str) -> Result<String, String> {
     let host = uri::host(text).unwrap_or_default();
     if host.is_empty() {
@@ -187,7 +187,7 @@ fn is_in(address: IpAddr, (network, mask): &(IpAddr, IpAddr)) -> bool {
     }
 }
 
-/// Whether a name lies in one of the domains. `.example.com` covers only what is below it, an empty domain all.
+/// Whether `name` is in one of `domains`. `.example.com` covers only subdomains, and an empty domain covers all names.
 fn covers(domains: &[String], name: &str) -> bool {
     domains.iter().any(|domain| {
         let start = name.len().checked_sub(domain.len());
@@ -199,7 +199,7 @@ fn covers(domains: &[String], name: &str) -> bool {
     })
 }
 
-/// The same for domains that nobody may sign for: a wildcard stands for each name that it covers.
+/// Like `covers`, for excluded domains: a wildcard name is excluded if any name that it matches is.
 fn excludes(domains: &[String], name: &str) -> bool {
     let parent = |name: &str| name.find('.').map(|dot| name[dot..].to_ascii_lowercase());
     covers(domains, name)
@@ -207,7 +207,7 @@ fn excludes(domains: &[String], name: &str) -> bool {
             && parent(name).is_some_and(|wanted| domains.iter().any(|domain| parent(domain) == Some(wanted.clone())))
 }
 
-/// Local part and domain of an address, quotes and backslashes taken away; the domain in small letters.
+/// Splits an email address into its unquoted, unescaped local part and its lower-case domain.
 fn mailbox(text: &str) -> Option<(String, String)> {
     let mut local = String::new();
     let mut rest = text.chars();

@@ -1,4 +1,4 @@
-//! What a certificate of version 3 adds: purposes, limits, names.
+//! X.509 v3 extensions.
 
 use x509_parser::extensions::{ParsedExtension, PolicyMapping, X509Extension};
 use x509_parser::oid_registry::{
@@ -13,34 +13,34 @@ use crate::constraints::Constraints;
 use crate::names::Names;
 use crate::policies::Policies;
 
-/// What is said by the extensions that Go reads.
+/// The extensions that Go's verifier uses.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Extensions {
-    /// One was marked critical that nobody here knows.
+    /// An unsupported extension is marked critical.
     pub has_unknown_critical: bool,
     pub basic: Option<Basic>,
-    /// Whether the key may sign certificates; `None` when no use is named.
+    /// The `keyCertSign` key usage; `None` if no key usage is specified.
     pub may_sign: Option<bool>,
-    /// `None`: good for all.
+    /// `None` permits every purpose.
     pub purposes: Option<Purposes>,
     pub names: Names,
-    /// The names as they are encoded, where there are some.
+    /// The raw SAN extension, if present.
     pub encoded_names: Option<Vec<u8>>,
     pub constraints: Option<Constraints>,
-    /// Which key this is, and which has signed it; empty when nothing is said.
+    /// The subject and authority key identifiers; empty if absent.
     pub key_id: Vec<u8>,
     pub issuer_key_id: Vec<u8>,
     pub policies: Policies,
 }
 
-/// Whether it is an authority, and how many others may stand below it.
+/// `path_length` limits the number of intermediates below a CA.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Basic {
     pub is_authority: bool,
     pub path_length: Option<u32>,
 }
 
-/// What a certificate may be used for, as far as anybody asks here.
+/// The extended key usages that matter for TLS.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Purposes {
     pub any: bool,
@@ -48,7 +48,7 @@ pub(crate) struct Purposes {
     pub client: bool,
 }
 
-/// Those without whose content no verdict is possible.
+/// Verification depends on these extensions, so a parse error in one rejects the certificate.
 const NEEDED: [Oid<'static>; 11] = [
     OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER,
     OID_X509_EXT_BASIC_CONSTRAINTS,
@@ -77,7 +77,7 @@ impl Extensions {
         Ok(read)
     }
 
-    /// Whether the extension is one that counts.
+    /// Records an extension, and returns whether it is fully handled.
     fn take(&mut self, extension: &X509Extension<'_>) -> Result<bool, Refusal> {
         let never_critical = |name: &str| match extension.critical {
             true => Err(Refusal::other(format!("{name} incorrectly marked critical"))),

@@ -1,10 +1,9 @@
-//! Certificates as Go's `crypto/x509` counts them: which chain makes somebody a client or a server, and what the files
-//! say that hold them.
+//! Certificate verification by the rules of Go's `crypto/x509`, and parsing of PEM files and CRLs.
 //!
-//! Whoever swaps etcd for this server keeps the same doors, locked for the same people. That is why no stock verifier
-//! does: they refuse what Go takes (version 1, an authority's flag on a member's certificate, critical policies) and
-//! take what it refuses. `tests/chains` holds Go's verdicts on hundreds of chains. Knows no files, sockets or clocks,
-//! nor which connection asks.
+//! A drop-in replacement for etcd must accept and reject the same certificates, which rules out standard verifiers.
+//! They reject some that Go accepts (X.509 version 1, a CA flag on a member's certificate, critical policies), and
+//! accept some that it rejects. `tests/chains` records Go's results for hundreds of chains. This crate opens no files
+//! or sockets, reads no clock, and knows nothing of the connection.
 
 mod authorities;
 mod certificate;
@@ -25,26 +24,26 @@ pub use names::{Names, not_valid_for};
 pub use revocation::Revoked;
 pub use signature::KeyKind;
 
-/// Why a certificate or its chain does not count.
+/// Why a certificate, chain or CRL was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// Nobody who is trusted has signed it.
+    /// No chain leads to a trusted CA.
     #[error("x509: certificate signed by unknown authority{}", .0.as_ref().map(Hint::to_string).unwrap_or_default())]
     Unknown(Option<Hint>),
-    /// Its time, or that of an authority above it, is over or has not come.
+    /// The certificate, or a CA above it, has expired or is not yet valid.
     #[error("x509: certificate has expired or is not yet valid: current time {} is {} {}", time(.now),
         if .now < .limit { "before" } else { "after" }, time(.limit))]
     Expired {
-        /// Seconds since 1970, as `limit`.
+        /// Unix time in seconds, like `limit`.
         now: i64,
         limit: i64,
     },
-    /// All else, in Go's words.
+    /// Any other error, with Go's text.
     #[error("x509: {0}")]
     Other(String),
 }
 
-/// An authority of the right name that did not count, and why.
+/// A candidate CA that had the issuer's name, and the reason why it was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(" (possibly because of {why:?} while trying to verify candidate authority certificate {name:?})")]
 pub struct Hint {
@@ -58,7 +57,7 @@ impl Refusal {
     }
 }
 
-/// A time as Go's log lines write it.
+/// Formats Unix time as RFC 3339, as in Go's error messages.
 fn time(seconds: &i64) -> String {
     let Ok(time) = x509_parser::time::ASN1Time::from_timestamp(*seconds) else {
         return seconds.to_string();

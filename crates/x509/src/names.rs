@@ -1,4 +1,4 @@
-//! The names a certificate is for, and whether a host is one of them.
+//! Subject alternative names (SANs), and host name verification.
 
 use std::net::IpAddr;
 
@@ -6,7 +6,7 @@ use x509_parser::extensions::GeneralName;
 
 use crate::{Certificate, Refusal, uri};
 
-/// The alternative names of the kinds that Go reads.
+/// The SANs of the types that Go parses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Names {
     pub dns: Vec<String>,
@@ -47,7 +47,6 @@ impl Names {
         Ok(read)
     }
 
-    /// Whether there is none at all.
     pub fn is_empty(&self) -> bool {
         *self == Names::default()
     }
@@ -59,18 +58,18 @@ impl Names {
         let is_host = is_host_name(host.strip_suffix('.').unwrap_or(host), false);
         self.dns.iter().any(|name| match is_host && is_host_name(name, true) {
             true => fits(name, host.strip_suffix('.').unwrap_or(host)),
-            // What is no host's name may still be the same text.
+            // An invalid host name or pattern can still match exactly.
             false => !["", "."].contains(&host) && name.eq_ignore_ascii_case(host),
         })
     }
 }
 
 impl Certificate {
-    /// Checks that the certificate is for this host: a name, or an address, with or without brackets. The common name
-    /// does not count.
+    /// Checks that the SANs match `host`: a DNS name, or an IP address with or without brackets. The common name is
+    /// never accepted.
     ///
     /// # Errors
-    /// The names that it is for.
+    /// No SAN matches. The text lists the certificate's names.
     pub fn check_host(&self, host: &str) -> Result<(), Refusal> {
         let names = self.names();
         if names.hold(host) {
@@ -93,10 +92,10 @@ impl Certificate {
     }
 }
 
-/// So many names are not worth the log's space.
+/// From this many names on, an error gives their count instead of listing them.
 const TOO_MANY: usize = 100;
 
-/// What is said of a certificate for these addresses that was shown for another.
+/// The error for a certificate whose IP SANs, `addresses`, do not include `wanted`.
 pub fn not_valid_for(addresses: &[IpAddr], wanted: IpAddr) -> Refusal {
     let count = addresses.len();
     Refusal::Other(match count {
@@ -109,7 +108,7 @@ pub fn not_valid_for(addresses: &[IpAddr], wanted: IpAddr) -> Refusal {
     })
 }
 
-/// The address that a host is, if it is one.
+/// Parses `host` as an IP address, with or without brackets.
 fn literal(host: &str) -> Option<IpAddr> {
     let inner = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     inner.unwrap_or(host).parse().ok().map(|address: IpAddr| address.to_canonical())
@@ -123,7 +122,7 @@ pub(crate) fn address(bytes: &[u8]) -> Option<IpAddr> {
     }
 }
 
-/// Whether this is a host's name as people use them. A pattern may have an asterisk for its first label.
+/// Whether `name` is a valid host name, with underscores allowed. A pattern's first label may be `*`.
 fn is_host_name(name: &str, is_pattern: bool) -> bool {
     let label = |(number, label): (usize, &str)| {
         is_pattern && number == 0 && label == "*"
@@ -134,7 +133,7 @@ fn is_host_name(name: &str, is_pattern: bool) -> bool {
     name != "*" && name.split('.').enumerate().all(label)
 }
 
-/// Whether a pattern covers a host: label by label, an asterisk for the first.
+/// Matches label by label, ignoring case. Only the first label may be a wildcard.
 fn fits(pattern: &str, host: &str) -> bool {
     let (mut pattern, mut host) = (pattern.split('.'), host.split('.'));
     let first = match (pattern.next(), host.next()) {
@@ -145,7 +144,7 @@ fn fits(pattern: &str, host: &str) -> bool {
     first && pattern.map(str::to_ascii_lowercase).eq(host.map(str::to_ascii_lowercase))
 }
 
-/// Whether this may stand as a domain in names and, with a dot before it, in constraints.
+/// Whether `name` is a valid domain in a SAN or a constraint. Only a constraint may start with a dot.
 pub(crate) fn is_domain(name: &str, is_constraint: bool) -> bool {
     let rest = name.strip_prefix('.').filter(|_| is_constraint).unwrap_or(name);
     name.is_empty()

@@ -1,4 +1,4 @@
-//! PEM blocks, found as Go's `encoding/pem` finds them: a damaged block is passed over, and so is all text around them.
+//! PEM decoding by the rules of Go's `encoding/pem`: corrupt blocks and surrounding text are skipped.
 
 use base64::Engine;
 use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
@@ -8,7 +8,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
 );
 
-/// What stands between `-----BEGIN LABEL-----` and `-----END LABEL-----`.
+/// The data between `-----BEGIN LABEL-----` and `-----END LABEL-----`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Block {
     pub label: String,
@@ -18,13 +18,13 @@ pub struct Block {
 }
 
 impl Block {
-    /// Whether its content can't be read without a password.
+    /// Whether the content is password-protected.
     pub fn is_encrypted(&self) -> bool {
         self.label == "ENCRYPTED PRIVATE KEY" || self.headers.iter().any(|header| header.contains("ENCRYPTED"))
     }
 }
 
-/// All sound blocks.
+/// Returns all well-formed blocks.
 pub fn blocks(text: &[u8]) -> Vec<Block> {
     let mut found = Vec::new();
     let mut open: Option<(Block, Vec<u8>)> = None;
@@ -61,7 +61,7 @@ fn begun(label: &[u8]) -> Block {
     }
 }
 
-/// A line without its end and the blanks before that.
+/// Strips the line ending, and trailing spaces and tabs.
 fn trimmed(line: &[u8]) -> &[u8] {
     let line = line
         .strip_suffix(b"\n")

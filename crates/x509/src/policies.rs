@@ -1,36 +1,36 @@
-//! Certificate policies, by RFC 9618: they count only where an authority insists on them.
+//! Certificate policy validation (RFC 9618). A valid policy is needed only if a certificate requires an explicit one.
 
 use std::collections::BTreeMap;
 
 use crate::Certificate;
 
-/// What a certificate says of policies. The numbers are those of certificates below it, after which something begins to
-/// hold.
+/// A certificate's policy extensions. Each number is a `SkipCerts` value: how many further certificates may follow
+/// before the restriction applies.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Policies {
     pub ids: Vec<Vec<u8>>,
-    /// Policies of the authority and what they are called below it.
+    /// Pairs of issuer domain policy and subject domain policy.
     pub mappings: Vec<(Vec<u8>, Vec<u8>)>,
     pub explicit_after: Option<u32>,
     pub no_mapping_after: Option<u32>,
     pub no_any_after: Option<u32>,
 }
 
-/// `2.5.29.32.0`: any policy.
+/// `anyPolicy`: `2.5.29.32.0`.
 const ANY: &[u8] = &[0x55, 0x1d, 0x20, 0];
 
-/// The policies that hold at one certificate, each with the names under which the next may carry it on.
+/// The valid policies at one depth, each with its expected policy set for the next certificate.
 type Valid = BTreeMap<Vec<u8>, Vec<Vec<u8>>>;
 
-/// How many certificates may follow until each of the three holds.
+/// RFC 5280's counters `explicit_policy`, `policy_mapping` and `inhibit_anyPolicy`. Each restriction applies at 0.
 struct Limits {
     explicit: u32,
     mapping: u32,
     any: u32,
 }
 
-/// Whether some policy holds from the top of a chain to its end, the first certificate, or nobody asks for one. Whoever
-/// is asked here takes any.
+/// Whether some policy is valid from the root to the leaf (`chain[0]`), or none is required. The initial policy set is
+/// `anyPolicy`.
 pub(crate) fn hold(chain: &[&Certificate]) -> bool {
     let count = chain.len() - 1;
     if count == 0 {
@@ -65,7 +65,7 @@ pub(crate) fn hold(chain: &[&Certificate]) -> bool {
     !must_hold || valid.is_some_and(|valid| !valid.is_empty())
 }
 
-/// What of the policies above a certificate goes on in it.
+/// The valid policies of a certificate, given those of its issuer.
 fn next(above: &Valid, policies: &Policies, takes_any: bool) -> Valid {
     let goes_on = |id: &Vec<u8>| above.contains_key(ANY) || above.values().any(|names| names.contains(id));
     let named = policies.ids.iter().filter(|id| id.as_slice() != ANY && goes_on(id));
@@ -78,7 +78,7 @@ fn next(above: &Valid, policies: &Policies, takes_any: bool) -> Valid {
     valid
 }
 
-/// Gives policies the names that they have below; whether that is allowed.
+/// Applies a certificate's policy mappings. Returns false if one maps from or to `anyPolicy` while mapping is allowed.
 fn map(valid: &mut Valid, policies: &Policies, may_map: bool) -> bool {
     if !may_map {
         valid.retain(|id, _| policies.mappings.iter().all(|(from, _)| from != id));

@@ -1,5 +1,5 @@
-//! Revocation lists: which certificates are no longer good. Only the serial numbers count, not who signed the list nor
-//! when: so does etcd.
+//! Certificate revocation lists (CRLs). As in etcd, only serial numbers are compared: a CRL's signature and dates are
+//! not checked.
 
 use std::collections::HashSet;
 
@@ -7,15 +7,15 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use crate::{Certificate, Refusal, pem};
 
-/// The serial numbers of all lists in a file.
+/// The revoked serial numbers of all CRLs in a file.
 #[derive(Clone, Debug, Default)]
 pub struct Revoked(HashSet<Vec<u8>>);
 
 impl Revoked {
-    /// Reads a file of lists, as PEM blocks or one behind the other in DER.
+    /// Parses a file of CRLs, as PEM blocks or concatenated DER.
     ///
     /// # Errors
-    /// When there is no list, or one that can't be read: whom it names would be let in.
+    /// The file has no CRL, or a corrupt one. Skipping that would accept the certificates that it revokes.
     pub fn read(file: &[u8]) -> Result<Revoked, Refusal> {
         let blocks = pem::blocks(file).into_iter().filter(|block| block.label.ends_with("CRL"));
         let blocks: Vec<Vec<u8>> = blocks.map(|block| block.content).collect();
@@ -40,7 +40,7 @@ impl Revoked {
             let (rest, list) = CertificateRevocationList::from_der(der).map_err(|_| Refusal::other("malformed crl"))?;
             let serials = list.iter_revoked_certificates();
             self.0.extend(serials.map(|entry| entry.user_certificate.to_bytes_be()));
-            // Another list begins with the same byte; what else stands there, such as a line's end, means nothing.
+            // Another CRL would start with the same tag. Other trailing data, such as a newline, is ignored.
             if !rest.starts_with(&der[..1]) {
                 return Ok(());
             }
@@ -48,7 +48,7 @@ impl Revoked {
         }
     }
 
-    /// Whether the certificate is on a list.
+    /// Whether the certificate's serial number is revoked.
     pub fn hold(&self, certificate: &Certificate) -> bool {
         self.0.contains(certificate.serial())
     }

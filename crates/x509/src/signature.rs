@@ -1,4 +1,4 @@
-//! Keys and the signatures that they make: which of them Go knows, and which of those may vouch for anybody.
+//! Public keys and certificate signatures: the algorithms that Go recognizes, and their verification.
 
 use aws_lc_rs::signature as aws;
 use x509_parser::oid_registry::{
@@ -14,28 +14,28 @@ use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
 
 use crate::Refusal;
 
-/// The key in a certificate.
+/// A certificate's public key.
 #[derive(Clone, Debug)]
 pub(crate) struct Key {
     pub kind: KeyKind,
-    /// All of it, and the key alone.
+    /// The DER-encoded `SubjectPublicKeyInfo`. `bits` is only its `subjectPublicKey`.
     pub info: Vec<u8>,
     pub bits: Vec<u8>,
 }
 
-/// What a key is good for.
+/// The algorithm of a public key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyKind {
-    /// Of so many bits.
+    /// With the modulus size in bits.
     Rsa(usize),
     Ecdsa(Curve),
     Ed25519,
-    /// Known to Go, but not for signatures of certificates.
+    /// DSA or X25519: Go parses these keys, but cannot verify certificate signatures with them.
     Useless,
     Unknown,
 }
 
-/// The curves that Go knows.
+/// The curves that Go supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Curve {
     P224,
@@ -44,14 +44,14 @@ pub enum Curve {
     P521,
 }
 
-/// How a certificate is signed.
+/// A certificate's signature algorithm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scheme {
     Pkcs1(Hash),
     Pss(Hash),
     Ecdsa(Hash),
     Ed25519,
-    /// Known, and no longer believed.
+    /// A recognized algorithm that is rejected, with its name.
     Insecure(&'static str),
     Unknown,
 }
@@ -68,10 +68,10 @@ const OID_P224: Oid<'static> = x509_parser::der_parser::oid!(1.3.132.0.33);
 const OID_X25519: Oid<'static> = x509_parser::der_parser::oid!(1.3.101.110);
 
 impl Key {
-    /// Reads a key.
+    /// Parses a public key.
     ///
     /// # Errors
-    /// Where Go would refuse the whole certificate for its key.
+    /// The key is invalid, so that Go would reject the certificate.
     pub fn read(info: &SubjectPublicKeyInfo<'_>) -> Result<Key, Refusal> {
         let (oid, bits) = (&info.algorithm.algorithm, &info.subject_public_key.data);
         let parameters = info.algorithm.parameters();
@@ -120,10 +120,10 @@ impl Key {
         })
     }
 
-    /// Whether this key has signed the message.
+    /// Verifies this key's signature of `message`.
     ///
     /// # Errors
-    /// Why it has not, or why that does not count.
+    /// The signature is invalid, or its algorithm is insecure or unsupported.
     pub fn has_signed(&self, scheme: Scheme, message: &[u8], signature: &[u8]) -> Result<(), Refusal> {
         match scheme {
             Scheme::Insecure(name) => {
@@ -154,7 +154,7 @@ type Algorithm = &'static dyn aws::VerificationAlgorithm;
 
 fn rsa(scheme: Scheme, bits: usize) -> Option<Algorithm> {
     Some(match scheme {
-        // Old authorities have 1024 bits, and Go takes them. The library does with two of the hashes.
+        // Go accepts the 1024-bit keys of old CAs. aws-lc-rs supports them only with these two hashes.
         Scheme::Pkcs1(Hash::Sha256) if bits < 2048 => &aws::RSA_PKCS1_1024_8192_SHA256_FOR_LEGACY_USE_ONLY,
         Scheme::Pkcs1(Hash::Sha512) if bits < 2048 => &aws::RSA_PKCS1_1024_8192_SHA512_FOR_LEGACY_USE_ONLY,
         _ if !(2048..=8192).contains(&bits) => return None,
@@ -204,7 +204,8 @@ impl Scheme {
         found.map_or_else(|| Scheme::pss(algorithm), |(_, scheme)| *scheme)
     }
 
-    /// RSA-PSS has parameters; only the usual three sets of them count.
+    /// Only three RSA-PSS parameter sets are accepted: SHA-256, SHA-384 or SHA-512, with matching MGF1 hash and salt
+    /// size.
     fn pss(algorithm: &AlgorithmIdentifier<'_>) -> Scheme {
         let parameters = algorithm.parameters.as_ref().filter(|_| algorithm.algorithm == OID_PKCS1_RSASSAPSS);
         let Some(Ok(parameters)) = parameters.map(RsaSsaPssParams::try_from) else {

@@ -1,6 +1,6 @@
-//! The host of a URI, as far as certificates need it.
+//! The subset of URI parsing that URI SANs need.
 
-/// The host with its port; empty where the URI names none. `None` when it is no URI that Go would read.
+/// Returns the host with its port, which is empty if the URI has none. Returns `None` if Go would reject the URI.
 pub(crate) fn host(text: &str) -> Option<&str> {
     if text.bytes().any(|byte| byte < b' ' || byte == 0x7f) || !is_escaped_well(text) {
         return None;
@@ -34,7 +34,7 @@ fn is_scheme(text: &str) -> bool {
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
 }
 
-/// Percent signs stand before two digits, at least before the query.
+/// Whether each `%` before the query or fragment is followed by two hex digits.
 fn is_escaped_well(text: &str) -> bool {
     let path = text.split(['?', '#']).next().unwrap_or_default();
     path.split('%').skip(1).all(|rest| {

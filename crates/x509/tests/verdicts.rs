@@ -1,4 +1,4 @@
-//! Our verdicts beside Go's, which `tests/chains` has recorded.
+//! Compares verification results with Go's, which `tests/chains` records.
 
 use std::collections::BTreeSet;
 
@@ -41,8 +41,7 @@ fn bytes(text: &str) -> Vec<u8> {
     STANDARD.decode(text).unwrap()
 }
 
-/// Authorities that Go takes and we refuse: aws-lc-rs knows neither their curve nor so short an RSA key with these
-/// schemes.
+/// CAs that Go accepts and Quorate rejects: aws-lc-rs supports neither P-224 nor 1024-bit RSA with these schemes.
 const STRICTER: &[&str] = &[
     "signature: P-224 SHA-256",
     "signature: P-224 SHA-384",

@@ -23,7 +23,7 @@ static NAMES: Lookups<Vec<String>> = Lookups::new();
 
 #[derive(Clone, Debug)]
 struct Failure {
-    /// DNS did not answer, as opposed to answering that the name does not exist.
+    /// DNS did not respond, as opposed to reporting that the name does not exist.
     is_outage: bool,
     reason: String,
 }

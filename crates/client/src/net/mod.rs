@@ -34,7 +34,7 @@ fn notice(text: &str) {
 /// Connects to a host, from the `local` address if one is given.
 ///
 /// # Errors
-/// The resolver's or the kernel's.
+/// The name lookup or the connection fails.
 pub async fn connect(host: &str, port: u16, local: Option<IpAddr>, proxy: ProxyUse) -> io::Result<TcpStream> {
     let direct = connect_directly(host, port, local);
     match proxy.select(host, port) {

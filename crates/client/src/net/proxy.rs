@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{connect_directly, no_proxy, notice};
 
-/// How long a silent proxy delays the direct attempt: well within the dial timeouts of etcdctl and of peers.
+/// How long an unresponsive proxy delays the direct attempt: well within the dial timeouts of etcdctl and of peers.
 pub(super) const TUNNEL_HEAD_START: Duration = Duration::from_millis(500);
 /// How long an address that the proxy could not reach is tried directly first.
 const BYPASS_FOR: Duration = Duration::from_secs(60);

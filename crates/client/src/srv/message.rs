@@ -1,4 +1,4 @@
-//! DNS messages as far as questions for SRV and PTR records need them (RFC 1035, 2782, 6891).
+//! The subset of the DNS wire format that SRV and PTR queries need (RFC 1035, 2782, 6891).
 
 use super::Record;
 
@@ -6,34 +6,34 @@ const SRV: u16 = 33;
 const PTR: u16 = 12;
 const INTERNET: u16 = 1;
 const OPT: u16 = 41;
-/// The longest answer that is taken in one datagram.
+/// The UDP payload size that queries advertise through EDNS.
 pub(super) const DATAGRAM_BYTES: u16 = 1232;
-/// The longest name, in bytes on the wire.
+/// Maximum length of a name, in bytes on the wire.
 const MAX_NAME: usize = 255;
 
-/// An answer that is none.
+/// An unusable DNS response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     #[error("cannot unmarshal DNS message")]
     Message,
-    /// Of another question; the right one may still come.
+    /// It belongs to another query. The matching response may still arrive.
     #[error("the DNS response does not match the query")]
     Foreign,
     #[error("DNS response contained records which contain invalid names")]
     Name,
 }
 
-/// What a server said.
+/// A parsed DNS response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// It did not fit: the same question over TCP gives all.
+    /// The TC flag: the response did not fit a datagram, and the query must be repeated over TCP.
     pub truncated: bool,
-    /// 0: well, 3: no such name; the rest are failures.
+    /// The RCODE: 0 for success, 3 for NXDOMAIN. Other values are server failures.
     pub code: u8,
     pub records: Vec<Record>,
 }
 
-/// Names in the reverse zones are asked for PTR records, all others for SRV records.
+/// PTR for names in the reverse zones, SRV for all others.
 fn record_type(name: &str) -> u16 {
     if name.ends_with(".in-addr.arpa") || name.ends_with(".ip6.arpa") {
         PTR
@@ -42,7 +42,7 @@ fn record_type(name: &str) -> u16 {
     }
 }
 
-/// The question for the records of a name; `None` when no server can know such a name.
+/// Encodes a query for `name`. Returns `None` if it is not a valid DNS name.
 pub fn question(id: u16, name: &str) -> Option<Vec<u8>> {
     let mut message = Vec::with_capacity(64);
     message.extend_from_slice(&id.to_be_bytes());
@@ -61,7 +61,7 @@ pub fn question(id: u16, name: &str) -> Option<Vec<u8>> {
     for number in [record_type(name), INTERNET] {
         message.extend_from_slice(&number.to_be_bytes());
     }
-    // The additional record says how long an answer may be.
+    // The EDNS OPT record advertises the maximum response size.
     message.push(0);
     for number in [OPT, DATAGRAM_BYTES, 0, 0, 0] {
         message.extend_from_slice(&number.to_be_bytes());
@@ -69,10 +69,10 @@ pub fn question(id: u16, name: &str) -> Option<Vec<u8>> {
     Some(message)
 }
 
-/// Reads the answer to [`question`].
+/// Parses the response to a query from [`encode_query`].
 ///
 /// # Errors
-/// `Malformed`; never believes a length that the message does not hold.
+/// The response is malformed, or belongs to another query. Every length in it is bounds-checked.
 pub fn answer(message: &[u8], id: u16, name: &str) -> Result<Answer, Malformed> {
     let mut reader = Reader { message, at: 0 };
     let answered = reader.number()?;
@@ -101,14 +101,14 @@ pub fn answer(message: &[u8], id: u16, name: &str) -> Result<Answer, Malformed> 
         reader.skip(4)?;
         let length = usize::from(reader.number()?);
         let end = reader.at + length;
-        // Aliases stand before the records that they lead to.
+        // Skip other types, such as the CNAME records that precede their targets.
         if kind == (record_type(name), INTERNET) {
             let (priority, weight, port) = match kind.0 {
                 SRV => (reader.number()?, reader.number()?, reader.number()?),
                 _ => (0, 0, 0),
             };
             let target = host(reader.name()?)?;
-            // The root means: there is no such service here.
+            // A target of "." means that the service is not available.
             if !target.is_empty() {
                 answer.records.push(Record {
                     priority,
@@ -127,7 +127,7 @@ pub fn answer(message: &[u8], id: u16, name: &str) -> Result<Answer, Malformed> 
     Ok(answer)
 }
 
-/// A host's name. It ends up in URLs and lists, so it holds nothing that means something there.
+/// Validates a host name. It ends up in URLs and lists, so it must not contain their delimiters.
 fn host(name: Vec<u8>) -> Result<String, Malformed> {
     let fits = name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(byte));
     String::from_utf8(name).ok().filter(|_| fits).ok_or(Malformed::Name)
@@ -153,8 +153,8 @@ impl Reader<'_> {
         Ok(u16::from_be_bytes([bytes[0], bytes[1]]))
     }
 
-    /// A name with dots between its labels. It may go on at an earlier place of the message, each time at an earlier
-    /// one.
+    /// Reads a name, with dots between its labels. Each compression pointer must lead further back than the previous
+    /// one, which rules out loops.
     fn name(&mut self) -> Result<Vec<u8>, Malformed> {
         let mut name = Vec::new();
         let (mut at, mut began) = (self.at, self.at);
@@ -197,7 +197,7 @@ mod tests {
 
     const NAME: &str = "_etcd-server._tcp.Example.com";
 
-    /// An answer with these records, each with its name as a pointer to the question.
+    /// A response with these records. Each record's name is a pointer to the question.
     fn message(records: &[(u16, &[u8])]) -> Vec<u8> {
         let mut message = question(7, NAME).unwrap();
         message.truncate(message.len() - 11);
@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn reads_records() {
-        // "Example.com" stands at 12 + 13 + 5.
+        // "Example.com" starts at offset 12 + 13 + 5.
         let m0 = b"\x00\x01\x00\x02\x09\x4c\x02m0\xc0\x1e";
         let answered = answer(
             &message(&[(5, b"\xc0\x0c"), (SRV, m0), (SRV, b"\0\0\0\0\0\0\0")]),
@@ -241,8 +241,7 @@ mod tests {
             assert!(answer(&good[..end], 7, NAME).is_err(), "{end} bytes");
         }
         for (data, error) in [
-            // A name that leads to itself, one that leads forwards, a length that is not the name's, a name that is a
-            // list.
+            // A pointer loop, a forward pointer, a record length that does not match the name, and a name with a comma.
             (&b"\0\0\0\0\0\x01\x01a\xc0\x3a"[..], Malformed::Message),
             (b"\0\0\0\0\0\x01\xff\xff", Malformed::Message),
             (b"\0\0\0\0\0\x01\x01a\0\0", Malformed::Message),

@@ -1,8 +1,8 @@
-//! Clusters found by DNS: SRV records, for members that begin a cluster and for clients that look for one.
+//! DNS discovery through SRV records, for bootstrapping members and for clients.
 //!
-//! Asks the servers of `/etc/resolv.conf` itself, since the system's resolver knows no SRV records; hosts are still the
-//! system's business. Waits in the calling thread: this happens once, before anything is served. Never caches, never
-//! decides what a record is for.
+//! The servers in `/etc/resolv.conf` are queried directly, because `getaddrinfo` does not support SRV records. Host
+//! names still go through the system resolver. Lookups block the calling thread, because discovery runs once, at
+//! startup. Nothing is cached.
 
 mod message;
 
@@ -14,51 +14,51 @@ pub use message::{Answer, Malformed, answer, question};
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const PORT: u16 = 53;
-/// What resolvers take of these, as everywhere.
+/// The traditional limits of `resolv.conf`.
 const MAX_SERVERS: usize = 3;
 const MAX_SEARCH: usize = 6;
-/// Answer codes of a server that knows the answer.
+/// The RCODEs of a definite result: NOERROR and NXDOMAIN.
 const OK: u8 = 0;
 const NO_SUCH_NAME: u8 = 3;
 
-/// One place where a service is.
+/// An SRV record. For a PTR record, only `target` is set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Lower ones are asked first.
+    /// Lower values are preferred.
     pub priority: u16,
-    /// The share among those of one priority.
+    /// The relative weight among records of equal priority.
     pub weight: u16,
     pub port: u16,
-    /// The host, without a dot at its end.
+    /// The host, without a trailing dot.
     pub target: String,
 }
 
 impl Record {
-    /// The host as a whole name. The dot says so to the resolver, which would try it in other domains, too.
+    /// The fully qualified host name. The trailing dot keeps the resolver from applying its search domains.
     pub fn host(&self) -> String {
         format!("{}.", self.target)
     }
 }
 
-/// Why there are no records; in Go's words.
+/// A failed lookup, with the error text of Go's resolver.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("lookup {name}{}: {reason}", .server.map(|server| format!(" on {server}")).unwrap_or_default())]
 pub struct LookUpError {
     pub name: String,
-    /// The server that was asked last.
+    /// The last server that was queried.
     pub server: Option<SocketAddr>,
     pub reason: String,
 }
 
-/// Whom to ask, and how.
+/// A stub resolver with the settings of `resolv.conf`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resolver {
     pub servers: Vec<SocketAddr>,
-    /// Domains that are tried behind a name.
+    /// Search domains, which are appended to a relative name.
     pub search: Vec<String>,
-    /// Names with so many dots are tried alone first.
+    /// `ndots`: a name with at least this many dots is tried as is before the search domains.
     pub dots: usize,
-    /// For one question to one server.
+    /// The timeout of one query to one server.
     pub timeout: Duration,
     pub attempts: u32,
 }
@@ -76,12 +76,12 @@ impl Default for Resolver {
 }
 
 impl Resolver {
-    /// As `/etc/resolv.conf` says; a server on this machine if it says nothing.
+    /// Reads `/etc/resolv.conf`. Uses localhost if it names no server.
     pub fn system() -> Resolver {
         Resolver::parse(&std::fs::read_to_string(RESOLV_CONF).unwrap_or_default())
     }
 
-    /// Reads the format of `/etc/resolv.conf`. Lines and options that mean nothing here are left out, as resolvers do.
+    /// Parses the format of `/etc/resolv.conf`. Like other resolvers, ignores unknown lines and options.
     pub fn parse(text: &str) -> Resolver {
         let mut resolver = Resolver::default();
         for line in text.lines() {
@@ -118,10 +118,10 @@ impl Resolver {
         }
     }
 
-    /// The records of `_SERVICE._tcp.DOMAIN`, the most wanted first.
+    /// Returns the records of `_SERVICE._tcp.DOMAIN`, by ascending priority, then descending weight.
     ///
     /// # Errors
-    /// `LookUpError`, also when there are none.
+    /// The lookup fails, or finds no records.
     pub fn look_up(&self, service: &str, domain: &str) -> Result<Vec<Record>, LookUpError> {
         let name = format!("_{service}._tcp.{domain}");
         let mut failure = None;
@@ -131,7 +131,7 @@ impl Resolver {
                     records.sort_by_key(|record| (record.priority, u16::MAX - record.weight));
                     return Ok(records);
                 }
-                // What went wrong with the name itself says more than what went wrong with a guess.
+                // Keep the first candidate's error, which is more informative than those of the fallbacks.
                 Err(error) => failure = failure.or(Some(error)),
             }
         }
@@ -151,7 +151,7 @@ impl Resolver {
         self.ask(&name).into_iter().flatten().map(|record| record.target).collect()
     }
 
-    /// The names that a name may mean.
+    /// The names to query for `name`, in order, according to `search` and `ndots`.
     fn candidates(&self, name: &str) -> Vec<String> {
         let plain = name.trim_end_matches('.').to_owned();
         if name.ends_with('.') {
@@ -184,7 +184,7 @@ impl Resolver {
         Err(failure)
     }
 
-    /// One question to one server: by a datagram, and again by TCP if the answer does not fit into one.
+    /// Queries one server over UDP, and again over TCP if the response is truncated.
     fn exchange(&self, server: SocketAddr, name: &str) -> io::Result<Answer> {
         let id = chance();
         let question = question(id, name).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, NO_SUCH_HOST))?;
@@ -193,7 +193,7 @@ impl Resolver {
             SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
         };
         let socket = UdpSocket::bind((any, 0))?;
-        // Only this server's datagrams are received from here on.
+        // Connecting makes the kernel drop datagrams from other addresses.
         socket.connect(server)?;
         socket.send(&question)?;
         let deadline = Instant::now() + self.timeout;
@@ -208,7 +208,7 @@ impl Resolver {
             match answer(&buffer[..length], id, name) {
                 Ok(answer) if answer.truncated => return self.exchange_whole(server, name, id, &question),
                 Ok(answer) => return Ok(answer),
-                // Late, or somebody else's guess.
+                // A late or spoofed response.
                 Err(Malformed::Foreign) => {}
                 Err(error) => return Err(io::Error::other(error)),
             }
@@ -232,14 +232,14 @@ impl Resolver {
 
 const NO_SUCH_HOST: &str = "no such host";
 
-/// A number that nobody guesses: the seeds of the standard library's hash maps are such.
+/// An unpredictable query ID, from the random seed of the standard library's hasher.
 fn chance() -> u16 {
     use std::hash::BuildHasher;
     std::hash::RandomState::new().hash_one(()) as u16
 }
 
-/// The name of a service as etcd's records have it: `etcd-server`, `-ssl` for TLS, and what `--discovery-srv-name`
-/// adds.
+/// Builds etcd's SRV service name: `kind` (such as `etcd-server`), `-ssl` for TLS, and the suffix from
+/// `--discovery-srv-name`.
 pub fn service(kind: &str, tls: bool, suffix: &str) -> String {
     let tls = if tls { "-ssl" } else { "" };
     let dash = if suffix.is_empty() { "" } else { "-" };
@@ -253,10 +253,10 @@ pub struct Found {
     pub record: Record,
 }
 
-/// The client URLs of a domain's cluster: those with TLS first.
+/// Discovers the client URLs of a domain's cluster. TLS URLs come first.
 ///
 /// # Errors
-/// Both reasons, when neither kind of record is there.
+/// Both the TLS and the plain lookup fail. The text has both errors.
 pub fn client_urls(resolver: &Resolver, domain: &str, service_name: &str) -> Result<Vec<Found>, String> {
     let ask = |tls: bool| -> Result<Vec<Found>, LookUpError> {
         let records = resolver.look_up(&service("etcd-client", tls, service_name), domain)?;

@@ -17,10 +17,10 @@ fn finds_clusters() {
             FOUND,
             vec![record(2, 0, 3, "c"), record(1, 0, 1, "a.example.com"), record(1, 5, 2, "b")],
         ),
-        // Too long for a datagram.
+        // A truncated response makes the resolver retry over TCP.
         ("_etcd-client-ssl-x._tcp.example.com", false) => (FOUND | 0x0200, Vec::new()),
         ("_etcd-client-ssl-x._tcp.example.com", true) => (FOUND, vec![record(0, 0, 4, "d")]),
-        // The server has failed.
+        // SERVFAIL.
         ("_etcd-client._tcp.broken.com", _) => (0x8182, Vec::new()),
         _ => (NO_SUCH_NAME, Vec::new()),
     });
@@ -60,7 +60,7 @@ fn tries_the_search_list_and_the_next_server() {
         ..Resolver::default()
     };
     assert_eq!(resolver.look_up("etcd-server", "cluster").unwrap()[0].target, "a");
-    // A dot at the end: this name and no other.
+    // A trailing dot disables the search list.
     let error = resolver.look_up("etcd-server", "cluster.").unwrap_err();
     assert_eq!(
         error.to_string(),

@@ -1,4 +1,4 @@
-//! A certificate and its key from files, taken and refused as by Go's `tls.X509KeyPair`.
+//! Loads a certificate chain and its private key, by the rules of Go's `tls.X509KeyPair`.
 
 use std::sync::Arc;
 
@@ -13,10 +13,11 @@ use x509::{Certificate, KeyKind};
 
 use super::{FileError, read};
 
-/// Reads a certificate with those that vouch for it, and its key.
+/// Reads a certificate chain and its private key.
 ///
 /// # Errors
-/// `FileError`, in Go's words and with the file's name; also when the two don't belong together.
+/// A file is unreadable or invalid, or the key does not match the certificate. The text is Go's, usually followed by
+/// the file name.
 pub fn read_pair(cert_file: &str, key_file: &str) -> Result<CertifiedKey, FileError> {
     read_pair_with(cert_file, key_file, aws_lc_rs::default_provider().key_provider)
 }
@@ -42,10 +43,11 @@ struct Fault {
     text: String,
 }
 
+/// The file that an error message names.
 enum Place {
     Certificate,
     Key,
-    /// Whoever compares this text with Go's finds it bare.
+    /// No file name is appended, because callers compare this text with Go's.
     Nowhere,
 }
 
@@ -109,7 +111,7 @@ fn chain(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, Fault> {
     })
 }
 
-/// The first block whose label says that it is a key.
+/// The first block with a private key label.
 fn key_block(file: &[u8]) -> Result<Block, Fault> {
     let mut blocks = pem::blocks(file);
     let is_key = |block: &Block| block.label == "PRIVATE KEY" || block.label.ends_with(" PRIVATE KEY");
@@ -137,7 +139,7 @@ fn labels(blocks: &[Block]) -> String {
     labels.join(" ")
 }
 
-/// What hides a file's PEM data, or stands in its place.
+/// Recognizes a file prefix that explains why no PEM data was found.
 fn strange_start(file: &[u8]) -> Option<&'static str> {
     match file {
         [0xef, 0xbb, 0xbf, ..] => Some("a byte-order mark"),
@@ -147,7 +149,7 @@ fn strange_start(file: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// Tools disagree on labels, so each form is tried whatever the label says.
+/// Tools disagree on labels, so every key format is tried regardless of the label.
 fn private_key(block: &Block, certificate: &Certificate, keys: &dyn KeyProvider) -> Result<Arc<dyn SigningKey>, Fault> {
     let der = || block.content.clone();
     let forms = [
@@ -174,7 +176,7 @@ mod tests {
 
     use super::pair;
 
-    /// The files that `crates/x509/tests/chains` has shown to Go's `tls.X509KeyPair`.
+    /// `crates/x509/tests/chains` records the results of Go's `tls.X509KeyPair` for these files.
     #[test]
     fn files_are_taken_and_refused_as_by_go() {
         let recorded: serde_json::Value =

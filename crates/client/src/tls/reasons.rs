@@ -1,13 +1,12 @@
-//! Why a handshake failed, in Go's words where people search for them.
+//! Error texts for failed handshakes. Those that operators search for match Go's.
 
 use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 use x509::Refusal;
 
-/// What an error of a handshake is called.
 fn reason(error: &Error) -> String {
     match error {
-        // Only the check of allowed names says it without a reason.
+        // Only the check of allowed names returns this variant, which has no context.
         Error::InvalidCertificate(CertificateError::NotValidForName) => {
             "client certificate authentication failed".to_owned()
         }
@@ -56,7 +55,7 @@ fn alert_text(alert: AlertDescription) -> String {
     text.to_owned()
 }
 
-/// The same of an error that holds one of a handshake.
+/// Returns the error text if `error` wraps a TLS error.
 pub fn io_reason(error: &std::io::Error) -> Option<String> {
     let inner = error.get_ref()?.downcast_ref::<Error>()?;
     Some(reason(inner))

@@ -1,4 +1,4 @@
-//! Whom one trusts: the authorities of a file, or those of the system.
+//! Trusted CAs, from a file or from the system's trust store.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -6,8 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use super::{FileError, read};
 
-/// Where systems keep the authorities that everybody trusts; what Go looks at, in its order. The first file counts, and
-/// every folder.
+/// The locations of the system's CAs, in Go's search order. The first readable file is used, and every directory.
 const FILES: &[&str] = &[
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -18,7 +17,7 @@ const FILES: &[&str] = &[
 ];
 const FOLDERS: &[&str] = &["/etc/ssl/certs", "/etc/pki/tls/certs"];
 
-/// The system's authorities, read when the first certificate is held against them: who speaks no TLS needs none.
+/// The system's CAs. They are loaded on first use, so that a process without TLS never reads them.
 static SYSTEM: LazyLock<x509::Authorities> = LazyLock::new(system);
 
 /// Trusted certificates.
@@ -29,10 +28,10 @@ pub enum Authorities {
 }
 
 impl Authorities {
-    /// Those of a file; those of the system if its name is empty. A file without any lets nobody in.
+    /// Reads a CA file, or selects the system's CAs if `path` is empty. A file without certificates trusts no peer.
     ///
     /// # Errors
-    /// `FileError`.
+    /// The file is unreadable, or has a PEM block that is not a certificate.
     pub fn read(path: &str) -> Result<Authorities, FileError> {
         if path.is_empty() {
             return Ok(Authorities::System);
@@ -49,13 +48,13 @@ impl Authorities {
         }
     }
 
-    /// Whether nobody is trusted, whatever they show.
+    /// Whether the CA file has no certificates, so that every verification fails.
     pub fn is_empty(&self) -> bool {
         matches!(self, Authorities::Named(authorities) if authorities.is_empty())
     }
 }
 
-/// `SSL_CERT_FILE` and `SSL_CERT_DIR` stand in for the usual places, as for other tools.
+/// `SSL_CERT_FILE` and `SSL_CERT_DIR` override the default locations, as in other tools.
 fn system() -> x509::Authorities {
     let named = |variable: &str| std::env::var_os(variable).filter(|value| !value.is_empty());
     let mut authorities = x509::Authorities::default();
@@ -82,7 +81,7 @@ fn system() -> x509::Authorities {
     authorities
 }
 
-/// Such folders hold each certificate under its name and, by a link, under its hash.
+/// CA directories list each certificate twice: by name, and as a symlink named by its hash.
 fn stands_for_neighbour(path: &Path) -> bool {
     std::fs::read_link(path).is_ok_and(|target| target.components().count() == 1)
 }

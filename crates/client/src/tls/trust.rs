@@ -1,5 +1,4 @@
-//! Whom one believes at a handshake: a client its server, a server its clients, members each other. One verifier for
-//! all of them.
+//! The rustls certificate verifier for all server, client and peer certificates.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -16,34 +15,34 @@ use x509::{Certificate, KeyKind, Purpose, Refusal};
 
 use super::Authorities;
 
-/// Longer keys only keep the reader busy.
+/// In bits. Longer keys could be used to waste the verifier's CPU time.
 const LONGEST_RSA_KEY: usize = 8192;
-/// Shorter ones can't be checked at a handshake. Go takes those of 1024 bits.
+/// Handshake signatures by shorter keys cannot be verified. Go accepts 1024 bits.
 const SHORTEST_RSA_KEY: usize = 2048;
 
-/// What else a certificate has to be, after authorities have vouched for it.
+/// An additional check of a leaf certificate, after its chain is verified.
 pub trait Rule: fmt::Debug + Send + Sync {
     /// # Errors
-    /// Why it isn't.
+    /// The certificate is rejected.
     fn check(&self, certificate: &Certificate) -> Result<(), Error>;
 
-    /// Hears why an authority of the right name does not vouch for a client, which the error of the handshake has no
-    /// room for.
+    /// Receives the reason why a CA with the issuer's name did not verify a client certificate. The handshake's error
+    /// cannot carry it.
     fn hear(&self, _why: &Refusal) {}
 }
 
-/// No further rule.
+/// No additional check.
 impl Rule for () {
     fn check(&self, _certificate: &Certificate) -> Result<(), Error> {
         Ok(())
     }
 }
 
-/// Takes certificates of trusted authorities: from clients, and from servers for the host that was dialled.
+/// Accepts certificates that chain to a trusted CA. A server's certificate must also match the dialed host.
 #[derive(Debug)]
 pub struct Trusted<R> {
     authorities: Authorities,
-    /// Clients with several certificates find the right one by these.
+    /// The CA names sent to clients, so that one with several certificates can choose.
     subjects: Vec<DistinguishedName>,
     signatures: Signatures,
     rule: R,
@@ -185,8 +184,8 @@ impl<R: Rule> ClientCertVerifier for Trusted<R> {
     }
 }
 
-/// The other side hears of a refusal by an alert that depends on the kind of error. This kind has room for a reason,
-/// and its alert is "bad certificate", as Go's.
+/// rustls derives the TLS alert from the error variant. This variant can carry a reason, and its alert is "bad
+/// certificate", as in Go.
 fn bad_certificate(refusal: Refusal) -> Error {
     Error::InvalidCertificate(CertificateError::NotValidForNameContext {
         expected: ServerName::from(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
@@ -208,7 +207,7 @@ fn expired(now: i64, limit: i64) -> CertificateError {
     }
 }
 
-/// Whether the other side has the key to the certificate that it shows.
+/// Verifies handshake signatures, which prove that the peer has its certificate's private key.
 #[derive(Debug)]
 struct Signatures(WebPkiSupportedAlgorithms);
 
@@ -223,7 +222,7 @@ impl Signatures {
         let (_, algorithms) = (self.0.mapping.iter())
             .find(|(scheme, _)| *scheme == signature.scheme)
             .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
-        // Here the scheme does not name the curve.
+        // In TLS 1.2, the scheme does not determine the curve, so try each algorithm.
         let key = certificate.key_bits();
         match algorithms
             .iter()
@@ -246,7 +245,7 @@ impl Signatures {
     }
 }
 
-/// Takes any certificate whose holder has its key.
+/// Accepts any server certificate. Only the handshake signature is verified.
 #[derive(Debug)]
 pub struct AnyServer(Signatures);
 

@@ -1,4 +1,4 @@
-//! The connection's task: opens streams for the queued calls, sends their requests, hands out what comes back.
+//! The client's connection task: opens streams for queued calls, sends their requests, and delivers the responses.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,11 +23,11 @@ use crate::{Code, Encoded, Metadata, Status};
 const OUT_OF_NUMBERS: &str = "the connection has run out of stream IDs";
 const MAX_HEADER_LIST: u32 = 16 * 1024 * 1024;
 
-/// What the client keeps of a stream.
+/// The client's per-stream state.
 pub(super) struct Call {
     kind: Kind,
     payload: Option<Payload>,
-    /// Our side has ended.
+    /// The client has sent `END_STREAM`.
     ended: bool,
     got_headers: bool,
     assembler: Assembler,
@@ -48,10 +48,10 @@ pub(super) struct Caller {
     ready: Arc<Ready>,
     options: Options,
     queue: Arc<Queue>,
-    /// Calls that wait for a stream.
+    /// Calls that wait for a stream, because of the server's `MAX_CONCURRENT_STREAMS`.
     waiting: VecDeque<Command>,
     deadlines: Deadlines,
-    /// No new stream: the server goes away, or nobody holds a handle.
+    /// No new streams are opened, for example after GOAWAY or after the last `Client` was dropped.
     draining: bool,
 }
 
@@ -127,7 +127,8 @@ impl Caller {
         match &mut stream.call.kind {
             Kind::Stream(shared) => shared.attach(waker),
             Kind::Unary { reply, .. } => {
-                // Asks to be woken when the caller loses interest; that it has not yet is known.
+                // Registers the waker, so that dropping the caller's future cancels the call. `start_waiting` has just
+                // checked that the receiver is alive.
                 let waker = Waker::from(waker);
                 let _ = reply.poll_closed(&mut TaskContext::from_waker(&waker));
             }
@@ -142,7 +143,7 @@ impl Caller {
         self.send(slot);
     }
 
-    /// Sends what there is, as far as it goes.
+    /// Frames the call's pending request data until none is left or the stream blocks.
     fn send(&mut self, slot: u32) {
         loop {
             let Some(stream) = self.wire.streams.get(slot) else { return };
@@ -154,7 +155,7 @@ impl Caller {
                 let sent = self.wire.data(slot, &mut payload, is_unary);
                 let Some(stream) = self.wire.streams.get(slot) else { return };
                 match sent {
-                    // A request is always whole.
+                    // Requests are never produced lazily, so `NotMaterialized` does not occur.
                     Sent::Blocked | Sent::Unmade => return stream.call.payload = Some(payload),
                     Sent::All => stream.call.ended = is_unary,
                 }
@@ -244,7 +245,7 @@ impl Caller {
         }
     }
 
-    /// The server has ended the call.
+    /// Completes a call that the server has ended.
     fn finish(&mut self, slot: u32, status: Result<(), Status>) {
         let Some(stream) = self.wire.streams.remove(slot) else { return };
         if !stream.call.ended {
@@ -254,7 +255,7 @@ impl Caller {
         self.start_waiting();
     }
 
-    /// We end the call.
+    /// Fails a call locally, and sends `RST_STREAM` with `CANCEL`.
     fn cancel(&mut self, slot: u32, status: Status) {
         let Some(stream) = self.wire.streams.remove(slot) else { return };
         self.wire.reset(stream.id, ErrorCode::CANCEL);
@@ -262,7 +263,7 @@ impl Caller {
         self.start_waiting();
     }
 
-    /// The call ends without a further frame.
+    /// Fails a call without sending a frame.
     fn lose(&mut self, slot: u32, status: Status, unprocessed: bool) {
         if let Some(stream) = self.wire.streams.remove(slot) {
             stream.call.end(Err(status), unprocessed);
@@ -300,7 +301,7 @@ impl Caller {
         }
     }
 
-    /// No further call: those that wait are told.
+    /// Rejects new calls, and fails those that have no stream yet.
     fn close_queue(&mut self, why: &str) {
         self.draining = true;
         let mut state = self.queue.state.lock();
@@ -319,8 +320,8 @@ impl Caller {
 
 impl Call {
     fn end(self, status: Result<(), Status>, unprocessed: bool) {
-        // The server keeps the same time: it may cancel what we would give up in the next moment, or have its own word
-        // for it.
+        // The server enforces the same deadline, so its reset or its own timeout error can beat the local timer. Report
+        // the same status whichever comes first.
         let is_late = || self.deadline.is_some_and(|deadline| deadline <= Instant::now());
         let status = status.map_err(|status| if is_late() { Status::deadline_exceeded() } else { status });
         match self.kind {
@@ -332,7 +333,7 @@ impl Call {
                     )
                 };
                 let answer = status.and_then(|()| message.ok_or_else(no_message));
-                // A caller that is gone does not want it.
+                // Fails only if the caller has dropped its future.
                 let _ = reply.send(answer.map_err(|status| CallError { status, unprocessed }));
             }
             Kind::Stream(shared) => shared.close(status),

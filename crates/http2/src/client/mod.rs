@@ -1,7 +1,7 @@
-//! The client's side: one connection, many calls.
+//! The client: many calls multiplexed over one connection.
 //!
-//! A [`Client`] queues its calls for the connection's task, which numbers the streams, writes all waiting requests at
-//! once and hands the answers back. Never opens a connection, never tries a call twice.
+//! A [`Client`] queues calls for the connection task, which assigns stream IDs, writes all pending requests in one
+//! batch, and delivers the responses. Dialing and retries are left to the caller.
 
 mod call;
 mod response;
@@ -22,7 +22,7 @@ use crate::ready::{COMMANDS, Ready, SlotWaker};
 use crate::{Code, Encoded, MessageReceiver, MessageSender, Metadata, Status};
 use call::Caller;
 
-/// How a client's connection behaves.
+/// Settings of a client connection.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// `:scheme`.
@@ -30,18 +30,18 @@ pub struct Options {
     /// `:authority`.
     pub authority: String,
     pub user_agent: String,
-    /// Largest answer, in bytes.
+    /// Maximum size of a response message, in bytes.
     pub max_receive_message_bytes: usize,
-    /// Largest request, in bytes.
+    /// Maximum size of a request message, in bytes.
     pub max_send_message_bytes: usize,
     pub initial_stream_window: u32,
     pub initial_connection_window: u32,
     /// Bytes that a streaming call may queue before `send` waits.
     pub stream_queue_bytes: usize,
-    /// Ping the server after this long without a byte from it; `None`: never.
+    /// Ping the server after receiving nothing for this long. `None` disables keepalive.
     pub keepalive_interval: Option<Duration>,
     pub keepalive_timeout: Duration,
-    /// Ping also while no call is open. etcd's servers take that for a nuisance.
+    /// Also ping while no call is open. etcd servers count such pings as strikes toward `too_many_pings`.
     pub keepalive_without_streams: bool,
 }
 
@@ -68,8 +68,8 @@ impl Default for Options {
 #[error("{status}")]
 pub struct CallError {
     pub status: Status,
-    /// The server has certainly not worked on the call: it was not sent, or refused before a handler saw it. It may be
-    /// made again.
+    /// The server did not process the call: it was never sent, or was refused before it reached a handler. It is safe
+    /// to retry.
     pub unprocessed: bool,
 }
 
@@ -85,7 +85,7 @@ impl From<CallError> for Status {
     }
 }
 
-/// What a caller wants of the connection.
+/// A request from a [`Client`] to the connection task.
 enum Command {
     Unary {
         call: NewCall,
@@ -104,10 +104,10 @@ struct NewCall {
     timeout: Option<Duration>,
 }
 
-/// The calls on their way to the connection's task.
+/// Passes new calls to the connection task.
 struct Queue {
     state: Mutex<QueueState>,
-    /// Tells that `greeted` or `closed` has changed.
+    /// Notified when `preface_received` or `closed` changes.
     settled: Notify,
     connection: Arc<SlotWaker>,
     stream_window: usize,
@@ -118,13 +118,12 @@ struct Queue {
 #[derive(Default)]
 struct QueueState {
     commands: Vec<Command>,
-    /// The server's preface has come.
     greeted: bool,
-    /// Why no call can be made any more.
+    /// Once set, new calls fail with this status.
     closed: Option<Status>,
-    /// The server went away because of our pings.
+    /// The server sent GOAWAY with `too_many_pings`.
     pinged_too_often: bool,
-    /// No handle is left.
+    /// The last [`Client`] was dropped.
     abandoned: bool,
 }
 
@@ -141,7 +140,7 @@ impl Queue {
     }
 }
 
-/// Tells the connection when the last handle is gone.
+/// Notifies the connection task when the last [`Client`] is dropped.
 struct Handle {
     queue: Arc<Queue>,
 }
@@ -153,13 +152,15 @@ impl Drop for Handle {
     }
 }
 
-/// A handle to a connection; clones share it. When the last one is dropped the connection ends with its last call.
+/// A cloneable handle to a connection. After the last clone is dropped, the connection closes once its calls have
+/// ended.
 #[derive(Clone)]
 pub struct Client {
     handle: Arc<Handle>,
 }
 
-/// Gives a handle and the connection itself, a future to be spawned: it sends the preface and ends with the connection.
+/// Returns a handle and the connection's future, which the caller must spawn. The future sends the preface, and
+/// completes when the connection closes.
 pub fn connect<IO>(io: IO, options: Options) -> (Client, impl Future<Output = ()> + Send)
 where
     IO: AsyncRead + AsyncWrite + Unpin + Send,
@@ -187,11 +188,11 @@ where
 }
 
 impl Client {
-    /// Waits for the server's preface. A socket can be open although nobody serves it: a process may be stopped, or
-    /// about to refuse us.
+    /// Waits for the server's HTTP/2 preface. An established socket does not prove that the server is serving: its
+    /// process may be stopped, or about to reject the connection.
     ///
     /// # Errors
-    /// Code 14 when the connection is lost before.
+    /// `UNAVAILABLE` if the connection is lost first.
     pub async fn greeted(&self) -> Result<(), Status> {
         let queue = &self.handle.queue;
         loop {
@@ -206,10 +207,10 @@ impl Client {
         }
     }
 
-    /// A unary call. `path` is `/service/method`. Dropping the future cancels the call.
+    /// Makes a unary call. `path` is `/service/method`. Dropping the future cancels the call.
     ///
     /// # Errors
-    /// The call's status; code 14 when the connection is or gets lost, code 4 when the time is over.
+    /// The call's status; `UNAVAILABLE` if the connection is lost, or `DEADLINE_EXCEEDED` after `timeout`.
     pub async fn unary(
         &self,
         path: &'static str,
@@ -236,10 +237,10 @@ impl Client {
         })
     }
 
-    /// A streaming call. Dropping all senders ends our side; dropping the receiver resets the call.
+    /// Starts a streaming call. Dropping all senders half-closes the stream; dropping the receiver resets it.
     ///
     /// # Errors
-    /// Code 14 when the connection is lost.
+    /// `UNAVAILABLE` if the connection is lost.
     pub fn stream(
         &self,
         path: &'static str,
@@ -258,12 +259,12 @@ impl Client {
         Ok(ends)
     }
 
-    /// Whether the server has ended this connection because it was pinged more often than it allows.
+    /// Whether the server sent GOAWAY with `too_many_pings`, because keepalive pings exceeded its policy.
     pub fn has_pinged_too_often(&self) -> bool {
         self.handle.queue.state.lock().pinged_too_often
     }
 
-    /// Whether no further call can be made on this connection.
+    /// Whether the connection rejects new calls.
     pub fn is_closed(&self) -> bool {
         self.handle.queue.state.lock().closed.is_some()
     }

@@ -1,4 +1,4 @@
-//! A response's header lists: how far the call came, and with which status it ends.
+//! Parses response headers and trailers, and maps them and stream resets to a gRPC status.
 
 use crate::frame::ErrorCode;
 use crate::grpc;
@@ -16,7 +16,7 @@ pub(super) struct ResponseHead {
 }
 
 impl ResponseHead {
-    /// The status that a list with END_STREAM gives.
+    /// The call's status, if this header list carried `END_STREAM`.
     pub(super) fn status(&self) -> Result<(), Status> {
         match self.code {
             Some(0) => Ok(()),
@@ -27,7 +27,7 @@ impl ResponseHead {
         }
     }
 
-    /// The status for headers that no gRPC server sends.
+    /// The error for a response that is not gRPC, by its HTTP status or content type.
     pub(super) fn refusal(&self) -> Option<Status> {
         match self.http_status {
             Some(200) if self.is_grpc => None,
@@ -73,7 +73,7 @@ impl HeaderSink for ResponseHead {
     }
 }
 
-/// The status of a call that the server resets.
+/// Maps the error code of the server's `RST_STREAM` to a gRPC status.
 pub(super) fn reset_status(code: ErrorCode) -> Status {
     let (grpc, name) = match code {
         ErrorCode::NO_ERROR => (Code::INTERNAL, "NO_ERROR"),

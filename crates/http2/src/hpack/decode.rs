@@ -1,12 +1,12 @@
-//! Reads header blocks. Every byte comes from outside: lengths are checked, and the dynamic table is bounded by what we
-//! announced.
+//! Decodes header blocks. The input is untrusted: all lengths are checked, and the dynamic table cannot exceed the
+//! advertised size.
 
 use bytes::Bytes;
 
 use super::huffman;
 use super::table::{Dynamic, Entry, Known, STATIC};
 
-/// Why a header block cannot be read; the connection ends with `COMPRESSION_ERROR`.
+/// A malformed header block. It closes the connection with `COMPRESSION_ERROR`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HpackError {
     #[error("header block ends inside a field")]
@@ -21,7 +21,7 @@ pub(crate) enum HpackError {
     TableSize,
 }
 
-/// A name or value: shared with a table, or lying in the block.
+/// A header name or value, borrowed from a table entry or from the decoder's scratch buffer.
 #[derive(Clone, Copy)]
 pub(crate) struct Text<'a> {
     bytes: &'a [u8],
@@ -44,18 +44,18 @@ impl<'a> Text<'a> {
         self.bytes
     }
 
-    /// Copies only what no table holds.
+    /// Shares the bytes of a table entry, and copies any others.
     pub(crate) fn to_bytes(self) -> Bytes {
         self.shared.map_or_else(|| Bytes::copy_from_slice(self.bytes), Bytes::clone)
     }
 }
 
-/// Takes the fields of a block in their order.
+/// Receives the fields of a block, in order.
 pub(crate) trait HeaderSink {
     fn field(&mut self, known: Known, name: Text<'_>, value: Text<'_>);
 }
 
-/// One direction's state.
+/// The HPACK state for a connection's incoming headers.
 pub(crate) struct Decoder {
     table: Dynamic,
     /// The largest table that the peer may use.
@@ -74,11 +74,11 @@ impl Decoder {
         }
     }
 
-    /// Decodes a whole block. `Ok(false)`: the list is larger than `list_limit` (as RFC 9113 6.5.2 counts); then the
-    /// sink has seen only its beginning, but the table is in step with the peer's.
+    /// Decodes a complete block. Returns `Ok(false)` if the header list exceeds `list_limit` (RFC 9113 6.5.2). The sink
+    /// then has only the fields that fit, but the dynamic table stays in sync with the peer's.
     ///
     /// # Errors
-    /// When the block is malformed: the connection cannot go on.
+    /// If the block is malformed. This is a connection error.
     pub(crate) fn decode(
         &mut self,
         mut block: &[u8],
@@ -114,7 +114,7 @@ impl Decoder {
         Ok(within)
     }
 
-    /// A literal field; gives its size.
+    /// Decodes a literal field, and returns its size.
     fn literal(
         &mut self,
         block: &mut &[u8],

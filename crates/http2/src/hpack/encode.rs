@@ -1,5 +1,5 @@
-//! Writes header blocks. A connection sends few different fields, so they enter the dynamic table once and cost a byte
-//! after that.
+//! Encodes header blocks. A connection sends few distinct fields, so each enters the dynamic table once and then costs
+//! one byte.
 
 use bytes::Bytes;
 
@@ -7,21 +7,21 @@ use super::DEFAULT_TABLE_BYTES;
 use super::huffman;
 use super::table::{Dynamic, Entry, Known, STATIC};
 
-/// Whether a field goes to the dynamic table.
+/// Whether a field is added to the dynamic table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Indexing {
-    /// Worth a place: it will come again.
+    /// Add it, because it is likely to repeat.
     Index,
-    /// Different each time.
+    /// Do not add it, because its value varies.
     Plain,
-    /// Secret: not even intermediaries may index it.
+    /// The value is sensitive, so intermediaries must not index it either.
     Never,
 }
 
-/// One direction's state.
+/// The HPACK state for a connection's outgoing headers.
 pub(crate) struct Encoder {
     table: Dynamic,
-    /// A smaller table that the peer asked for, to be announced in the next block, and the smallest on the way.
+    /// The table size updates to signal in the next block: the smallest size since the last block, and the final size.
     resize: Option<(usize, usize)>,
 }
 
@@ -33,14 +33,14 @@ impl Encoder {
         }
     }
 
-    /// The peer's `SETTINGS_HEADER_TABLE_SIZE`. We never use more than the default.
+    /// Applies the peer's `SETTINGS_HEADER_TABLE_SIZE`, capped at the default size.
     pub(crate) fn set_limit(&mut self, limit: usize) {
         let target = limit.min(DEFAULT_TABLE_BYTES);
         let smallest = self.resize.map_or(target, |(smallest, _)| smallest.min(target));
         self.resize = Some((smallest, target));
     }
 
-    /// Starts a block: announces a changed table.
+    /// Starts a block with any pending table size updates.
     pub(crate) fn begin(&mut self, out: &mut Vec<u8>) {
         let Some((smallest, target)) = self.resize.take() else { return };
         if smallest < self.table.max_size() && smallest < target {
@@ -97,7 +97,8 @@ impl Encoder {
     }
 }
 
-/// Where a name's entries start in the static table, for the names that we send; the table's length for all others.
+/// The position of the first static table entry for `name`. Covers only names that this crate commonly sends; for
+/// others it returns the table's length.
 fn static_start(name: &[u8]) -> usize {
     match name {
         b":authority" => 0,

@@ -1,8 +1,8 @@
 //! The static Huffman code of RFC 7541 appendix B.
 //!
-//! The code is canonical (codes of a length are consecutive, in symbol order), so the lengths alone define it. Decoding
-//! looks ten bits up at once, which covers all of ASCII but a few signs; longer codes are found by comparing with the
-//! first code of each length.
+//! The code is canonical (codes of one length are consecutive, in symbol order), so the lengths alone define it. The
+//! decoder looks up ten bits at a time, which covers printable ASCII except for a few symbols. It finds longer codes by
+//! comparing the input with the upper bound of each length.
 
 use super::HpackError;
 
@@ -35,12 +35,12 @@ const FAST_BITS: usize = 10;
 struct Tables {
     /// Symbols by code.
     symbols: [u16; 257],
-    /// By length: where its symbols start in `symbols`, its first code, and the first 32-bit window above all codes of
-    /// the length.
+    /// Indexed by code length: the position of the first symbol in `symbols`, the first code, and the exclusive upper
+    /// bound of the codes, left-aligned in 32 bits.
     offset: [u16; LONGEST + 1],
     first: [u32; LONGEST + 1],
     limit: [u64; LONGEST + 1],
-    /// By the next ten bits: symbol and length of a short code (length 0: a longer one).
+    /// Indexed by the next ten bits: the symbol and length of a short code. Length 0 means a longer code.
     fast: [(u8, u8); 1 << FAST_BITS],
     /// Each symbol's code.
     codes: [u32; 257],
@@ -88,14 +88,14 @@ const fn build() -> Tables {
     t
 }
 
-/// Appends the decoded text of `coded` to `out`.
+/// Decodes `encoded` and appends the result to `out`.
 ///
 /// # Errors
 /// On EOS inside the text, and on padding that is longer than 7 bits or not all ones.
 pub(super) fn decode(coded: &[u8], out: &mut Vec<u8>) -> Result<(), HpackError> {
     out.reserve(coded.len() * 8 / 5 + 1);
     let mut rest = coded;
-    // The next `bits` bits of the text, left-aligned; ones below them, as padding has.
+    // The next `bits` bits of the input, left-aligned. The lower bits are ones, like padding.
     let mut window: u64 = u64::MAX;
     let mut bits: u32 = 0;
     loop {
@@ -147,7 +147,7 @@ fn at(high: u64, len: usize) -> (u16, u8) {
     (TABLES.symbols[usize::from(TABLES.offset[len]) + index as usize], len as u8)
 }
 
-/// Length of `text` when coded, in bytes.
+/// The Huffman-encoded length of `text`, in bytes.
 pub(super) fn coded_len(text: &[u8]) -> usize {
     text.iter()
         .map(|&byte| usize::from(LENGTHS[usize::from(byte)]))
@@ -155,7 +155,7 @@ pub(super) fn coded_len(text: &[u8]) -> usize {
         .div_ceil(8)
 }
 
-/// Appends the code of `text`.
+/// Encodes `text` and appends the result to `out`.
 pub(super) fn encode(text: &[u8], out: &mut Vec<u8>) {
     let mut window: u64 = 0;
     let mut bits = 0;

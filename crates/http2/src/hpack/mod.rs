@@ -1,5 +1,5 @@
-//! HPACK (RFC 7541): header compression. The tables live as long as their connection; a fault in either direction ends
-//! it.
+//! HPACK header compression (RFC 7541). The dynamic tables last as long as the connection, so a decoding error in
+//! either direction closes it.
 
 mod decode;
 mod encode;

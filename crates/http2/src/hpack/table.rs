@@ -1,10 +1,10 @@
-//! The static and the dynamic table, and the names that the protocol itself reads.
+//! The static and dynamic tables, and the classification of header fields.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-/// What a header field is to us. Found once, when a field enters a table, so that an indexed field is never compared again.
+/// The class of a header field. Table entries store it, so an indexed field needs no string comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Known {
     Method,
@@ -21,15 +21,15 @@ pub(crate) enum Known {
     GrpcEncoding,
     GrpcStatus,
     GrpcMessage,
-    /// `grpc-` fields that say nothing to a handler.
+    /// Other `grpc-` fields, which gRPC handlers do not see.
     GrpcOther,
-    /// Fields about the connection, which HTTP/2 forbids.
+    /// Connection-specific fields, which HTTP/2 forbids.
     Forbidden,
-    /// Metadata that is sent in base64.
+    /// `-bin` metadata, whose value is base64.
     Binary,
     /// Anything else.
     Other,
-    /// A name or value that no field may have, or an unknown `:` name.
+    /// An invalid name or value, or an unknown pseudo-header.
     Malformed,
 }
 
@@ -81,7 +81,7 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    /// Size as RFC 7541 4.1 counts.
+    /// The size as defined by RFC 7541 4.1.
     pub(super) fn size(&self) -> usize {
         self.name.len() + self.value.len() + 32
     }
@@ -103,7 +103,7 @@ impl Dynamic {
         }
     }
 
-    /// The entry at an index counted from 0.
+    /// `index` is zero-based.
     pub(super) fn get(&self, index: usize) -> Option<&Entry> {
         self.entries.get(index)
     }
@@ -121,7 +121,7 @@ impl Dynamic {
         self.evict(0);
     }
 
-    /// Adds an entry, dropping old ones; one that is larger than the table only empties it.
+    /// Adds an entry, evicting the oldest as needed. An entry larger than the table only empties it.
     pub(super) fn insert(&mut self, entry: Entry) {
         let size = entry.size();
         self.evict(size);

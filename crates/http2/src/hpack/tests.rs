@@ -1,4 +1,4 @@
-//! RFC 7541 appendix C, and what no input may do.
+//! The examples of RFC 7541 appendix C, malformed input, and round trips.
 
 use proptest::prelude::*;
 
@@ -220,7 +220,7 @@ fn name() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    /// What is encoded is decoded, through any sequence of table sizes.
+    /// Encoded fields decode unchanged, across any sequence of table size updates.
     #[test]
     fn round_trip(blocks in proptest::collection::vec((proptest::option::of(0usize..6000),
         proptest::collection::vec((name(), "[\u{20}-\u{ff}]{0,40}", indexing()), 0..12)), 0..12)) {
@@ -256,7 +256,7 @@ proptest! {
         prop_assert_eq!(back, text);
     }
 
-    /// No bytes bring the decoder down, and its table never outgrows its limit.
+    /// No input makes the decoder panic or its table exceed the limit.
     #[test]
     fn any_bytes(blocks in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..100), 1..20)) {
         let mut decoder = Decoder::new(200);

@@ -1,4 +1,5 @@
-//! From a request's frames to the handler: collects messages, starts handlers, polls them, ends them.
+//! The lifecycle of a server call: routes the request, reassembles its messages, and starts, polls and drops its
+//! handler.
 
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, Waker};
@@ -19,47 +20,47 @@ use crate::{
     Body, BoxFuture, CallEvent, Code, Context, Encoded, HttpHandler, Metadata, MethodId, Reply, Route, Service, Status,
 };
 
-/// What the server keeps of a stream.
+/// The server's per-stream state.
 pub(super) struct Call {
     pub kind: Kind,
-    /// The routed method; `None` for what is not gRPC or leads nowhere.
+    /// `None` for non-gRPC requests and for rejected calls.
     pub method: Option<MethodId>,
     pub headers_sent: bool,
-    /// What is being sent.
+    /// The message or body chunk being sent.
     pub payload: Option<Payload>,
-    /// The rest of its message, where that is long and the peer does not take it.
+    /// The unsent part of `payload`, while the response budget holds it or its next bytes are still to be produced.
     pub waiting: Option<Waiting>,
-    /// The call's end, once it is known.
+    /// The final status, once known. It is sent after all messages.
     pub status: Option<Result<(), Status>>,
-    /// What `content-length` promises and has not come yet.
+    /// Request bytes that `content-length` announced and that have not arrived yet.
     pub body_left: Option<u64>,
 }
 
-/// How far a call is.
+/// The kind and state of a call.
 pub(super) enum Kind {
     /// A unary call that waits for its message.
     Collect { cx: Context, assembler: Assembler },
-    /// A unary call whose handler is at work.
+    /// A unary call whose handler is running.
     Unary(BoxFuture<Result<Encoded, Status>>),
     Stream {
         shared: Arc<Shared>,
         /// `None` when the handler is done.
         future: Option<BoxFuture<Result<(), Status>>>,
-        /// `None` when the peer's messages are of no more use.
+        /// `None` after an invalid message. Further DATA is discarded.
         assembler: Option<Assembler>,
     },
     /// A request that is not gRPC.
     Http {
-        /// The request's body on its way to the handler.
+        /// Passes the request body to the handler.
         upload: Option<Arc<Shared>>,
         future: BoxFuture<http::Response<Body>>,
         is_head: bool,
     },
-    /// The body of its response.
+    /// A non-gRPC request whose response body is being sent.
     HttpBody { upload: Option<Arc<Shared>>, body: Body },
-    /// The answer is known; what the peer still sends is dropped.
+    /// The response is determined, and further request data is discarded.
     Answered,
-    /// The answer is sent, and the peer has until then to end its side.
+    /// The response is complete. The stream is reset unless the client half-closes it by `until`.
     Over { until: Instant },
 }
 
@@ -76,7 +77,7 @@ impl Call {
         }
     }
 
-    /// Ends what the handler still holds.
+    /// Closes the call's queues, to which the handler may still hold handles.
     pub(super) fn close(&self, end: Result<(), Status>) {
         match &self.kind {
             Kind::Stream { shared, .. } => shared.close(end),
@@ -164,7 +165,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         }
     }
 
-    /// Where the request goes, or its refusal with the HTTP status that grpc-go gives it.
+    /// Returns the route, or the rejection with the HTTP status that grpc-go uses for it.
     fn route(&self, head: &Head) -> Result<Route, (u16, Status)> {
         if let Some(refusal) = &head.refusal {
             return Err(refusal.clone());
@@ -174,7 +175,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
             let text = format!("Received a HEADERS frame with :method {method:?} which should be POST");
             return Err((405, Status::new(Code::INTERNAL, text)));
         }
-        // Whose time is up gets no work done.
+        // Do no work for a call whose deadline has already passed.
         if head.timeout == Some(Duration::ZERO) {
             return Err((200, Status::deadline_exceeded()));
         }
@@ -268,7 +269,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         if end_stream { self.on_remote_end(slot) } else { Ok(()) }
     }
 
-    /// The peer has sent all it had.
+    /// Handles the client's `END_STREAM`.
     fn on_remote_end(&mut self, slot: u32) -> Result<(), Fault> {
         let Some(stream) = self.wire.streams.get(slot) else { return Ok(()) };
         if stream.call.body_left.is_some_and(|left| left > 0) {
@@ -316,7 +317,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         }
     }
 
-    // ---- anything else ----
+    // ---- non-gRPC requests ----
 
     fn start_http(&mut self, id: u32, end_stream: bool) -> Result<(), Fault> {
         let head = std::mem::take(&mut self.head);
@@ -339,9 +340,9 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         Ok(())
     }
 
-    // ---- running ----
+    // ---- polling and completion ----
 
-    /// Polls what a call waits for, and sends what comes of it.
+    /// Polls the call's handler, replenishes its receive window, and sends any output.
     pub(super) fn run(&mut self, slot: u32) {
         let waker = self
             .wire
@@ -412,7 +413,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         }
     }
 
-    /// Drops a call that the peer, or the connection's end, has taken away.
+    /// Drops a call without sending trailers, because its stream was reset or the connection is closing.
     pub(super) fn give_up(&mut self, slot: u32, status: Status) {
         let Some(stream) = self.forget(slot) else { return };
         let code = match &stream.call.status {
@@ -423,14 +424,14 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         self.conclude(&stream.call, stream.opened, status, code);
     }
 
-    /// The stream is closed on both sides.
+    /// Frees the slot of a closed stream, and keeps `lingering` accurate.
     pub(super) fn forget(&mut self, slot: u32) -> Option<Stream<Call>> {
         let stream = self.wire.streams.remove(slot)?;
         self.lingering -= usize::from(matches!(stream.call.kind, Kind::Over { .. }));
         Some(stream)
     }
 
-    /// The call is over: tells who still holds a part of it, and who counts.
+    /// Closes the call's queues with `end`, and reports `CallEvent::Handled` to the service.
     pub(super) fn conclude(&self, call: &Call, started: Instant, end: Status, code: Code) {
         call.close(Err(end));
         if let Some(method) = call.method {
@@ -440,7 +441,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
     }
 }
 
-/// The request as the `http` crate has it, without a body; `None` if it has no such form.
+/// Converts the headers to an `http::Request` without a body. Returns `None` if the `http` crate rejects them.
 fn http_request(head: Head) -> Option<http::Request<()>> {
     let host = head.authority.or_else(|| {
         let host = head.protocol_fields.get("host");

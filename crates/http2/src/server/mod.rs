@@ -1,6 +1,6 @@
-//! The server's side of a connection: requests become calls of the service, their answers become frames.
+//! The server side of a connection: dispatches frames, enforces the keepalive policy, and shuts down gracefully.
 //!
-//! `request` reads header lists, `call` runs the handlers, `respond` sends what they answer; this file joins them.
+//! `request` parses headers, `call` runs the handlers, and `respond` sends their responses.
 
 mod call;
 mod request;
@@ -22,21 +22,21 @@ use crate::{Config, Connection, HttpHandler, Service, Status};
 use call::Call;
 use request::Head;
 
-/// Pings that come too fast in a row before the connection ends.
+/// One more strike than this closes the connection, as in grpc-go.
 const MAX_PING_STRIKES: u32 = 2;
-/// How often an idle connection may ping (grpc-go's `defaultPingTimeout`).
+/// The minimum interval between client pings while no call is open (grpc-go's `defaultPingTimeout`).
 const IDLE_PING_INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);
-/// The ping between the two GOAWAYs of a graceful end, and how long its answer may take.
+/// The payload and timeout of the ping between the two GOAWAY frames of a graceful shutdown.
 const DRAIN_PING: [u8; 8] = *b"goawaypi";
 const DRAIN_PING_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a peer may go on with a request that is answered already.
+/// How long a client may keep sending a request whose response is complete.
 const LINGER: Duration = Duration::from_secs(1);
-/// How many such requests may be there.
+/// The maximum number of such streams per connection. Further ones are reset immediately.
 const MOST_LINGERING: usize = 1000;
 
-/// Serves one connection until it ends, in the calling task. `connection` is handed to each call. When `shutdown` ends,
-/// the peer is told to go away, open calls are finished, and the connection is closed. Dropping the future drops all
-/// calls.
+/// Serves one connection in the calling task until it closes. Each call receives `connection`. When `shutdown`
+/// completes, the server sends GOAWAY, finishes the open calls, and closes the connection. Dropping the future drops
+/// all calls.
 pub async fn serve_connection<IO, S, H>(
     io: IO,
     config: Arc<Config>,
@@ -58,15 +58,16 @@ pub async fn serve_connection<IO, S, H>(
     let handshake_timeout = config.handshake_timeout;
     let server = Server::new(config, connection, service, http, ready.clone());
     let driver = Driver::new(io, server, ready, keepalive, Some(shutdown)).expect_preface(handshake_timeout);
-    // The driver bounds its own work a poll; tokio's budget would only make handlers wait that are ready.
+    // The driver bounds its own work per poll. Tokio's cooperative budget would only delay handlers that are ready.
     tokio::task::unconstrained(driver).await;
 }
 
-/// How far a graceful end came.
+/// The progress of a graceful shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Drain {
     No,
-    /// New calls are still taken: they may have been on their way. Until the ping is answered, or the moment has come.
+    /// New streams are still accepted, because they may have been in flight. Lasts until the ping is acknowledged or
+    /// this deadline passes.
     Asked(Instant),
     Told,
 }
@@ -85,7 +86,7 @@ struct Server<S, H> {
     http: Arc<H>,
     head: Head,
     deadlines: Deadlines,
-    /// Streams of calls that are over, but not for their peer.
+    /// The number of streams whose response is complete, but which the client has not half-closed.
     lingering: usize,
     pings: Pings,
     drain: Drain,
@@ -125,7 +126,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         self.wire.streams.len() - self.lingering
     }
 
-    /// Judges a ping as grpc-go's enforcement policy does.
+    /// Applies grpc-go's keepalive enforcement policy to a client ping.
     fn on_ping(&mut self) -> Result<(), Fault> {
         let now = self.wire.now;
         let last = self.pings.last.replace(now);
@@ -148,7 +149,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         Ok(())
     }
 
-    /// The second half of a graceful end: from here on no new call is taken.
+    /// Announces the last stream that will be served. Later streams are refused.
     fn tell_last_stream(&mut self) {
         self.drain = Drain::Told;
         let last = self.wire.last_peer_stream;

@@ -1,4 +1,4 @@
-//! A request's header list, checked as RFC 9113 8 and gRPC ask for.
+//! Parses and validates request headers, according to RFC 9113 section 8 and the gRPC protocol.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::grpc;
 use crate::hpack::{HeaderSink, Known, Text};
 use crate::{Code, Metadata, Status};
 
-/// What a request asks for. One lives as long as its connection and is filled anew for each request.
+/// The parsed headers or trailers of a request. A connection has one, and refills it for each header block.
 #[derive(Default)]
 pub(super) struct Head {
     pub method: Option<Bytes>,
@@ -17,13 +17,13 @@ pub(super) struct Head {
     pub authority: Option<Bytes>,
     pub is_grpc: bool,
     pub timeout: Option<Duration>,
-    /// What is wrong with a field that gRPC reads, and the HTTP status that grpc-go gives it.
+    /// The error for an invalid gRPC header, with the HTTP status that grpc-go uses for it.
     pub refusal: Option<(u16, Status)>,
-    /// `grpc-encoding`, unless it stands for none.
+    /// `grpc-encoding`, unless it is empty or `identity`.
     pub encoding: Option<Bytes>,
     pub content_length: Option<u64>,
     pub metadata: Metadata,
-    /// Fields that only other handlers see.
+    /// Fields that are excluded from gRPC metadata, but passed to the HTTP handler.
     pub protocol_fields: Metadata,
     has_fields: bool,
     has_pseudo: bool,
@@ -35,7 +35,7 @@ impl Head {
         *self = Head::default();
     }
 
-    /// Whether the list cannot be a request, or not one that has no body.
+    /// Whether the fields are invalid as request headers. With `end_stream`, they must not announce a body.
     pub(super) fn is_malformed(&self, end_stream: bool) -> bool {
         let is_connect = self.method.as_deref() == Some(b"CONNECT");
         let lacks_body = end_stream && self.content_length.is_some_and(|length| length > 0);
@@ -44,7 +44,7 @@ impl Head {
         self.malformed || lacks_field || lacks_body || is_connect
     }
 
-    /// Whether the list cannot be trailers.
+    /// Whether the fields are invalid as trailers.
     pub(super) fn is_malformed_as_trailers(&self) -> bool {
         self.malformed || self.has_pseudo
     }
@@ -55,7 +55,8 @@ impl Head {
         }
     }
 
-    /// What comes near a gRPC type is a mistake of a gRPC client. Others are no business of gRPC.
+    /// A type that contains `application/grpc` but is not valid gRPC gets a gRPC error. Other types go to the HTTP
+    /// handler.
     fn content_type(&mut self, text: &[u8]) {
         if grpc::is_grpc(text) {
             self.is_grpc = true;
@@ -97,7 +98,7 @@ impl HeaderSink for Head {
                 return self.metadata.push(name.to_bytes(), value.to_bytes());
             }
             Known::ContentType => self.content_type(text),
-            // Says nothing to any handler.
+            // Only validated; no handler sees it.
             Known::Te => return self.malformed |= !matches!(text, b"" | b"trailers"),
             Known::GrpcTimeout => {
                 let timeout = grpc::parse_timeout(text);

@@ -1,4 +1,4 @@
-//! From what a handler answers to frames: headers, messages as the windows allow, trailers.
+//! Sends responses: headers, messages as flow control allows, and trailers.
 
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, Waker};
@@ -17,7 +17,7 @@ use crate::wire::{Payload, Sent};
 use crate::{Body, CallEvent, Code, Encoded, HttpHandler, Service, Status};
 
 impl<S: Service, H: HttpHandler> Server<S, H> {
-    /// Sends a unary call's answer, or a refusal.
+    /// Sends the response or error status of a unary call.
     pub(super) fn answer(&mut self, slot: u32, answer: Result<Encoded, Status>) {
         let Some(stream) = self.wire.streams.get(slot) else { return };
         stream.call.kind = Kind::Answered;
@@ -38,7 +38,8 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         self.respond(slot);
     }
 
-    /// Answers with an HTTP status of its own: what grpc-go does with requests that are no calls.
+    /// Rejects an invalid call as grpc-go does: with a trailers-only response that may have an HTTP status other than
+    /// 200.
     pub(super) fn refuse(&mut self, slot: u32, http_status: u16, status: Status) {
         let Some(stream) = self.wire.streams.get(slot) else { return };
         stream.call.headers_sent = true;
@@ -51,7 +52,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         self.finish(slot, code);
     }
 
-    /// Sends what there is, as far as it goes.
+    /// Frames the call's pending output until none is left or the stream blocks.
     pub(super) fn respond(&mut self, slot: u32) {
         loop {
             let Some(stream) = self.wire.streams.get(slot) else { return };
@@ -82,7 +83,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         }
     }
 
-    /// The peer takes no more for now. What is long waits where it is in nobody's way.
+    /// Keeps a payload that cannot be sent yet. A large or partly produced remainder moves to the response budget.
     fn lay_aside(&mut self, slot: u32, mut payload: Payload) {
         let Some(stream) = self.wire.streams.get(slot) else { return };
         if let Kind::Stream { shared, .. } = &stream.call.kind {
@@ -95,7 +96,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         stream.call.payload = Some(payload);
     }
 
-    /// Gets what was laid aside, if the peer takes more of it; false if that has to wait.
+    /// Restores the parked remainder if the stream can send. Returns `false` if the call must wait or was reset.
     fn resume(&mut self, slot: u32) -> bool {
         if !self.wire.is_open(slot) {
             return false;
@@ -112,7 +113,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
                 stream.call.waiting = None;
                 true
             }
-            // A part of the message is sent already: there is no place for a status.
+            // A status cannot follow a partly sent message, so reset the stream.
             Poll::Ready(Err(status)) => {
                 let id = stream.id;
                 let code = match status.unprocessed {
@@ -126,7 +127,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         }
     }
 
-    /// Takes the next message of a streaming handler; false if there is none.
+    /// Moves a streaming handler's next message to `payload`. Returns `false` if there is none, or it is too large.
     fn next_message(&mut self, slot: u32) -> bool {
         let Some(stream) = self.wire.streams.get(slot) else { return false };
         let Kind::Stream { shared, future, .. } = &mut stream.call.kind else {
@@ -146,7 +147,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         true
     }
 
-    /// Ends a gRPC call whose messages are all sent, if its end is known.
+    /// Sends the trailers if the status is known. All messages must have been sent.
     fn send_status(&mut self, slot: u32) {
         let Some(stream) = self.wire.streams.get(slot) else { return };
         let Some(status) = stream.call.status.take() else { return };
@@ -166,15 +167,15 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         self.finish(slot, code);
     }
 
-    /// Clients make a refused call anew by themselves, but only once. So they hear first that this connection is not
-    /// the one to do it over.
+    /// gRPC clients retry a refused stream transparently, but only once. GOAWAY goes first, so that the retry uses
+    /// another connection.
     fn send_elsewhere(&mut self, slot: u32, id: u32, status: Status) {
         self.shutdown();
         self.wire.reset(id, ErrorCode::REFUSED_STREAM);
         self.give_up(slot, status);
     }
 
-    /// Our side is ended, and with it the call.
+    /// Completes a call after the server has sent `END_STREAM`.
     fn finish(&mut self, slot: u32, code: Code) {
         let Some(stream) = self.wire.streams.get(slot) else { return };
         if !stream.remote_closed {
@@ -188,8 +189,8 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         self.conclude(&stream.call, stream.opened, Status::canceled(), code);
     }
 
-    /// The peer has not ended its side. What it sends may be on its way, and a reset that crosses it may cost the peer
-    /// the answer: so it gets a moment to end by itself before it is told that nobody listens.
+    /// Completes a call that the client has not half-closed. A reset that crosses request data in flight can make the
+    /// client lose the response, so the reset is delayed by `LINGER_TIMEOUT`.
     fn linger(&mut self, slot: u32, code: Code) {
         let Some(stream) = self.wire.streams.get(slot) else { return };
         let (id, opened) = (stream.id, stream.opened);
@@ -202,7 +203,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         self.conclude(&call, opened, Status::canceled(), code);
     }
 
-    // ---- anything but gRPC ----
+    // ---- non-gRPC responses ----
 
     pub(super) fn start_http_response(
         &mut self,
@@ -237,7 +238,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         }
     }
 
-    /// Takes the next chunk of a response's body; false if there is none yet, or no stream any more.
+    /// Moves the response body's next chunk to `payload`. Returns `false` if none is ready, or the stream has ended.
     fn next_chunk(&mut self, slot: u32) -> bool {
         let waker = Waker::from(self.wire.streams.waker(slot, &self.ready));
         let Some(stream) = self.wire.streams.get(slot) else { return false };
@@ -283,7 +284,7 @@ fn status_fields(encoder: &mut Encoder, out: &mut Vec<u8>, status: &Result<(), S
     }
 }
 
-/// Fields about an HTTP/1.1 connection, which HTTP/2 forbids.
+/// Whether this is a connection-specific HTTP/1.1 field, which HTTP/2 forbids.
 fn is_connection_field(name: &http::HeaderName) -> bool {
     matches!(
         name.as_str(),

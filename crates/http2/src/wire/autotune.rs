@@ -13,7 +13,7 @@ use crate::frame::{self, setting};
 /// The same as grpc-go's maximum.
 const MAX_STREAM_WINDOW: u32 = 16 << 20;
 const GROWTH: u32 = 4;
-/// Less than this per round trip says nothing about the link.
+/// Fewer bytes per round trip are too small a sample to measure the link.
 const MIN_SAMPLE_BYTES: usize = 256 << 10;
 
 pub(super) struct Autotune {

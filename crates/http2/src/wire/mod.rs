@@ -1,7 +1,8 @@
-//! The protocol state of one connection, without I/O: frames in, events out, and frames appended to the output.
+//! The protocol state of one connection, without I/O. It turns received frames into events, and appends outgoing frames
+//! to the output.
 //!
-//! Checks every frame against RFC 9113 and keeps both sides' windows; never looks into a header list or a message (the
-//! roles do).
+//! It validates every frame against RFC 9113, and tracks flow control in both directions. Header lists and messages are
+//! left to the roles.
 
 mod autotune;
 mod probe;
@@ -21,19 +22,19 @@ use crate::output::Output;
 use crate::streams::{Stream, Streams};
 pub(crate) use send::{Payload, Sent};
 
-/// Frames that one header block may come in.
+/// The maximum number of frames in one header block, against CONTINUATION floods.
 const MAX_BLOCK_FRAMES: u32 = 128;
-/// No more DATA is framed while this much waits for the socket.
+/// DATA framing pauses while more output than this is pending.
 pub(crate) const OUTPUT_MARK: usize = 512 * 1024;
-/// Frames that cost us work and the peer nothing: how many in a burst, and how many a second.
+/// The burst size and rate allowed for overhead frames, which are cheap to send but cause work without progress.
 const NUISANCE_BURST: u32 = 10_000;
 const NUISANCE_PER_SECOND: u32 = 1_000;
-/// A stream that is reset sooner than this after it was opened is such work too.
+/// A reset this soon after the stream was opened counts as an overhead frame (the rapid reset attack).
 const RAPID_RESET: Duration = Duration::from_millis(50);
-/// Streams reset by us whose late frames are dropped without a word.
+/// The number of locally reset streams that are tracked, so that their late frames are ignored.
 const REMEMBERED_RESETS: usize = 64;
 
-/// What ends a stream or the connection.
+/// A connection error with its GOAWAY debug data, or a stream error with its stream ID (RFC 9113 5.4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     Connection(ErrorCode, &'static str),
@@ -44,20 +45,20 @@ fn fatal<T>(code: ErrorCode, why: &'static str) -> Result<T, Fault> {
     Err(Fault::Connection(code, why))
 }
 
-/// Whom a header block is for.
+/// The stream that a header block belongs to. Every block must be decoded, to keep the HPACK table in sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
     New,
     Open(u32),
-    /// A stream whose peer has ended its side: the block is decoded for the table's sake alone, as are those below.
+    /// The peer has already sent `END_STREAM` on this stream.
     Stale,
-    /// A stream that we closed: the peer could not know.
+    /// The stream was closed locally, and the peer may not have known that yet.
     Dropped,
-    /// The frame itself says nonsense.
+    /// The HEADERS frame is invalid: its stream depends on itself.
     Malformed,
 }
 
-/// What a frame means.
+/// The result of a received frame, for the role to handle.
 #[derive(Debug)]
 pub(crate) enum Event<'a> {
     Nothing,
@@ -94,7 +95,7 @@ pub(crate) enum Side {
     Client,
 }
 
-/// What we announce.
+/// The limits advertised to the peer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     pub stream_window: u32,
@@ -104,6 +105,7 @@ pub(crate) struct Limits {
     pub max_streams: u32,
 }
 
+/// A header block that awaits CONTINUATION frames.
 struct Block {
     id: u32,
     end_stream: bool,
@@ -112,7 +114,7 @@ struct Block {
     frames: u32,
 }
 
-/// A bucket of patience.
+/// A token bucket for overhead frames. Exhausting it closes the connection with `ENHANCE_YOUR_CALM`.
 struct Calm {
     left: u32,
     filled: Instant,
@@ -143,22 +145,22 @@ pub(crate) struct Wire<T> {
     pub streams: Streams<T>,
     /// Slots that may have something to send.
     pub send_queue: VecDeque<u32>,
-    /// The highest stream that the peer opened.
+    /// The highest stream ID that the peer has opened.
     pub last_peer_stream: u32,
-    /// Frames of a call were sent since the peer's last ping: then a ping is no strike (grpc-go's rule).
+    /// Headers or data were sent since the peer's last ping. As in grpc-go, the next ping then resets the strikes.
     pub sent_since_ping: bool,
     pub probe: probe::Probe,
     pub peer_max_streams: u32,
-    /// When the bytes being worked on came; one look at the clock a read.
+    /// When the input being processed was read. Cached, to avoid a clock read per frame.
     pub now: Instant,
     side: Side,
     limits: Limits,
     block: Option<Block>,
     window_blocked: Vec<u32>,
     our_resets: VecDeque<u32>,
-    /// The highest stream that was reset by us and is not remembered any more.
+    /// The highest stream ID that was evicted from `recent_resets`.
     forgotten_reset: u32,
-    /// The streams that the peer left out when it last did so.
+    /// The most recent range of stream IDs that the peer skipped.
     left_out: Range<u32>,
     send_window: i64,
     recv_window: i64,
@@ -172,7 +174,7 @@ pub(crate) struct Wire<T> {
 }
 
 impl<T> Wire<T> {
-    /// A new connection; our settings are already in the output (after the preface, on a client).
+    /// Queues the initial SETTINGS, after the preface on a client.
     pub(crate) fn new(side: Side, limits: Limits) -> Wire<T> {
         let mut out = Output::default();
         let buffer = out.buffer();
@@ -232,12 +234,12 @@ impl<T> Wire<T> {
         &self.limits
     }
 
-    /// Counts a frame that costs us work and the peer nothing.
+    /// Charges an overhead frame to the rate limit.
     pub(crate) fn nuisance(&mut self, cost: u32) -> Result<(), Fault> {
         self.calm.spend(cost)
     }
 
-    /// Opens a stream under the next number of ours (clients); gives `call` back when the numbers are used up.
+    /// Opens a client stream with the next ID, and returns its slot. Returns `call` if the IDs are exhausted.
     pub(crate) fn open_own(&mut self, call: T) -> Result<u32, T> {
         let id = self.next_own_stream;
         if id > frame::MAX_STREAM_ID {
@@ -247,7 +249,7 @@ impl<T> Wire<T> {
         Ok(self.open(id, call))
     }
 
-    /// Makes the stream known.
+    /// Registers a stream, and returns its slot.
     pub(crate) fn open(&mut self, id: u32, call: T) -> u32 {
         self.streams.insert(Stream {
             id,
@@ -261,7 +263,7 @@ impl<T> Wire<T> {
         })
     }
 
-    /// Puts a slot on the list of those that may have something to send.
+    /// Adds a slot to `send_queue`, unless it is queued already.
     pub(crate) fn queue(&mut self, slot: u32) {
         if let Some(stream) = self.streams.get(slot)
             && !std::mem::replace(&mut stream.queued, true)
@@ -270,7 +272,7 @@ impl<T> Wire<T> {
         }
     }
 
-    /// The next slot of that list.
+    /// Pops the next slot from `send_queue`, skipping stale entries.
     pub(crate) fn next_queued(&mut self) -> Option<u32> {
         loop {
             let slot = self.send_queue.pop_front()?;
@@ -282,7 +284,7 @@ impl<T> Wire<T> {
         }
     }
 
-    /// Resets a stream that may or may not be known.
+    /// Queues `RST_STREAM`. The stream need not be open, and the caller frees its slot.
     pub(crate) fn reset(&mut self, id: u32, code: ErrorCode) {
         frame::put_reset(self.out.buffer(), id, code);
         if self.our_resets.len() == REMEMBERED_RESETS {

@@ -1,7 +1,9 @@
-//! When the pings are answered by which Go's clients size their windows.
+//! Delays the acknowledgement of grpc-go's BDP (bandwidth-delay product) pings, by which its clients size their
+//! windows.
 //!
-//! grpc-go sends one behind every message that it gets while none is under way, which doubles the packets of small
-//! calls. It learns something only from two thirds of a window, so among small calls its ping may wait.
+//! grpc-go sends such a ping whenever it receives data and none is in flight, which doubles the packets of small calls.
+//! It grows the window only if a sample reaches two thirds of it, so the acknowledgement can wait while responses are
+//! small.
 
 use std::time::Duration;
 
@@ -10,20 +12,21 @@ use tokio::time::Instant;
 use crate::frame;
 use crate::output::Output;
 
-/// What they carry (grpc-go's `bdpPing`). Those that ask whether we live carry something else.
+/// The payload of grpc-go's `bdpPing`. Keepalive pings have a different payload.
 pub(super) const PROBE: [u8; 8] = [2, 4, 16, 16, 9, 14, 7, 7];
-/// Between two answers. Who probes less often is answered at once, and costs no timer.
+/// The minimum time between acknowledgements. A client that pings less often is acknowledged immediately, without a
+/// timer.
 const INTERVAL: Duration = Duration::from_millis(50);
-/// After a quarter of the client's window it is answered at once, but never for less than this.
+/// The delay ends once a quarter of the client's window, and at least this many bytes, has been sent.
 const MIN_TELLING_BYTES: usize = 16 << 10;
 
 #[derive(Default)]
 pub(crate) struct Probe {
     waits: bool,
     answered: Option<Instant>,
-    /// Bytes of messages since then.
+    /// Message bytes sent since `last_ack`.
     sent: usize,
-    /// They are enough for the client to learn something.
+    /// `sent` is large enough to matter to the client's estimate.
     is_telling: bool,
 }
 
@@ -34,7 +37,7 @@ impl Probe {
         self.on_time(now, out);
     }
 
-    /// So many bytes of a message are about to be framed, for a client whose streams have this window.
+    /// Called before `bytes` of a message are framed. `window` is the client's initial stream window.
     pub(super) fn sending(&mut self, bytes: usize, window: usize, now: Instant, out: &mut Output) {
         let telling = MIN_TELLING_BYTES.max(window / 4);
         if self.sent.saturating_add(bytes) >= telling {
@@ -54,7 +57,7 @@ impl Probe {
         }
     }
 
-    /// Answers the one that waits, if one does.
+    /// Sends the pending acknowledgement, if there is one.
     pub(super) fn answer(&mut self, now: Instant, out: &mut Output) {
         if std::mem::take(&mut self.waits) {
             frame::put_ping(out.buffer(), true, &PROBE);

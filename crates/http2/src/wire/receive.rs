@@ -1,4 +1,4 @@
-//! What a connection receives: each frame checked, and told as an event.
+//! The receive path: validates each frame, updates the connection state, and returns an event.
 
 use std::borrow::Cow;
 
@@ -7,7 +7,7 @@ use super::{Block, Event, Fault, MAX_BLOCK_FRAMES, RAPID_RESET, Side, Target, Wi
 use crate::frame::{self, ErrorCode, FrameHeader, MAX_STREAM_ID, MAX_WINDOW, flag, kind, setting};
 
 impl<T> Wire<T> {
-    /// Checks a frame's header before its payload is waited for.
+    /// Validates a frame header, before the payload is buffered.
     pub(crate) fn check(&self, header: FrameHeader) -> Result<(), Fault> {
         if header.len > self.limits.max_frame as usize {
             return fatal(ErrorCode::FRAME_SIZE_ERROR, "frame too large");
@@ -23,7 +23,7 @@ impl<T> Wire<T> {
         Ok(())
     }
 
-    /// Takes a whole frame that `check` has passed.
+    /// Processes a complete frame whose header has passed `check`.
     pub(crate) fn receive<'a>(&mut self, header: FrameHeader, payload: &'a [u8]) -> Result<Event<'a>, Fault> {
         assert_eq!(header.len, payload.len(), "a frame cut in two");
         match header.kind {
@@ -41,12 +41,12 @@ impl<T> Wire<T> {
         }
     }
 
-    /// Whether nobody has opened the stream yet.
+    /// Whether the stream has never been opened (the idle state of RFC 9113 5.1).
     fn is_idle(&self, id: u32) -> bool {
         match (self.side, id % 2 == 1) {
             (Side::Server, true) => id > self.last_peer_stream,
             (Side::Client, true) => id >= self.next_own_stream,
-            // Neither side pushes.
+            // Even IDs are for server push, which is not used.
             (_, false) => true,
         }
     }
@@ -62,8 +62,8 @@ impl<T> Wire<T> {
         if self.recv_window < 0 {
             return fatal(ErrorCode::FLOW_CONTROL_ERROR, "more DATA than the connection's window");
         }
-        // The connection's window opens again at once: what a slow reader may hold back is bounded by its stream's own
-        // window.
+        // Replenish the connection window without waiting for handlers. The stream window already bounds what a slow
+        // reader buffers.
         self.recv_unacked += header.len as u32;
         if self.recv_unacked > self.limits.connection_window / 4 {
             self.recv_window += i64::from(self.recv_unacked);
@@ -222,7 +222,8 @@ impl<T> Wire<T> {
         }
         let slot = self.streams.find(header.stream);
         let opened = slot.and_then(|slot| self.streams.get(slot)).map(|stream| stream.opened);
-        // Opening and resetting streams is the cheapest way to keep a server busy; giving up after a while is fair.
+        // Opening and immediately resetting streams is the cheapest way to load a server. A later cancellation is
+        // legitimate.
         if opened.is_none_or(|opened| opened + RAPID_RESET > self.now) {
             self.nuisance(1)?;
         }
@@ -281,7 +282,7 @@ impl<T> Wire<T> {
                 if !(16_384..1 << 24).contains(&value) {
                     return fatal(ErrorCode::PROTOCOL_ERROR, "bad MAX_FRAME_SIZE");
                 }
-                // Larger frames than this gain nothing and hold other streams up.
+                // Larger frames gain nothing, and delay other streams.
                 self.peer_max_frame = (value as usize).min(64 * 1024);
             }
             _ => {}
@@ -305,7 +306,7 @@ impl<T> Wire<T> {
         if data == PROBE && self.side == Side::Server {
             self.probe.came(self.now, &mut self.out);
         } else {
-            // Answers keep their order.
+            // Acknowledge pings in the order of their arrival.
             self.probe.answer(self.now, &mut self.out);
             frame::put_ping(self.out.buffer(), true, &data);
         }
@@ -322,7 +323,7 @@ impl<T> Wire<T> {
             5 => (ErrorCode::PROTOCOL_ERROR, "a stream that depends on itself"),
             _ => (ErrorCode::FRAME_SIZE_ERROR, "PRIORITY of a wrong length"),
         };
-        // An idle stream has no place for a reset.
+        // RST_STREAM must not be sent on an idle stream.
         if self.is_idle(header.stream) {
             return fatal(code, why);
         }
@@ -330,7 +331,7 @@ impl<T> Wire<T> {
     }
 }
 
-/// We give no stream priority over others, but nonsense is nonsense.
+/// Priorities are ignored, but a self-dependency is still a protocol error.
 fn depends_on_itself(stream: u32, priority: &[u8]) -> bool {
     frame::number(priority) & MAX_STREAM_ID == stream
 }

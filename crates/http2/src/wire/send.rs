@@ -1,4 +1,4 @@
-//! What a connection sends: header blocks, and DATA as far as the windows and the output allow.
+//! The send path: header blocks, DATA within the flow control and output limits, and stream window updates.
 
 use super::{OUTPUT_MARK, Wire};
 use crate::encoded::{Encoded, Sink};
@@ -6,7 +6,7 @@ use crate::frame::{self, FrameHeader, HEADER_LEN, flag, kind};
 use crate::hpack::Encoder;
 use crate::output::Output;
 
-/// A message or body part being sent, with gRPC's prefix before it.
+/// The unsent part of a gRPC message with its 5-byte prefix, or of a raw body chunk.
 #[derive(Debug)]
 pub(crate) struct Payload {
     prefix: [u8; 5],
@@ -36,12 +36,12 @@ impl Payload {
         5 - usize::from(self.prefix_at) + self.body.len()
     }
 
-    /// Bytes that are here.
+    /// The number of remaining bytes that are in memory.
     fn made(&self) -> usize {
         5 - usize::from(self.prefix_at) + self.body.made()
     }
 
-    /// What is left of the message itself, to be laid aside and put back.
+    /// The unsent part of the message without the prefix, so that the server can park and restore it.
     pub(crate) fn body(&mut self) -> &mut Encoded {
         &mut self.body
     }
@@ -60,13 +60,13 @@ impl Payload {
     }
 }
 
-/// How far sending came.
+/// The outcome of [`Wire::data`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sent {
     All,
-    /// `WINDOW_UPDATE` or the emptied output will queue the stream again.
+    /// The stream is queued again once a `WINDOW_UPDATE` arrives or the output drains.
     Blocked,
-    /// The rest of the message is still to be made.
+    /// The next bytes of the message have not been produced yet.
     Unmade,
 }
 
@@ -113,7 +113,8 @@ impl<T> Wire<T> {
         }
         if stream.send_window > 0 && !stream.queued {
             stream.queued = true;
-            // The socket's turn, or the connection's window: the stream's own window would queue it by itself.
+            // Blocked by the output or by the connection window. If the stream window is exhausted, its WINDOW_UPDATE
+            // queues the stream instead.
             if self.send_window > 0 {
                 self.send_queue.push_back(slot);
             } else {
@@ -160,7 +161,7 @@ impl<T> Wire<T> {
         }
     }
 
-    /// Gives received bytes of a stream back to the peer's window, once they are worth a frame.
+    /// Sends a stream `WINDOW_UPDATE` once more than a quarter of the window has been consumed.
     pub(crate) fn credit(&mut self, slot: u32) {
         let worth = self.limits.stream_window / 4;
         if let Some(stream) = self.streams.get(slot)

@@ -1,4 +1,4 @@
-//! The client, against our server and against the `h2` crate's.
+//! Tests the client against this crate's server and against the `h2` crate's.
 
 use crate::common;
 
@@ -111,7 +111,7 @@ async fn a_slow_reader_stalls_its_stream_alone() {
     let (send, mut receive) = client.stream("/test.Toy/Many", &none(), None).unwrap();
     let request = [2000u32.to_be_bytes(), 1000u32.to_be_bytes()].concat();
     send.send(Encoded::from(request)).await.unwrap();
-    // The other calls go on while nobody reads.
+    // Other calls proceed while the stream is not read.
     for _ in 0..100 {
         client
             .unary("/test.Toy/Later", &none(), None, Encoded::copy_from(b"x"))
@@ -256,7 +256,7 @@ async fn the_connection_ends_with_its_last_handle() {
     served.await.unwrap();
 }
 
-/// Echoes whole bodies with `h2`'s server, in chunks of its own.
+/// An `h2` server that echoes each complete request body, with its own framing.
 async fn h2_echo(io: tokio::io::DuplexStream, window: u32) {
     let mut connection = h2::server::Builder::new()
         .initial_window_size(window)
@@ -364,7 +364,7 @@ async fn a_server_that_goes_away_leaves_no_doubt() {
         tokio::task::yield_now().await;
     };
     assert!(refused.unprocessed && refused.status.code.0 == 14, "{refused}");
-    // The open call goes on to its end.
+    // The open call still completes.
     send.send(Encoded::copy_from(b"two")).await.unwrap();
     assert_eq!(receive.message().await.unwrap().unwrap(), "two");
     drop(send);
@@ -373,7 +373,7 @@ async fn a_server_that_goes_away_leaves_no_doubt() {
     served.await.unwrap();
 }
 
-/// Client and server keep the same time: whose word comes first says nothing to the caller.
+/// Client and server enforce the same deadline. The caller's error must not depend on which fires first.
 #[tokio::test(start_paused = true)]
 async fn once_the_time_is_up_that_is_the_reason() {
     let timed_out = block(&[
@@ -397,7 +397,7 @@ async fn once_the_time_is_up_that_is_the_reason() {
             server.io.read_exact(&mut [0; PREFACE.len()]).await.unwrap();
             server.find(HEADERS).await;
             server.send(&[frame(SETTINGS, 0, 0, &[]), end.clone()].concat()).await;
-            // The client is busy elsewhere, and reads on when its time is up.
+            // The client task is delayed, and reads the response just before or at its deadline.
             tokio::time::advance(Duration::from_millis(if late { 1000 } else { 900 })).await;
             let status = call.await.unwrap().unwrap_err().status;
             assert_eq!(&*status.message == "context deadline exceeded", late, "{status}");

@@ -1,5 +1,5 @@
-//! Answers that come before their request has ended: what follows of it is judged all the same, and does not cost the
-//! peer the answer.
+//! Responses that complete before their request does. The server still validates the rest of the request, and delays
+//! its reset so that the client does not lose the response.
 
 use crate::common;
 
@@ -10,13 +10,12 @@ use common::{frame, framed};
 use http2::Config;
 use tokio::time::Instant;
 
-/// A request that is answered at once, while its body is still to come.
+/// A request that gets an immediate response, before its body is sent.
 fn post(more: &[(&str, &str)]) -> Vec<u8> {
     let start = [(":method", "POST"), (":scheme", "http"), (":path", "/none"), (":authority", "x")];
     frame(HEADERS, 4, 1, &block(&[&start[..], more].concat()))
 }
 
-/// Sends the request, waits for its answer, and goes on.
 async fn answered(request: &[u8]) -> Peer {
     let mut peer = Peer::new(Config::default()).await;
     peer.send(request).await;
@@ -25,7 +24,7 @@ async fn answered(request: &[u8]) -> Peer {
     peer
 }
 
-/// Fields of the request, the frames that follow its answer, and the code that they are reset with.
+/// Extra request headers, the frames to send after the response, and the expected reset code.
 type Case<'a> = (&'a [(&'a str, &'a str)], &'a [Vec<u8>], u32);
 
 #[tokio::test]
@@ -33,15 +32,15 @@ async fn the_rest_of_the_request_is_judged() {
     let trailers = block(&[("x-test", "ok")]);
     let promised = [("content-length", "1")];
     let cases: [Case<'_>; 8] = [
-        // Trailers without an end, or with a field that only requests have.
+        // Trailers without END_STREAM, or with a pseudo-header.
         (&[], &[frame(DATA, 0, 1, b"test"), frame(HEADERS, 4, 1, &trailers)], PROTOCOL_ERROR),
         (&[], &[frame(HEADERS, 5, 1, &block(&[(":method", "POST")]))], PROTOCOL_ERROR),
-        // A body of another length than promised.
+        // A body that does not match content-length.
         (&promised, &[frame(DATA, 1, 1, b"test")], PROTOCOL_ERROR),
         (&promised, &[frame(DATA, 0, 1, b"test"), frame(DATA, 1, 1, b"test")], PROTOCOL_ERROR),
         (&promised, &[frame(DATA, 1, 1, b"")], PROTOCOL_ERROR),
         (&promised, &[frame(HEADERS, 5, 1, &trailers)], PROTOCOL_ERROR),
-        // Windows.
+        // A zero window increment, and a window overflow.
         (&[], &[frame(WINDOW_UPDATE, 0, 1, &[0; 4])], PROTOCOL_ERROR),
         (&[], &[frame(WINDOW_UPDATE, 0, 1, &[0x7f, 0xff, 0xff, 0xff])], FLOW_CONTROL_ERROR),
     ];
@@ -80,14 +79,14 @@ async fn who_does_not_is_reset_in_time() {
     let answered_at = Instant::now();
     let reset = peer.find(RST_STREAM).await;
     assert_eq!((reset.stream, reset.code(), answered_at.elapsed().as_secs()), (1, 0, 1));
-    // What was on its way is dropped without a word.
+    // Frames that were in flight are ignored.
     peer.send(&frame(DATA, 1, 1, &framed(b"late"))).await;
     peer.send(&frame(HEADERS, 5, 1, &block(&[("x-test", "ok")]))).await;
     peer.send(&frame(PING, 0, 0, b"nextpong")).await;
     assert_eq!(peer.next().await.unwrap().kind, PING);
 }
 
-/// Such requests take nobody's place, and there are not many of them.
+/// Lingering streams do not count toward `max_concurrent_streams`, but have their own limit.
 #[tokio::test(start_paused = true)]
 async fn they_do_not_pile_up() {
     let started = Instant::now();

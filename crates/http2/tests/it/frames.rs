@@ -1,4 +1,4 @@
-//! The server against raw frames: what RFC 9113 demands of each (after the chapters of h2spec), and the limits.
+//! Tests the server with raw frames: RFC 9113 conformance, organized like h2spec, and resource limits.
 
 use crate::common;
 
@@ -35,7 +35,7 @@ async fn settings() {
     assert_eq!((first.kind, first.flags), (SETTINGS, 0));
     let ack = peer.find(SETTINGS).await;
     assert_eq!((ack.flags, ack.payload.len()), (1, 0));
-    // An unknown one is ignored.
+    // An unknown setting is ignored.
     peer.send(&frame(SETTINGS, 0, 0, &[0, 0xee, 0, 0, 0, 1])).await;
     peer.expect_alive().await;
     goaway_after(&[frame(SETTINGS, 0, 1, &[])], PROTOCOL_ERROR).await;
@@ -83,10 +83,10 @@ async fn frames_on_wrong_streams() {
     goaway_after(&[frame(DATA, 0, 1, b"x")], PROTOCOL_ERROR).await;
     goaway_after(&[frame(RST_STREAM, 0, 1, &[0; 4])], PROTOCOL_ERROR).await;
     goaway_after(&[frame(WINDOW_UPDATE, 0, 1, &[0, 0, 0, 1])], PROTOCOL_ERROR).await;
-    // Even ones are not the client's; nobody pushes to a server.
+    // A client may neither open even-numbered streams nor push.
     goaway_after(&[frame(HEADERS, 5, 2, &get())], PROTOCOL_ERROR).await;
     goaway_after(&[frame(PUSH_PROMISE, 4, 1, &[0; 4])], PROTOCOL_ERROR).await;
-    // Unknown kinds and priorities of idle streams are ignored.
+    // Unknown frame types, and PRIORITY on an idle stream, are ignored.
     let mut peer = Peer::new(Config::default()).await;
     peer.send(&frame(0x16, 0xff, 0, b"anything")).await;
     peer.send(&frame(PRIORITY, 0, 9, &[0; 5])).await;
@@ -113,7 +113,7 @@ async fn half_closed_and_closed_streams() {
         peer.send(frame).await;
     }
     peer.expect_alive().await;
-    // No number is used twice, nor one that was left out.
+    // A stream ID that was skipped or already used cannot be opened.
     goaway_after(&[frame(HEADERS, 5, 5, &get()), frame(HEADERS, 5, 3, &get())], PROTOCOL_ERROR).await;
     goaway_after(&[open, reset, frame(HEADERS, 5, 1, &get())], STREAM_CLOSED).await;
     let mut peer = Peer::new(Config::default()).await;
@@ -138,7 +138,7 @@ async fn priorities() {
 #[tokio::test]
 async fn header_blocks() {
     let whole = grpc("/test.Toy/Echo");
-    // In three parts, with nothing between them.
+    // Split into three consecutive frames.
     let mut peer = Peer::new(Config::default()).await;
     peer.send(&frame(HEADERS, 0, 1, &whole[..10])).await;
     peer.send(&frame(CONTINUATION, 0, 1, &whole[10..11])).await;
@@ -191,7 +191,7 @@ async fn malformed_requests() {
     for fields in cases {
         reset_after(&[frame(HEADERS, 5, 1, &block(&fields))], 1, PROTOCOL_ERROR).await;
     }
-    // A body that is longer, or shorter, than promised.
+    // A body that is longer or shorter than content-length.
     let fields = [
         (":method", "POST"),
         (":scheme", "http"),
@@ -201,7 +201,7 @@ async fn malformed_requests() {
     let post = frame(HEADERS, 4, 1, &block(&fields));
     reset_after(&[post.clone(), frame(DATA, 1, 1, b"four")], 1, PROTOCOL_ERROR).await;
     reset_after(&[post, frame(DATA, 1, 1, b"2x")], 1, PROTOCOL_ERROR).await;
-    // Trailers: not without the end, not with a pseudo field.
+    // Trailers need END_STREAM, and must have no pseudo-header.
     let open = frame(HEADERS, 4, 1, &grpc("/test.Toy/Bidi"));
     reset_after(&[open.clone(), frame(HEADERS, 4, 1, &block(&[("a", "b")]))], 1, PROTOCOL_ERROR).await;
     reset_after(&[open, frame(HEADERS, 5, 1, &block(&[(":path", "b")]))], 1, PROTOCOL_ERROR).await;
@@ -222,7 +222,7 @@ async fn windows() {
     let grow = frame(SETTINGS, 0, 0, &[0, 4, 0x7f, 0xff, 0xff, 0xff]);
     goaway_after(&[open.clone(), frame(WINDOW_UPDATE, 0, 1, &[0, 1, 0, 0]), grow], FLOW_CONTROL_ERROR).await;
 
-    // Byte by byte: a window of one, made smaller than nothing, and opened again.
+    // A one-byte window, which SETTINGS makes negative and WINDOW_UPDATE reopens.
     let mut peer = Peer::new(Config::default()).await;
     peer.send(&frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 1])).await;
     peer.send(&frame(HEADERS, 4, 1, &grpc("/test.Toy/Echo"))).await;
@@ -245,7 +245,7 @@ async fn our_windows_are_enforced() {
         initial_connection_window: 200_000,
         ..Config::default()
     };
-    // `Stuck` reads nothing: its stream's window stays shut, the connection's opens again.
+    // `Stuck` reads nothing, so only the connection window keeps being replenished.
     let mut peer = Peer::new(config()).await;
     peer.send(&frame(HEADERS, 4, 1, &grpc("/test.Toy/Stuck"))).await;
     let messages = framed(&[0; 9_995]);
@@ -256,7 +256,7 @@ async fn our_windows_are_enforced() {
     assert_eq!(update.stream, 0);
     peer.expect_alive().await;
     peer.send(&frame(DATA, 0, 1, &[0])).await;
-    // The window was opened while little was queued; what comes after that is too much.
+    // The stream window was replenished only while the queue was short, so these frames exceed it.
     for _ in 0..20 {
         peer.send(&frame(DATA, 0, 1, &messages)).await;
     }
@@ -306,7 +306,7 @@ async fn too_many_streams_are_refused() {
     assert_eq!(peer.find(HEADERS).await.stream, 7);
 }
 
-/// Whoever makes a refused call anew must not do so over the same connection: clients try only once by themselves.
+/// Clients retry a refused stream transparently only once, so the retry must not use the same connection.
 #[tokio::test]
 async fn what_a_server_that_goes_has_not_begun_is_to_be_made_elsewhere() {
     let mut peer = Peer::new(Config::default()).await;
@@ -318,7 +318,7 @@ async fn what_a_server_that_goes_has_not_begun_is_to_be_made_elsewhere() {
     assert_eq!(ping.kind, PING);
     let refused = peer.next().await.expect("a reset");
     assert_eq!((refused.kind, refused.stream, refused.code()), (RST_STREAM, 3, REFUSED_STREAM));
-    // What was begun is finished, and then the connection.
+    // The open call completes, and then the connection closes.
     peer.send(&frame(DATA, 1, 1, &framed(b"on its way"))).await;
     assert_eq!(peer.find(DATA).await.payload, framed(b"on its way"));
     peer.send(&frame(PING, 1, 0, &ping.payload)).await;
@@ -338,7 +338,7 @@ async fn header_lists_that_are_too_large() {
     let mut peer = Peer::new(config()).await;
     peer.send(&frame(HEADERS, 5, 1, &long)).await;
     peer.expect_reset(1, FRAME_SIZE_ERROR).await;
-    // Without an end: by bytes, and by frames.
+    // An unterminated block is limited both in bytes and in frames.
     let mut peer = Peer::new(config()).await;
     peer.send(&frame(HEADERS, 0, 1, &long)).await;
     peer.send(&frame(CONTINUATION, 0, 1, &long)).await;
@@ -351,7 +351,7 @@ async fn header_lists_that_are_too_large() {
     peer.expect_goaway(ENHANCE_YOUR_CALM).await;
 }
 
-/// Sends `unit` until the server has had enough.
+/// Sends `unit` repeatedly, and expects the server to close the connection.
 async fn flood(unit: impl Fn(u32) -> Vec<u8>) {
     let mut peer = Peer::new(Config::default()).await;
     peer.send(&frame(HEADERS, 4, 1, &grpc("/test.Toy/Stuck"))).await;
@@ -393,7 +393,7 @@ async fn floods() {
 #[tokio::test(start_paused = true)]
 async fn pings_that_come_too_fast() {
     let ping = frame(PING, 0, 0, &[0; 8]);
-    // With a call open, one in five seconds is fine.
+    // With an open call, one ping per five seconds is allowed.
     let mut peer = Peer::new(Config::default()).await;
     peer.send(&frame(HEADERS, 4, 1, &grpc("/test.Toy/Stuck"))).await;
     for _ in 0..10 {
@@ -409,14 +409,14 @@ async fn pings_that_come_too_fast() {
     peer.send(&ping).await;
     peer.send(&ping).await;
     peer.expect_goaway(ENHANCE_YOUR_CALM).await;
-    // Without one, it is not.
+    // Without an open call, even one per minute is too many.
     let mut peer = Peer::new(Config::default()).await;
     for _ in 0..4 {
         peer.send(&ping).await;
         tokio::time::sleep(Duration::from_secs(60)).await;
     }
     peer.expect_goaway(ENHANCE_YOUR_CALM).await;
-    // Answers in between make pings fair.
+    // A response between two pings resets the strikes.
     let mut peer = Peer::new(Config::default()).await;
     for round in 0..20 {
         peer.send(&frame(HEADERS, 5, round * 2 + 1, &get())).await;
@@ -445,7 +445,8 @@ async fn probes_of_the_window_wait_among_small_calls() {
     for (what, stream, frames, waits) in rounds {
         peer.send(&echo(stream, 10)).await;
         while peer.find(DATA).await.stream != stream {}
-        // This clock moves only when all wait for it.
+        // The paused clock advances only when all tasks are idle, so elapsed time means that the server waited for a
+        // timer.
         let sent = tokio::time::Instant::now();
         peer.send(&frames).await;
         assert_eq!(peer.find(PING).await.payload, frames[9..17], "{what}");
@@ -512,7 +513,7 @@ fn any_frame() -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    /// Whatever comes, the server neither panics nor hangs, and no call outlives its connection.
+    /// No input makes the server panic or hang, and no call outlives its connection.
     #[test]
     fn any_frames(frames in proptest::collection::vec(any_frame(), 1..40),
         tail in proptest::collection::vec(any::<u8>(), 0..50)) {

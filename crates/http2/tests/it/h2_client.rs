@@ -1,4 +1,4 @@
-//! The server against the `h2` crate's client.
+//! Tests the server against the `h2` crate's client.
 
 use crate::common;
 
@@ -178,7 +178,7 @@ async fn refusals() {
     }
 }
 
-/// What gRPC reads for itself, such as a time-out, belongs to the handler of a plain request.
+/// The HTTP handler receives the headers that the transport would consume for gRPC, such as `grpc-timeout`.
 #[tokio::test]
 async fn plain_requests_keep_their_fields() {
     let (send, _toy) = connect(Config::default(), &h2::client::Builder::new()).await;
@@ -353,7 +353,7 @@ async fn shutdown_finishes_what_is_open() {
     served.await.unwrap();
 }
 
-/// Of an answer that may not be read only the beginning is made; who reads gets all of it, whatever the windows are.
+/// The handler produces only a prefix of the response. A client that reads receives all of it, at any window size.
 #[tokio::test(start_paused = true)]
 async fn an_answer_that_is_made_as_it_is_read() {
     let (len, begun) = (300_000, 70_000);

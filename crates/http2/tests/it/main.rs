@@ -1,4 +1,4 @@
-//! The integration tests, in one binary. `unread.rs` has its own, because it fills the process-wide response budget.
+//! The integration tests, in one binary. `stalled_peers.rs` is a separate binary.
 
 mod client;
 mod common;

@@ -1,8 +1,8 @@
-//! Writes raft messages with every scalar field present, zero or not.
+//! Encodes Raft messages with every scalar field present, even if it is zero.
 //!
-//! Members up to 3.6 were compiled by a generator that writes and expects it so; 3.7 reads both forms. What prost would
-//! write leaves zeros out, hence this encoder. `vote` and `responses` never travel between members and are not written.
-//! A payload is copied exactly once, into the buffer that goes to the socket.
+//! The protobuf generator of etcd 3.6 and earlier writes and expects this form; 3.7 reads both. prost would omit zeros,
+//! hence this encoder. `vote` and `responses` are local to a member, and are not written. A payload is copied exactly
+//! once, into the buffer that goes to the socket.
 
 use api::pb::raftpb::{ConfState, Entry, Message, MessageType, Snapshot, SnapshotMetadata};
 use bytes::{BufMut, BytesMut};
@@ -10,7 +10,7 @@ use bytes::{BufMut, BytesMut};
 const VARINT: u8 = 0;
 const LENGTH: u8 = 2;
 
-/// Bytes that [`put_message`] will write.
+/// The number of bytes that [`put_message`] writes.
 pub fn message_len(message: &Message) -> usize {
     let scalars = [
         wire_type(message),
@@ -29,7 +29,7 @@ pub fn message_len(message: &Message) -> usize {
     scalars.iter().map(|value| 1 + varint_len(*value)).sum::<usize>() + entries + snapshot + context
 }
 
-/// Appends the message.
+/// Appends the protobuf encoding of `message`, without a length prefix.
 pub fn put_message(message: &Message, out: &mut BytesMut) {
     put_scalar(out, 1, wire_type(message));
     put_scalar(out, 2, message.to());
@@ -54,7 +54,7 @@ pub fn put_message(message: &Message, out: &mut BytesMut) {
     }
 }
 
-/// Bytes that [`put_entry`] will write.
+/// The number of bytes that [`put_entry`] writes.
 pub fn entry_len(entry: &Entry) -> usize {
     3 + varint_len(int_value(entry.r#type.unwrap_or_default()))
         + varint_len(entry.term())
@@ -62,7 +62,7 @@ pub fn entry_len(entry: &Entry) -> usize {
         + entry.data.as_ref().map_or(0, |data| field_len(data.len()))
 }
 
-/// Appends a log entry.
+/// Appends the protobuf encoding of `entry`, without a length prefix.
 pub fn put_entry(entry: &Entry, out: &mut BytesMut) {
     put_scalar(out, 1, int_value(entry.r#type.unwrap_or_default()));
     put_scalar(out, 2, entry.term());
@@ -73,7 +73,7 @@ pub fn put_entry(entry: &Entry, out: &mut BytesMut) {
     }
 }
 
-/// An empty snapshot means none, except where the message is about one.
+/// An empty snapshot is omitted, except in a MsgSnap.
 fn snapshot_to_write(message: &Message) -> Option<&Snapshot> {
     let snapshot = message.snapshot.as_ref()?;
     (message.r#type() == MessageType::MsgSnap || !super::is_empty_snapshot(snapshot)).then_some(snapshot)
@@ -103,7 +103,7 @@ fn metadata_len(metadata: &SnapshotMetadata) -> usize {
     field_len(conf_state) + 2 + varint_len(metadata.index()) + varint_len(metadata.term())
 }
 
-/// The four id lists of a ConfState under their field numbers; written one id a field, as etcd's schema has them.
+/// The ID lists of a ConfState with their field numbers. They are not packed, as in etcd's schema.
 fn id_lists(conf_state: &ConfState) -> [(u8, &[u64]); 4] {
     [
         (1, &conf_state.voters),
@@ -127,7 +127,7 @@ fn put_conf_state(conf_state: &ConfState, out: &mut BytesMut) {
     put_scalar(out, 5, u64::from(conf_state.auto_leave()));
 }
 
-/// A protobuf enum on the wire: sign-extended, though no value here is negative.
+/// The varint value of a protobuf enum. It is sign-extended, although no value here is negative.
 fn int_value(value: i32) -> u64 {
     i64::from(value) as u64
 }
@@ -139,7 +139,7 @@ fn wire_type(message: &Message) -> u64 {
     }
 }
 
-/// One byte of key, the length, the content. All field numbers here are below 16.
+/// The size of a length-delimited field. The tag takes one byte, because all field numbers here are below 16.
 fn field_len(content: usize) -> usize {
     1 + varint_len(content as u64) + content
 }

@@ -1,11 +1,11 @@
-//! The `message` stream: a length, then a message, again and again.
+//! The codec of the `message` stream. Each frame is a big-endian `u64` length, followed by a message.
 
 use api::pb::raftpb::{Message, MessageType};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::{CodecError, Frame, STREAM_LIMIT, checked_length, decode_message, encode, peek_u64};
 
-/// What a decoder takes from the allocator at a time.
+/// Initial capacity of a decoder's buffer.
 pub(super) const BUFFER_BYTES: usize = 16 * 1024;
 
 /// Appends one frame.
@@ -16,7 +16,7 @@ pub fn put_stream_message(message: &Message, out: &mut BytesMut) {
     encode::put_message(message, out);
 }
 
-/// Appends the frame that says "alive": a heartbeat from nobody to nobody.
+/// Appends a link heartbeat: a MsgHeartbeat whose `from` and `to` are 0.
 pub fn put_link_heartbeat(out: &mut BytesMut) {
     let heartbeat = Message {
         r#type: Some(MessageType::MsgHeartbeat as i32),
@@ -29,7 +29,7 @@ pub(super) fn is_link_heartbeat(message: &Message) -> bool {
     message.r#type() == MessageType::MsgHeartbeat && message.from() == 0 && message.to() == 0
 }
 
-/// Reads the stream, fed as bytes arrive.
+/// An incremental decoder of the `message` stream.
 pub struct MessageDecoder {
     buffer: BytesMut,
     limit: u64,
@@ -42,7 +42,7 @@ impl Default for MessageDecoder {
 }
 
 impl MessageDecoder {
-    /// A decoder that refuses frames of more than `limit` bytes.
+    /// Creates a decoder that rejects frames of more than `limit` bytes.
     pub fn with_limit(limit: u64) -> MessageDecoder {
         MessageDecoder {
             buffer: BytesMut::with_capacity(BUFFER_BYTES),
@@ -59,10 +59,10 @@ impl MessageDecoder {
         self.buffer.unsplit(bytes);
     }
 
-    /// The next frame, if all of it has arrived.
+    /// Returns the next frame, or `None` if it is incomplete.
     ///
     /// # Errors
-    /// The stream is of no more use.
+    /// The frame is too long or malformed. The caller must close the stream.
     pub fn frame(&mut self) -> Result<Option<Frame>, CodecError> {
         let Some(length) = peek_u64(&self.buffer) else {
             return Ok(None);
@@ -80,12 +80,12 @@ impl MessageDecoder {
         }))
     }
 
-    /// Bytes that have arrived and belong to no frame yet.
+    /// The number of bytes received after the last returned frame.
     pub fn unread(&self) -> usize {
         self.buffer.len()
     }
 
-    /// What came behind the last frame.
+    /// Returns the bytes received after the last returned frame.
     pub fn into_rest(self) -> Bytes {
         self.buffer.freeze()
     }

@@ -1,7 +1,7 @@
-//! The bytes between members: raft messages, the two kinds of streams, their limits.
+//! The peer wire format: Raft messages, the two stream codecs and their size limits.
 //!
-//! Pure: bytes in, messages out. Never trusts a length: nothing is allocated for bytes
-//! that have not arrived, and what is longer than its limit is refused. Never panics on what a peer sends.
+//! This module does no I/O. Lengths from a peer are untrusted: a decoder allocates only for bytes that have arrived,
+//! rejects a frame that exceeds its limit, and never panics on input.
 
 mod encode;
 mod message;
@@ -14,16 +14,16 @@ pub use msgapp::{MsgAppDecoder, MsgAppEncoder, put_msgapp_heartbeat};
 use api::pb::raftpb::{Message, MessageType, Snapshot};
 use bytes::{Bytes, BytesMut};
 
-/// Largest frame of a stream, in bytes.
+/// Maximum size of a stream frame, in bytes.
 pub const STREAM_LIMIT: u64 = 512 * 1024 * 1024;
-/// Largest message before the image of a snapshot, in bytes.
+/// Maximum size of the MsgSnap that precedes a snapshot's image, in bytes.
 pub const SNAPSHOT_MESSAGE_LIMIT: u64 = 64 * 1024 * 1024;
 
 /// The wire type of a MsgProp that carries a term. A leader may restart as etcd or an earlier release while such a
 /// proposal is in flight. Those ignore an unknown type, but might forward a MsgProp to the leader of a later term.
 const FENCED_PROPOSAL: i32 = 102;
 
-/// What is wrong with bytes from a peer. The connection they came on is of no more use.
+/// Invalid input from a peer. The caller must close the connection.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
     #[error("a frame of {length} bytes is longer than the limit of {limit} bytes")]
@@ -32,21 +32,22 @@ pub enum CodecError {
     UnknownType(u8),
     #[error("not a raft message: {0}")]
     NotAMessage(#[from] prost::DecodeError),
+    /// The input ended inside a frame, after this many bytes.
     #[error("unexpected end after {0} bytes of a frame")]
     CutOff(usize),
 }
 
-/// What a stream carries.
-// Read, looked at and passed on: a box would cost an allocation for every message and save nothing.
+/// A decoded stream frame.
+// Frames are passed on at once, so a box would cost an allocation per message and save nothing.
 #[allow(clippy::large_enum_variant)]
 #[derive(Debug, PartialEq)]
 pub enum Frame {
-    /// Says that the link is alive; not for raft.
+    /// A keepalive of the stream, which is not delivered to Raft.
     LinkHeartbeat,
     Message(Message),
 }
 
-/// Decodes one bare message; payloads share `bytes`.
+/// Decodes a message without a length prefix. Its payloads share `bytes`.
 ///
 /// # Errors
 /// [`CodecError::NotAMessage`].
@@ -62,7 +63,7 @@ pub fn decode_message(bytes: Bytes) -> Result<Message, CodecError> {
     Ok(message)
 }
 
-/// A bare message, as the pipeline posts it.
+/// Encodes a message without a length prefix, as the body of a pipeline POST.
 pub fn encode_message(message: &Message) -> Bytes {
     let length = message_len(message);
     let mut out = BytesMut::with_capacity(length);
@@ -71,17 +72,16 @@ pub fn encode_message(message: &Message) -> Bytes {
     out.freeze()
 }
 
-/// As raft sees it: a snapshot at index 0 is none.
+/// As in Raft, a snapshot with index 0 is empty.
 fn is_empty_snapshot(snapshot: &Snapshot) -> bool {
     snapshot.metadata.as_ref().is_none_or(|metadata| metadata.index() == 0)
 }
 
-/// The number at the start of `bytes`, if it has arrived.
+/// The big-endian `u64` at the start of `bytes`, or `None` if it is incomplete.
 fn peek_u64(bytes: &[u8]) -> Option<u64> {
     bytes.first_chunk().map(|first| u64::from_be_bytes(*first))
 }
 
-/// A frame's length, which must not pass the limit.
 fn checked_length(length: u64, limit: u64) -> Result<usize, CodecError> {
     let too_long = CodecError::TooLong { length, limit };
     if length > limit {

@@ -1,7 +1,7 @@
-//! The `msgapp` stream, version 2: in steady state an append goes without the fields that both ends know already.
+//! The codec of the `msgapp` stream (etcd's msgappv2), which omits the MsgApp fields that the receiver can infer.
 //!
-//! Both ends keep the term and the index after the last append of the connection. An append that continues exactly
-//! there is sent as its entries and the commit index; any other one goes whole and sets the state anew.
+//! Both ends track the term and the last index of the connection's previous MsgApp. A MsgApp that continues from there
+//! is sent as only its entries and the commit index. Any other is sent in full, and resets that state.
 
 use api::pb::raftpb::{Entry, Message, MessageType};
 use bytes::{Buf, BufMut, BytesMut};
@@ -13,7 +13,7 @@ const LINK_HEARTBEAT: u8 = 0;
 const ENTRIES: u8 = 1;
 const MESSAGE: u8 = 2;
 
-/// Where the last append of this connection ended.
+/// The term and the last index of the connection's previous MsgApp.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Place {
     term: u64,
@@ -29,17 +29,17 @@ impl Place {
     }
 
     fn advance(&mut self, entries: usize) {
-        // Wraps like Go: a peer may announce any index, and a wrong one is raft's to refuse.
+        // Wraps as in Go: a peer may send any index, and Raft rejects a wrong one.
         self.index = self.index.wrapping_add(entries as u64);
     }
 }
 
-/// Appends the frame that says "alive".
+/// Appends a link heartbeat.
 pub fn put_msgapp_heartbeat(out: &mut BytesMut) {
     out.put_u8(LINK_HEARTBEAT);
 }
 
-/// Writes one connection's stream.
+/// The encoder of a `msgapp` stream. It is stateful, so each connection needs its own.
 #[derive(Debug, Default)]
 pub struct MsgAppEncoder {
     place: Place,
@@ -77,11 +77,11 @@ impl MsgAppEncoder {
     }
 }
 
-/// What the decoder waits for.
+/// The input that the decoder expects next.
 #[derive(Debug)]
 enum Stage {
     Frame,
-    /// Entries yet to come, those that have come, and their bytes.
+    /// Inside a frame of entries: the number still to come, those decoded so far, and the bytes that they took.
     Entries {
         left: u64,
         entries: Vec<Entry>,
@@ -89,7 +89,7 @@ enum Stage {
     },
 }
 
-/// Reads one connection's stream, fed as bytes arrive.
+/// An incremental decoder of a `msgapp` stream. It is stateful, so each connection needs its own.
 pub struct MsgAppDecoder {
     from: u64,
     to: u64,
@@ -100,12 +100,12 @@ pub struct MsgAppDecoder {
 }
 
 impl MsgAppDecoder {
-    /// A decoder of what `from` sends to `to`.
+    /// Creates a decoder for the stream from member `from` to member `to`. Frames of entries omit both IDs.
     pub fn new(from: u64, to: u64) -> MsgAppDecoder {
         MsgAppDecoder::with_limit(from, to, STREAM_LIMIT)
     }
 
-    /// A decoder that refuses frames of more than `limit` bytes.
+    /// Creates a decoder that rejects frames of more than `limit` bytes.
     pub fn with_limit(from: u64, to: u64, limit: u64) -> MsgAppDecoder {
         MsgAppDecoder {
             from,
@@ -126,7 +126,7 @@ impl MsgAppDecoder {
         self.buffer.unsplit(bytes);
     }
 
-    /// Bytes that have arrived and belong to no frame yet.
+    /// The number of bytes received after the last returned frame.
     pub fn unread(&self) -> usize {
         let inside = match &self.stage {
             Stage::Frame => 0,
@@ -135,10 +135,10 @@ impl MsgAppDecoder {
         self.buffer.len() + inside
     }
 
-    /// The next frame, if all of it has arrived.
+    /// Returns the next frame, or `None` if it is incomplete.
     ///
     /// # Errors
-    /// The stream is of no more use.
+    /// The frame is too long or malformed. The caller must close the stream.
     pub fn frame(&mut self) -> Result<Option<Frame>, CodecError> {
         if matches!(self.stage, Stage::Entries { .. }) {
             return self.entries();
@@ -155,7 +155,7 @@ impl MsgAppDecoder {
                 let Some(left) = peek_u64(&self.buffer[1..]) else {
                     return Ok(None);
                 };
-                // An entry takes eight bytes at least: a count that cannot fit is refused at once.
+                // An entry takes at least eight bytes, so an impossible count can be rejected early.
                 checked_length(left.saturating_mul(8), self.limit)?;
                 self.buffer.advance(9);
                 self.stage = Stage::Entries {

@@ -1,4 +1,4 @@
-//! Reads the recorded traffic in tests/data/fixtures/peer: bytes of each connection, and what they were decoded to.
+//! Loads the captured traffic in tests/data/fixtures/peer: each connection's raw bytes, and their decoded form.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -10,18 +10,18 @@ use serde_json::Value;
 /// One connection's bytes in both directions.
 #[derive(Default)]
 pub struct Conn {
-    /// From the dialler.
+    /// From the dialer to the listener.
     pub up: Vec<u8>,
-    /// Back to it.
+    /// From the listener to the dialer.
     pub down: Vec<u8>,
 }
 
 pub struct Capture {
     pub name: &'static str,
-    /// The first line: members, their versions and ids.
+    /// The file's first line: the members, with their versions and IDs.
     pub about: Value,
     pub conns: BTreeMap<i64, Conn>,
-    /// The lines of the decoded file behind the first.
+    /// The lines of the decoded file, except the first.
     pub decoded: Vec<Value>,
 }
 
@@ -91,13 +91,13 @@ pub fn base64(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// The head of the first HTTP message in `bytes`, and what follows.
+/// Splits the first HTTP message in `bytes` into its start line and headers, and the remaining bytes.
 pub fn split_head(bytes: &[u8]) -> Option<(String, &[u8])> {
     let end = bytes.windows(4).position(|four| four == b"\r\n\r\n")?;
     Some((String::from_utf8_lossy(&bytes[..end]).into_owned(), &bytes[end + 4..]))
 }
 
-/// The first line and the headers of a head, names in lower case, sorted.
+/// Returns the start line, and the headers by lower-case name.
 pub fn parse_head(head: &str) -> (String, BTreeMap<String, String>) {
     let mut lines = head.lines();
     let first = lines.next().unwrap_or_default().to_owned();
@@ -108,7 +108,7 @@ pub fn parse_head(head: &str) -> (String, BTreeMap<String, String>) {
     )
 }
 
-/// The content of a chunked body, as far as it was recorded.
+/// Decodes a chunked body, which the capture may have truncated.
 pub fn dechunk(mut bytes: &[u8]) -> Vec<u8> {
     let mut content = Vec::new();
     while let Some(end) = bytes.windows(2).position(|two| two == b"\r\n") {

@@ -1,4 +1,4 @@
-//! Bytes that are no traffic at all: refused or waited for, never a panic, never memory for what has not come.
+//! The stream codecs on random, corrupt, oversized and arbitrarily split input.
 
 use api::pb::raftpb::Message;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use crate::support::append;
 use api::MemberId;
 
-/// Reads until an error or until bytes are wanting; the number of frames.
+/// Decodes until an error or an incomplete frame, and returns the number of frames.
 fn drain(mut next: impl FnMut() -> Result<Option<Frame>, CodecError>) -> usize {
     let mut frames = 0;
     while let Ok(Some(_)) = next() {
@@ -94,7 +94,7 @@ fn steady_appends_are_short_frames() {
     let mut encoder = MsgAppEncoder::default();
     let mut out = BytesMut::new();
     let mut kinds = Vec::new();
-    // The third skips an index, so that the state has to be set anew; the fourth follows it.
+    // The third leaves a gap, so it is sent in full. The fourth continues from it.
     for index in [5, 6, 9, 10] {
         let start = out.len();
         encoder.put(&append(MemberId(1), MemberId(2), index, Bytes::new()), &mut out);

@@ -1,4 +1,4 @@
-//! Transports among themselves, with connections cut, peers slow, gone and back.
+//! Transports connected over loopback, with broken connections and slow, stopped or restarted peers.
 
 use std::io;
 use std::net::SocketAddr;
@@ -91,7 +91,7 @@ fn proposals_and_answers() {
         })
         .await;
         assert_eq!(indices(&leader.notes.messages.lock(), MessageType::MsgAppResp), [3]);
-        // A member that was removed is not written to, nor is anybody unknown.
+        // Messages to a removed or unknown member are dropped.
         leader.notes.removed_ids.lock().insert(follower.id.0);
         leader.transport.send(vec![leader.message(MessageType::MsgHeartbeat, follower.id)]);
         leader.notes.removed_ids.lock().clear();
@@ -108,7 +108,7 @@ fn proposals_and_answers() {
 fn without_streams_messages_go_by_post() {
     run(async {
         let (one, two) = (Member::start(1).await, Member::start(2).await);
-        // The other end does not know us: no streams, but posts are taken.
+        // `two` does not know `one`, so it opens no streams, but it accepts POSTs.
         one.knows(&two);
         let sent = 40;
         one.transport
@@ -127,10 +127,10 @@ fn a_member_comes_back_on_its_port() {
         let address = gone.shut_down().await;
         let left = &members[0];
         until("it is noticed", || left.transport.active_since(id).is_none()).await;
-        // Posts fail at once where nobody listens, and raft hears of it.
+        // A POST to a closed port fails at once, and is reported to Raft.
         left.transport.send(vec![left.message(MessageType::MsgHeartbeat, id)]);
         until("raft is told", || left.notes.unreachable(id) > 0).await;
-        // What raft does not repeat by itself comes back.
+        // Raft does not retransmit proposals, so the transport returns them.
         left.transport.send(vec![left.message(MessageType::MsgProp, id)]);
         until("it comes back", || left.notes.unsent.lock().len() == 1).await;
         let back = Member::with(TcpListener::bind(address).await.unwrap(), id.0, |_| {}).await;
@@ -143,7 +143,7 @@ fn a_member_comes_back_on_its_port() {
     });
 }
 
-/// Passes connections on, until it cuts them.
+/// A TCP proxy that can drop its connections.
 struct Proxy {
     address: SocketAddr,
     passing: Arc<Mutex<Vec<AbortHandle>>>,
@@ -242,7 +242,7 @@ fn cut_connections_are_made_anew() {
             let cut: usize = proxies.iter().map(Proxy::cut).sum();
             assert!(cut >= 4, "{cut}");
             let (from, to) = (&members[0], &members[1]);
-            // What is sent around a cut may be lost, as raft expects: so again until one comes.
+            // Messages may be lost around a disconnect, which Raft tolerates, so resend until one arrives.
             let marker = Message {
                 index: Some(round),
                 ..from.message(MessageType::MsgHeartbeat, to.id)
@@ -267,7 +267,7 @@ fn the_next_url_is_tried() {
         members[0].transport.add_peer(members[1].id, &urls(&members[1])).unwrap();
         members[1].transport.add_peer(members[0].id, &urls(&members[0])).unwrap();
         linked(&members).await;
-        // New URLs are for new connections.
+        // New URLs affect only new connections.
         members[0].transport.update_peer(members[1].id, &[members[1].url()]).unwrap();
         assert!(members[0].transport.update_peer(members[1].id, &["nonsense".to_owned()]).is_err());
         assert!(members[0].is_linked(&members[1]));
@@ -316,7 +316,7 @@ fn a_peer_that_does_not_read_slows_nobody() {
         })
         .await;
         assert_eq!(leader.notes.unreachable(follower.id), 0);
-        // A write that makes no progress ends the connection.
+        // The blocked write times out, which closes the connection.
         until("the slow one is let go", || !leader.transport.is_attached(slow, StreamKind::MsgApp)).await;
         drop(reader);
     });
@@ -340,7 +340,7 @@ fn a_second_connection_takes_the_place_of_the_first() {
             assert_eq!(&status, b"HTTP/1.1 200");
             connections.push(connection);
         }
-        // The first ends, as a whole body does.
+        // The first response ends cleanly, with a final chunk.
         let mut rest = String::new();
         let mut first = connections.remove(0);
         let mut byte = [0; 1];
@@ -349,7 +349,7 @@ fn a_second_connection_takes_the_place_of_the_first() {
             rest.push(char::from(byte[0]));
         }
         assert!(member.transport.is_attached(peer, StreamKind::Message));
-        // And a removed peer's streams end.
+        // Removing the peer ends the second.
         member.transport.remove_peer(peer);
         assert!(!member.transport.is_attached(peer, StreamKind::Message));
         let mut second = connections.remove(0);
@@ -379,7 +379,7 @@ fn a_silent_stream_is_given_up() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let member = Member::with(listener, 1, |config| config.timing.silence = Duration::from_millis(200)).await;
         member.transport.add_peer(MemberId(2), &[format!("http://{silent}")]).unwrap();
-        // On a slow machine a dial may be given up before it becomes a stream; another follows.
+        // On a slow machine, a dial may time out before the stream is established. The reader then dials again.
         until("a stream is given up", || {
             member.notes.has_line("lost TCP streaming connection with remote peer")
         })
@@ -437,7 +437,7 @@ fn idle_connections_end_and_streams_do_not() {
         members[0].knows(&members[1]);
         members[1].knows(&members[0]);
         linked(&members).await;
-        // Longer than the silence that is borne, by the idle connection's own end.
+        // Each idle connection lasts one timeout, so the streams must survive two.
         for _ in 0..2 {
             let mut idle = TcpStream::connect(members[0].address).await.unwrap();
             let mut rest = Vec::new();

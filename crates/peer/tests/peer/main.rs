@@ -1,4 +1,4 @@
-//! The transport against recorded traffic of real members, against itself, and against bytes nobody sane would send.
+//! Tests of the transport against captured etcd traffic, against itself, and against malformed input.
 
 mod captures;
 mod garbage;

@@ -1,5 +1,5 @@
-//! Recorded streams decode to what is written beside them, and our own encoding of the same messages is theirs, byte
-//! for byte where the sender writes all scalars.
+//! The codecs against streams captured from etcd. Decoding must match the golden files, and encoding must reproduce the
+//! bytes of the versions that write all scalar fields.
 
 use api::pb::raftpb::{EntryType, Message, MessageType};
 use bytes::BytesMut;
@@ -22,7 +22,7 @@ fn stream_frames(kind: &str, bytes: &[u8]) -> Vec<Frame> {
     let mut frames = Vec::new();
     match kind {
         "msgapp" => {
-            // The ends of the stream are left out in the decoded files.
+            // The golden files omit the member IDs that compact frames imply.
             let mut decoder = MsgAppDecoder::new(0, 0);
             for piece in bytes.chunks(7) {
                 decoder.push(piece);
@@ -76,7 +76,7 @@ fn assert_same(message: &Message, raft: &Value, place: &str) {
     }
 }
 
-/// Calls back with each stream: its kind, its bytes, and its decoded lines in order.
+/// Visits each stream's kind, bytes and decoded lines, and returns the number of streams.
 fn each_stream(capture: &Capture, mut visit: impl FnMut(&str, &[u8], &[&Value])) -> usize {
     let mut streams = 0;
     for (number, conn) in &capture.conns {
@@ -113,7 +113,7 @@ fn streams_decode_to_what_is_written_beside_them() {
     }
 }
 
-/// What a version writes beside our scalars: 3.5 an empty snapshot in every message, 3.6 a zero vote.
+/// Adds the extra field that `version` writes in every message: an empty snapshot for 3.5, a zero vote for 3.6.
 fn as_written_by(version: &str, ours: &[u8], message: &Message) -> Vec<u8> {
     let mut bytes = ours.to_vec();
     if version.starts_with("3.6") {
@@ -130,7 +130,7 @@ fn as_written_by(version: &str, ours: &[u8], message: &Message) -> Vec<u8> {
     bytes
 }
 
-/// Puts the other version's form of the message into a frame made by us.
+/// Rewrites one of our frames, whose header has `header_len` bytes, as `version` would encode it.
 fn adapt_frame(version: &str, frame: &[u8], head: usize, message: &Message) -> Vec<u8> {
     let content = as_written_by(version, &frame[head..], message);
     let mut adapted = frame[..head - 8].to_vec();
@@ -227,7 +227,7 @@ fn our_msgapp_streams_have_the_frames_of_3_7() {
     }
 }
 
-/// The message with unset scalars written out, as two forms of the same message are equal only then.
+/// Sets absent scalar fields to zero, so that two encodings of a message compare equal.
 fn normal(message: &Message) -> Message {
     let mut message = message.clone();
     message.r#type.get_or_insert_default();

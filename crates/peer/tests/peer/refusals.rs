@@ -1,4 +1,4 @@
-//! What peers are refused, word for word, and what refusals make of us.
+//! The exact responses to rejected requests, and the sender's reaction to them.
 
 use std::time::Duration;
 
@@ -97,7 +97,7 @@ fn streams_that_are_not_opened() {
             Asked::by(2, &member).with("x-min-cluster-version", "3.8.0").get(path).await,
             bad_version
         );
-        // The version is looked at first.
+        // The version is checked before the cluster ID.
         let asked = Asked::by(2, &member).with("x-etcd-cluster-id", "1");
         assert_eq!(asked.get(path).await, says(412, "cluster ID mismatch\n"));
         assert_eq!(asked.with("x-server-version", "2.0.0").get(path).await, bad_version);
@@ -141,7 +141,7 @@ fn messages_that_are_not_taken() {
             .post("/raft", heartbeat(2, 1))
             .await;
         assert_eq!(wrong_cluster, says(412, "cluster ID mismatch\n"));
-        // What a member tells itself is accepted and forgotten, as in Go.
+        // A local message type is accepted and dropped, as in etcd.
         let asked = Asked::by(3, &member);
         let hup = encode_message(&message(MessageType::MsgHup, MemberId(3), MemberId(1)));
         let answer = asked.send(Method::POST, "/raft", hup).await;
@@ -217,7 +217,7 @@ fn an_unknown_sender_can_be_answered() {
             stranger.notes.count(MessageType::MsgHeartbeatResp) == 1
         })
         .await;
-        // Nonsense for URLs is not remembered and hurts nobody.
+        // Invalid peer URLs do not change the response.
         let asked = Asked::by(7, &member).with("x-peerurls", "nonsense");
         assert_eq!(asked.get("/raft/stream/message/7").await, says(404, "error sender not found\n"));
     });
@@ -238,7 +238,7 @@ fn a_removed_member_is_told_by_streams() {
     });
 }
 
-/// At the address of the third member listens the second, as after a slip of the hand.
+/// The third member's URL leads to the second member, as after a typo.
 #[test]
 fn who_is_taken_for_another_is_a_stranger() {
     run(async {
@@ -260,8 +260,7 @@ fn who_is_taken_for_another_is_a_stranger() {
     });
 }
 
-/// Posts that are answered with 403 mean nothing: members that gave this answer did so for any message that was not for
-/// them.
+/// A 403 does not prove a removal: members that returned it did so for any message that was not addressed to them.
 #[test]
 fn a_403_is_an_error_like_others() {
     run(async {

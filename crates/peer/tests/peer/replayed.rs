@@ -1,4 +1,4 @@
-//! Recorded requests get the recorded answers from us, and our requests are those that were recorded.
+//! HTTP exchanges against those captured from etcd: our responses to its requests, and our own requests.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::captures::{Capture, hex, parse_head, split_head};
 use crate::support::{Member, message, run, until};
 
-/// Reads up to the end of a head, and what came with it.
+/// Reads a start line and headers. Also returns any bytes that were read after them.
 async fn read_head(stream: &mut TcpStream) -> (String, Vec<u8>) {
     let mut bytes = Vec::new();
     loop {
@@ -25,7 +25,7 @@ async fn read_head(stream: &mut TcpStream) -> (String, Vec<u8>) {
     }
 }
 
-/// A head without what depends on time, place and HTTP library.
+/// Parses a start line and headers, without those that depend on the time, the address or the HTTP library.
 fn comparable(head: &str) -> (String, BTreeMap<String, String>) {
     let (first, mut headers) = parse_head(head);
     for name in ["date", "host", "user-agent", "accept-encoding"] {
@@ -34,7 +34,7 @@ fn comparable(head: &str) -> (String, BTreeMap<String, String>) {
     (first, headers)
 }
 
-/// A member in the place of the recorded target of a connection.
+/// Starts a member with the ID of a captured connection's target.
 async fn in_place_of(capture: &Capture, line: &Value) -> Member {
     let target = line["target"].as_str().expect("a target");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -60,7 +60,7 @@ fn request(capture: &Capture, matches: impl Fn(&Value) -> bool) -> &Value {
     line.unwrap_or_else(|| panic!("{}: no such request", capture.name))
 }
 
-/// The request that was answered with this status.
+/// The first request that got a response with this status.
 fn refused(capture: &Capture, status: u64) -> &Value {
     let answer = capture
         .of_kind("response")
@@ -137,7 +137,7 @@ fn a_recorded_snapshot_is_taken() {
     });
 }
 
-/// Our member in the place of the recorded dialler, with a peer that only listens.
+/// Starts a member with the ID of a captured connection's dialer. Its peer is the returned listener.
 async fn dialler(capture: &Capture, line: &Value) -> (Member, TcpListener, MemberId) {
     let name = line["dialler"].as_str().expect("a dialler");
     let peer = MemberId(capture.id_of(line["target"].as_str().expect("a target")));
@@ -154,7 +154,7 @@ async fn dialler(capture: &Capture, line: &Value) -> (Member, TcpListener, Membe
     (member, listener, peer)
 }
 
-/// The head of the next request to this path.
+/// Waits for a request to `path`, and returns its start line and headers, and its connection.
 async fn asked(listener: &TcpListener, path: &str) -> (String, TcpStream) {
     loop {
         let (mut stream, _) = listener.accept().await.expect("a connection");
@@ -204,7 +204,7 @@ fn our_posts_have_the_recorded_heads() {
         member.transport.send(vec![message(MessageType::MsgHeartbeat, member.id, peer)]);
         let (head, _) = asked(&listener, "/raft ").await;
         let [(first, mut ours), (other_first, mut recorded)] = [comparable(&head), comparable(&recorded)];
-        // We write zeros, 3.7 does not: the lengths differ, and both state one.
+        // The lengths differ, because etcd 3.7 omits zero fields and this encoder writes them.
         assert!(ours.remove("content-length") > recorded.remove("content-length"));
         assert_eq!((first, ours), (other_first, recorded));
     });

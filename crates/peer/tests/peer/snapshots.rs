@@ -1,4 +1,4 @@
-//! Snapshots from one member to another.
+//! Snapshot transfer between two transports.
 
 use std::io;
 
@@ -65,7 +65,7 @@ fn a_broken_image_is_no_image() {
         let (sender, receiver) = (&members[0], &members[1]);
         let message = || snapshot_message(sender.id, receiver.id);
         let failures = || sender.notes.snapshot_reports.lock().iter().filter(|report| !report.1).count();
-        // Its writer dies half way.
+        // The writer is dropped after half of the announced size.
         let (writer, short) = image(2 * 32 * 1024);
         sender.transport.send_snapshot(message(), short);
         writer.write(chunk(0)).await.unwrap();

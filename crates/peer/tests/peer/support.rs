@@ -1,4 +1,4 @@
-//! Members made of a transport and a notebook.
+//! Test members: a real transport, with a host that records every call.
 
 use std::collections::{HashMap, HashSet};
 use std::future::Future;
@@ -23,7 +23,7 @@ use tokio::task::JoinHandle;
 
 pub const CLUSTER: ClusterId = ClusterId(0xd328a1d63d11b972);
 
-/// What a member was told.
+/// The messages, reports, log lines and metrics that a transport has produced.
 #[derive(Default)]
 pub struct Notes {
     pub messages: Mutex<Vec<Message>>,
@@ -35,7 +35,7 @@ pub struct Notes {
     pub gone: Mutex<Vec<MemberId>>,
     pub unsent: Mutex<Vec<Message>>,
     pub receptions: Mutex<HashMap<u64, Reception>>,
-    /// What `process` answers.
+    /// If set, `process` fails with this error.
     pub refusal: Mutex<Option<Refusal>>,
     pub lines: Mutex<Vec<String>>,
     pub received: AtomicU64,
@@ -139,7 +139,7 @@ impl Log for Notes {
     }
 }
 
-/// Connects without TLS, over TCP or a socket file.
+/// Connects over TCP or a Unix socket, without TLS.
 struct Plain;
 
 impl Connect for Plain {
@@ -155,7 +155,7 @@ impl Connect for Plain {
     }
 }
 
-/// One page beside `/raft`.
+/// Echoes the path and the body of any request outside `/raft`.
 pub struct OnePage;
 
 impl Pages for OnePage {
@@ -168,7 +168,7 @@ impl Pages for OnePage {
     }
 }
 
-/// Times short enough for tests, long enough for a busy machine.
+/// Short intervals keep tests fast. The timeouts keep their defaults, to tolerate a busy machine.
 pub fn quick() -> Timing {
     Timing {
         redial: Duration::from_millis(10),
@@ -248,7 +248,7 @@ impl Member {
         message(kind, self.id, to)
     }
 
-    /// Stops as a process does: connections end, the port is free again.
+    /// Stops gracefully, and returns the address, which is free again.
     pub async fn shut_down(self) -> SocketAddr {
         self.transport.stop();
         self.stop.send_replace(true);
@@ -279,7 +279,7 @@ pub fn message(kind: MessageType, from: MemberId, to: MemberId) -> Message {
     }
 }
 
-/// An append of one entry behind `index`.
+/// A MsgApp with one entry, at `index + 1`.
 pub fn append(from: MemberId, to: MemberId, index: u64, data: Bytes) -> Message {
     Message {
         log_term: Some(2),
@@ -295,7 +295,7 @@ pub fn append(from: MemberId, to: MemberId, index: u64, data: Bytes) -> Message 
     }
 }
 
-/// Members that know each other, with all streams open.
+/// Starts members that are peers of each other, and waits until all streams are open.
 pub async fn cluster(size: u64) -> Vec<Member> {
     let mut members = Vec::new();
     for id in 1..=size {
@@ -318,7 +318,7 @@ pub async fn linked(members: &[Member]) {
     .await;
 }
 
-/// Waits for a condition; gives up loudly when it does not come about.
+/// Polls `condition`, and panics if it is still false after 60 seconds.
 pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let give_up = Instant::now() + Duration::from_secs(60);
     while !condition() {

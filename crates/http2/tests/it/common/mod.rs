@@ -1,5 +1,5 @@
-//! A service for tests: echoes, failures, streams of every kind; and a handler of plain requests.
-#![allow(dead_code)] // Each test uses its part.
+//! A gRPC test service with echoing, failing and streaming methods, and a handler for non-gRPC requests.
+#![allow(dead_code)] // Each test binary uses a subset.
 
 pub mod peer;
 
@@ -51,12 +51,12 @@ pub struct Toy {
     pub last_code: AtomicI64,
     pub received_bytes: AtomicU64,
     pub sent_bytes: AtomicU64,
-    /// Calls of `Hang` and `Stuck` that live.
+    /// The number of running `Hang` and streaming handlers.
     pub hanging: Arc<AtomicI64>,
     pub go_on: Arc<Notify>,
 }
 
-/// Counts itself down when dropped.
+/// Increments a counter until it is dropped.
 struct Guard(Arc<AtomicI64>);
 
 impl Guard {
@@ -72,7 +72,7 @@ impl Drop for Guard {
     }
 }
 
-/// Bytes that tell their place.
+/// Bytes that depend on their offset, so that misplaced data is detected.
 pub fn pattern(len: usize) -> Vec<u8> {
     (0..len).map(|at| (at % 251) as u8).collect()
 }
@@ -190,7 +190,7 @@ impl Service for Toy {
     }
 }
 
-/// Answers `/echo` with the request's body, `/text` with a text, `/fields` with its header fields.
+/// Serves `/echo` (the request body), `/text` (the method and URI) and `/fields` (the request headers).
 pub struct Pages;
 
 impl HttpHandler for Pages {
@@ -210,7 +210,7 @@ impl HttpHandler for Pages {
     }
 }
 
-/// Serves one connection in a task of its own.
+/// Serves one connection in a new task.
 pub fn serve<IO>(io: IO, config: Config, toy: &Arc<Toy>) -> tokio::task::JoinHandle<()>
 where
     IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -246,7 +246,7 @@ pub fn framed(message: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Undoes `framed` for any number of messages.
+/// Splits a sequence of `framed` messages.
 pub fn unframed(mut bytes: &[u8]) -> Vec<Vec<u8>> {
     let mut messages = Vec::new();
     while !bytes.is_empty() {
@@ -257,7 +257,7 @@ pub fn unframed(mut bytes: &[u8]) -> Vec<Vec<u8>> {
     messages
 }
 
-/// What a client begins with.
+/// The client connection preface.
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {

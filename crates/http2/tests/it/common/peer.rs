@@ -1,4 +1,4 @@
-//! A client that sends what frames it likes, and judges what comes back.
+//! A test peer that sends raw frames and checks the server's reaction.
 
 use std::sync::Arc;
 
@@ -71,14 +71,13 @@ impl Frame {
     }
 }
 
-/// A client that sends what it likes.
+/// Sends arbitrary frames, valid or not.
 pub struct Peer {
     pub io: DuplexStream,
     pub toy: Arc<Toy>,
 }
 
 impl Peer {
-    /// Not even the preface is sent.
     pub fn silent(config: Config) -> Peer {
         let toy = Arc::new(Toy::default());
         let (ours, theirs) = tokio::io::duplex(1 << 20);
@@ -94,7 +93,7 @@ impl Peer {
     }
 
     pub async fn send(&mut self, bytes: &[u8]) {
-        // A server that has closed is found out by reading.
+        // Tests detect a closed connection by reading.
         let _ = self.io.write_all(bytes).await;
     }
 
@@ -113,7 +112,7 @@ impl Peer {
         })
     }
 
-    /// The next frame of a kind.
+    /// Skips to the next frame of this type. Panics on an unexpected GOAWAY.
     pub async fn find(&mut self, kind: u8) -> Frame {
         loop {
             let frame = self.next().await.expect("a frame");
