@@ -1,20 +1,20 @@
-//! For who reads a tree in key order: the pages that come next are asked for before they are needed.
+//! Readahead for scans in key order: prefetches the pages that the tree needs next.
 //!
-//! The system's own read-ahead follows the file, but in a file whose pages have been reused the next one of the tree
-//! lies anywhere. Where such a file does not fit the memory, that reads it many times over.
+//! The kernel's readahead follows file order, but once pages have been reused, the tree's next page can be anywhere. If
+//! such a file does not fit in memory, kernel readahead reads it many times over.
 
 use std::ops::Range;
 
 use crate::page::{NodeRef, PageId};
 use crate::version::Version;
 
-/// So many children ahead of the reader, what lies right below them is asked for.
+/// How many children of a branch to prefetch ahead of the reader.
 const LEAD: usize = 4;
-/// Pages with no more than this between them are read in one go, which costs a disk less than two requests.
+/// Pages at most this far apart are prefetched as one range, which is cheaper for a disk than two requests.
 const GAP_BYTES: usize = 32 << 10;
 
 impl Version {
-    /// A reader is about to enter this child of a branch. `begins`: it has not said so of the child before.
+    /// Call before entering child `index` of a branch. `is_first` means that there was no call for the previous child.
     pub fn read_ahead(&self, branch: &NodeRef<'_>, index: usize, begins: bool) {
         let from = if begins { index } else { index + LEAD };
         for child in from..branch.count.min(index + LEAD + 1) {
@@ -22,9 +22,9 @@ impl Version {
         }
     }
 
-    /// Asks for what only a page itself can tell: its overflow pages and its children.
+    /// Prefetches a page's overflow pages and children, which are known only from the page itself.
     fn ask_below(&self, id: PageId) {
-        // Damage is for the reader to report, when it gets there.
+        // The reader reports corruption when it reaches the page.
         let Ok((header, data)) = self.raw(id) else { return };
         self.ask_for(id + 1..id + 1 + u64::from(header.overflow));
         let Some(branch) = NodeRef::new(data, id).filter(|node| !node.is_leaf) else {
@@ -62,14 +62,14 @@ mod tests {
     const PAGE: usize = 4096;
     const KEYS: u32 = 12_000;
 
-    /// A map of which nothing is in memory at first.
+    /// Simulates a cold page cache, and records which pages are prefetched and which are read without that.
     struct Cold {
         map: Arc<dyn Map>,
         asked: Mutex<BTreeSet<usize>>,
         missed: Mutex<BTreeSet<usize>>,
     }
 
-    #[allow(unsafe_code)] // hands the caller's promise on
+    #[allow(unsafe_code)] // forwards the caller's safety contract
     impl Map for Cold {
         fn len(&self) -> usize {
             self.map.len()
@@ -79,7 +79,7 @@ mod tests {
             if !self.asked.lock().contains(&(offset / PAGE)) {
                 self.missed.lock().insert(offset / PAGE);
             }
-            // SAFETY: as promised by the caller.
+            // SAFETY: the caller upholds the contract of `Map::slice`.
             unsafe { self.map.slice(offset, len) }
         }
 
@@ -88,7 +88,7 @@ mod tests {
         }
     }
 
-    /// How many pages `read` asks for ahead, and for how many it has to wait.
+    /// The number of pages that `read` prefetches, and the number of its cache misses.
     fn pages(db: &Db, read: impl Fn(&ReadTx)) -> (usize, usize) {
         let warm = db.begin_read();
         let cold = Arc::new(Cold {

@@ -1,4 +1,4 @@
-//! The faults that a walk over all pages may find, in bbolt's words, and the check of a whole file.
+//! The consistency check of a database file (bbolt's `Tx.Check`), and the faults that it reports.
 
 use std::fmt;
 
@@ -9,19 +9,19 @@ use crate::version::Version;
 use crate::walk::{Keep, PageSet, Walk};
 use crate::{PageError, PageFault};
 
-/// All that a check found.
+/// The result of a consistency check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CheckReport {
     /// In the order they were found, at most [`CheckReport::MAX_FAULTS`].
     pub faults: Vec<Fault>,
     pub pages: PageCounts,
-    /// The free pages in ascending order: stored with this commit (those still pending then included), or found by the
+    /// The free pages, ascending. They come from the stored freelist, which includes pending pages, or else from the
     /// walk.
     pub free: Vec<u64>,
 }
 
 impl CheckReport {
-    /// A file may be all faults; nobody reads more than these.
+    /// Bounds the report for a file that is corrupt throughout.
     pub const MAX_FAULTS: usize = 10_000;
 
     pub fn is_clean(&self) -> bool {
@@ -29,17 +29,17 @@ impl CheckReport {
     }
 }
 
-/// How many pages of each kind the walk has met.
+/// The number of pages of each type that the walk reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PageCounts {
     pub branch: u64,
     pub leaf: u64,
     pub freelist: u64,
-    /// Continuations of the others.
+    /// Overflow pages of all the other types.
     pub overflow: u64,
 }
 
-/// One fault. Its text is bbolt's where bbolt has one.
+/// An inconsistency in the file. Where bbolt reports the same one, the message matches.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
     #[error("page {page}: already freed")]
@@ -56,7 +56,7 @@ pub enum Fault {
     InvalidType { page: u64, kind: String, stack: Stack },
     #[error("unexpected page type (flags: {flags:x}) for pgId:{page}")]
     UnexpectedType { page: u64, flags: u16 },
-    /// Page 0 or 1 does not say that it is a meta.
+    /// Page 0 or 1 lacks the meta page flag.
     #[error("page {page}: has unexpected type/flags: {flags:x}")]
     MetaType { page: u64, flags: u16 },
     #[error(
@@ -97,7 +97,7 @@ pub enum Fault {
     },
     #[error("key[{index}] on leaf page({page}) is empty")]
     EmptyKey { page: u64, index: usize },
-    /// A page that cannot be read as what it should be.
+    /// A page that cannot be decoded.
     #[error("page {page}: {fault} (stack: {stack})")]
     Page { page: u64, fault: PageFault, stack: Stack },
     #[error("page {page}: {text}")]
@@ -120,7 +120,7 @@ impl fmt::Debug for Hex {
     }
 }
 
-/// The pages from a bucket's root down to where a fault is, shown as Go shows a slice.
+/// The page IDs from a bucket's root down to a fault, formatted like a Go slice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stack(pub Vec<u64>);
 
@@ -134,7 +134,7 @@ impl fmt::Display for Stack {
     }
 }
 
-/// Checks the metas, the stored free list, every page that the tree reaches, and that no page is lost.
+/// Checks the meta pages, the stored freelist and every reachable page, and that no page has leaked.
 pub(crate) fn check(version: &Version) -> CheckReport {
     let mut report = CheckReport::default();
     check_metas(version, &mut report.faults);
@@ -169,8 +169,7 @@ pub(crate) fn check(version: &Version) -> CheckReport {
     report
 }
 
-/// The metas are read by way of the file: the writer may be at one of them, and the map must not be looked at while it
-/// is.
+/// Reads the meta pages from the file, because reading the map would race with the writer's update of one.
 fn check_metas(version: &Version, faults: &mut Vec<Fault>) {
     for page in 0..2 {
         let mut bytes = [0; META_BYTES];
@@ -202,7 +201,7 @@ fn check_metas(version: &Version, faults: &mut Vec<Fault>) {
     }
 }
 
-/// The set of stored free pages; `None` if this file does not store them.
+/// The pages in the stored freelist, or `None` if the file has none.
 fn stored_free_pages(version: &Version, report: &mut CheckReport) -> Option<PageSet> {
     if version.meta.freelist == NO_FREELIST {
         return None;
@@ -230,7 +229,7 @@ fn stored_free_pages(version: &Version, report: &mut CheckReport) -> Option<Page
     Some(freed)
 }
 
-/// An unreadable page as a fault of the check.
+/// Converts a page error to a fault of the check.
 pub(crate) fn page_fault(error: &PageError, stack: &[u64]) -> Fault {
     let (page, stack) = (error.page(), Stack(stack.to_vec()));
     match error.fault() {

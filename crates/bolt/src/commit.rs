@@ -1,8 +1,7 @@
-//! Makes a transaction durable: page images, sync, meta, sync; and only then visible.
+//! Commit: write the pages, sync, write the meta page, sync, and only then publish to readers.
 //!
-//! Until the first write everything can be undone. After a write or sync has failed nobody knows what the file holds,
-//! so the database takes no more commits (and is not asked again: an error of fdatasync may be reported once and
-//! forgotten).
+//! Until the first write, a commit can be undone. After a failed write or sync, the file's content is unknown, so the
+//! database rejects all further commits. It never retries, because fdatasync may report an error only once.
 
 use std::io;
 use std::sync::Arc;
@@ -18,33 +17,33 @@ use crate::version::Version;
 use crate::write::{CommitStats, OpenBucket, ROOT, WriteTx};
 use crate::{CommitError, PageError, PageFault};
 
-/// bbolt grows files above this size by this much at once.
+/// As in bbolt, a file above this size grows in steps of this size.
 const GROWTH_BYTES: u64 = 16 << 20;
-/// One call writes at most this much: beyond, nothing is gained.
+/// The largest page buffer that is kept for the next commit.
 const KEEP_BYTES: usize = 64 << 20;
 
-/// How the pages of a commit are chosen.
+/// How a commit allocates pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Placement {
-    /// Long runs first.
+    /// Prefers long runs of free pages, to need fewer writes.
     Runs,
-    /// The lowest pages first, and the high-water mark falls over what is free below it, to `limit` or lower; else
-    /// there is no commit. Pages in `avoid` are not taken.
+    /// Allocates the lowest pages outside `avoid`, and lowers the high-water mark past trailing free pages. The commit
+    /// is abandoned if the mark would end above `limit`.
     Lowest { limit: PageId, avoid: Run },
 }
 
-/// What a commit is at. Told as it begins, so that whoever has a clock can time the parts.
+/// A stage of a commit. It is reported as it begins, so that a caller with a clock can time it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Nodes with too little in them are merged.
+    /// Underfull nodes are merged.
     Rebalance,
-    /// Changed nodes become pages.
+    /// Dirty nodes are split and serialized to pages.
     Spill,
-    /// Pages and meta are written and synced.
+    /// The pages and the meta page are written and synced.
     Write,
 }
 
-/// A commit whose bytes are ready and whose pages are taken.
+/// A commit whose pages are allocated and serialized, but not yet written.
 struct Prepared {
     meta: Meta,
     segments: Vec<Segment>,
@@ -57,13 +56,12 @@ impl WriteTx<'_> {
     /// Makes the changes durable and visible to new readers: data, sync, meta, sync.
     ///
     /// # Errors
-    /// `Page` if the file is damaged where it had to be read: nothing was written. After `Disk` the database is
-    /// poisoned.
+    /// `Page` if a page that the commit needs is corrupt; nothing was written. After `Disk`, the database is poisoned.
     pub fn commit(self) -> Result<CommitStats, CommitError> {
         self.commit_telling(&mut |_| {})
     }
 
-    /// The same, telling at each change what it is at.
+    /// Like [`WriteTx::commit`], but calls `on_stage` at the start of each stage. Stages can repeat.
     ///
     /// # Errors
     /// As [`WriteTx::commit`].
@@ -72,7 +70,7 @@ impl WriteTx<'_> {
         Ok(committed.expect("long runs may raise the mark, so there is room"))
     }
 
-    /// `None` if the pages did not fit below the mark where they had to; nothing was done then.
+    /// Returns `None`, without writing, if the pages do not fit below the placement's limit.
     pub(crate) fn commit_placed(
         mut self,
         placement: Placement,
@@ -112,7 +110,7 @@ impl WriteTx<'_> {
         Ok(Some(stats))
     }
 
-    /// Lays out all pages. On an error, and if they do not fit, nothing is taken.
+    /// Allocates and serializes all pages. On an error, or if they do not fit, it returns them to the freelist.
     fn prepare(&mut self, placement: Placement, at: &mut dyn FnMut(Stage)) -> Result<Option<Prepared>, PageError> {
         let base = Arc::clone(&self.tree.base);
         let sync_freelist = self.db.options.freelist_sync;
@@ -160,7 +158,7 @@ impl WriteTx<'_> {
     }
 }
 
-/// The trees of a transaction on their way to pages.
+/// Rebalances and spills the buckets of a transaction.
 struct Trees<'t> {
     tree: &'t mut Tree,
     buckets: &'t mut Vec<OpenBucket>,
@@ -169,7 +167,7 @@ struct Trees<'t> {
 }
 
 impl Trees<'_> {
-    /// Lays out all changed buckets and the free list; returns the pages of the root and of the list.
+    /// Spills all dirty buckets and the freelist. Returns the page IDs of the root and the freelist.
     fn lay_out(&mut self, to: &mut Spill<'_>, sync_freelist: bool) -> Result<(PageId, PageId), PageError> {
         (self.at)(Stage::Spill);
         self.spill_bucket(ROOT, to)?;
@@ -182,7 +180,7 @@ impl Trees<'_> {
             let len = u64::from(header.overflow) + 1;
             self.tree.freed.push(Run { start: old_list, len });
         }
-        // Now every free page is in the free list again, where the check looks for them.
+        // Return unused pages first, so that `check_freed` sees every free page in the freelist.
         to.give_back_rest();
         self.check_freed(to)?;
         let list = if sync_freelist {
@@ -193,7 +191,7 @@ impl Trees<'_> {
         Ok((root, list))
     }
 
-    /// Lays out a bucket and those nested in it. Returns its new value for its parent if it changed.
+    /// Spills a bucket and its nested buckets. If it changed, returns its new value in the parent bucket.
     fn spill_bucket(&mut self, at: usize, to: &mut Spill<'_>) -> Result<Option<Vec<u8>>, PageError> {
         let nested: Vec<(Vec<u8>, usize)> =
             self.buckets[at].children.iter().map(|(name, id)| (name.clone(), *id)).collect();
@@ -208,7 +206,7 @@ impl Trees<'_> {
         }
         let bucket = &mut self.buckets[at];
         if !bucket.dirty {
-            // Nodes that were made and not changed keep the pages they were made from.
+            // Nodes that were loaded but not changed keep their pages.
             if let Child::Node(node) = bucket.root {
                 bucket.root = self.tree.nodes[node].page.map_or(bucket.root, |run| Child::Page(run.start));
             }
@@ -234,8 +232,8 @@ impl Trees<'_> {
         Ok(Some(BucketHeader { root, sequence }.encode().to_vec()))
     }
 
-    /// In a sound file each page given up was in use, once. If not, two parents share it, and giving it to a third
-    /// would lose data.
+    /// Checks that each freed page was in use, and is freed once. Otherwise the file is corrupt: two parents share the
+    /// page, and reusing it would lose data.
     fn check_freed(&mut self, to: &Spill<'_>) -> Result<(), PageError> {
         let mut taken: Vec<Run> = to.taken.clone();
         taken.sort_unstable();
@@ -258,7 +256,7 @@ impl Trees<'_> {
 fn lay_out_freelist(to: &mut Spill<'_>, freed: &[Run]) -> PageId {
     to.give_back_rest();
     let freed_pages: u64 = freed.iter().map(|run| run.len).sum();
-    // The list's own pages may come out of it, so it can only become shorter than this.
+    // An upper bound: allocating the freelist's own pages can only shorten it.
     let most = to.freelist.free_pages() + to.freelist.pending_pages() + freed_pages;
     let bytes = freelist::stored_bytes(usize::try_from(most).expect("a list of pages in memory"));
     let page_size = to.page_size;
@@ -280,7 +278,7 @@ fn lay_out_freelist(to: &mut Spill<'_>, freed: &[Run]) -> PageId {
     id
 }
 
-/// Writes and syncs the pages, then the meta. Returns the map for the new commit.
+/// Writes and syncs the pages, then the meta page. Returns the memory map for the new version.
 fn write_out(writer: &mut Writer, base: &Version, prepared: &mut Prepared) -> Result<Arc<dyn world::Map>, CommitError> {
     let handle = &base.handle;
     let page_size = handle.page_size as u64;

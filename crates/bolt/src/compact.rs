@@ -18,7 +18,7 @@ pub enum CompactError {
     Put(#[from] TxError),
     #[error(transparent)]
     Commit(#[from] CommitError),
-    /// There is something in the way.
+    /// The destination exists.
     #[error("{} exists already", .0.display())]
     Exists(std::path::PathBuf),
 }
@@ -27,7 +27,7 @@ pub enum CompactError {
 /// `tx_keys` keys (etcd: 10 000). The copy is durable on return.
 ///
 /// # Errors
-/// A file half written may be left at `path`.
+/// After an error, a partial file may remain at `path`.
 pub fn compact_into(
     source: &ReadTx,
     disk: &DynDisk,
@@ -71,13 +71,13 @@ struct Copy<'d, 's> {
     fill: f32,
     tx_keys: usize,
     keys_left: usize,
-    /// The path of the bucket at hand.
+    /// The path of the bucket being copied.
     names: Vec<&'s [u8]>,
 }
 
 impl<'d, 's> Copy<'d, 's> {
     fn tx(&mut self) -> &mut WriteTx<'d> {
-        // `commit` is the only one to take it, and puts the next one in its place.
+        // `commit` leaves `None`, and the next transaction begins on demand.
         let db = self.db;
         self.tx.get_or_insert_with(|| db.begin_write())
     }
@@ -101,7 +101,7 @@ impl<'d, 's> Copy<'d, 's> {
                     self.bucket(&nested)?;
                 }
                 self.names.pop();
-                // Commits while in there have made the handle of this bucket stale.
+                // A commit during the nested copy invalidates this bucket's handle.
                 to = self.open()?;
             } else if let Some(bucket) = to {
                 self.tx().put(bucket, key, value)?;
@@ -115,7 +115,7 @@ impl<'d, 's> Copy<'d, 's> {
         Ok(())
     }
 
-    /// The bucket at hand in the current transaction; `None` for the root, which holds nothing but buckets.
+    /// Opens the bucket being copied in the current transaction. `None` is the root, which holds only buckets.
     fn open(&mut self) -> Result<Option<BucketId>, CompactError> {
         let (names, fill) = (self.names.clone(), self.fill);
         if names.is_empty() {

@@ -1,15 +1,15 @@
-//! Moves over the elements of a bucket in key order.
+//! Iteration over a bucket in key order.
 //!
-//! A damaged file cannot hold a cursor for ever: no path is longer than [`MAX_DEPTH`], and no run in one direction
-//! enters more pages than the file has.
+//! A corrupt file cannot cause an endless loop: a path has at most [`MAX_DEPTH`] levels, and a scan in one direction is
+//! bounded by the file's page count.
 
 use crate::page::{Leaf, MAX_DEPTH, NodeRef};
 use crate::{Bucket, PageError};
 
-/// A key and its value. The value of a nested bucket is given as empty.
+/// A key and its value. For a nested bucket, the value is empty.
 pub type Element<'t> = (&'t [u8], &'t [u8]);
 
-/// Who has gone forward through so many pages is taken to go on.
+/// A forward scan starts readahead after this many pages.
 const LONG_RUN: u64 = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -18,13 +18,13 @@ enum Direction {
     Backward,
 }
 
-/// A place in a bucket. Slices it gives live as long as the transaction.
+/// A position in a bucket. The returned slices live as long as the transaction.
 pub struct Cursor<'t> {
     bucket: Bucket<'t>,
-    /// From the root down to the leaf, each with the index taken; empty before the first move.
+    /// The nodes from the root to the leaf, each with its current index. Empty before the first move.
     stack: Vec<(NodeRef<'t>, usize)>,
     direction: Direction,
-    /// Pages entered since the last seek or turn.
+    /// Pages entered since the last seek or change of direction.
     entered: u64,
     at_bucket: bool,
 }
@@ -40,7 +40,7 @@ impl<'t> Cursor<'t> {
         }
     }
 
-    /// Moves to the first element with a key not below this one; `None` if there is none.
+    /// Moves to the first element whose key is at least `key`. Returns `None` if there is none.
     pub fn seek(&mut self, key: &[u8]) -> Result<Option<Element<'t>>, PageError> {
         self.restart(Direction::Forward)?;
         loop {
@@ -76,7 +76,7 @@ impl<'t> Cursor<'t> {
     }
 
     /// Moves to the next element; `None` at the end, where the cursor stays on the last one.
-    #[allow(clippy::should_implement_trait)] // bbolt's word; an iterator could not lend errors and turn round
+    #[allow(clippy::should_implement_trait)] // bbolt's name; a cursor is fallible and bidirectional
     pub fn next(&mut self) -> Result<Option<Element<'t>>, PageError> {
         if self.stack.is_empty() {
             return self.first();
@@ -95,7 +95,7 @@ impl<'t> Cursor<'t> {
         }
     }
 
-    /// Moves to the element before; `None` at the beginning, where the cursor stays on the first one.
+    /// Moves to the previous element; `None` at the beginning, where the cursor stays on the first one.
     pub fn prev(&mut self) -> Result<Option<Element<'t>>, PageError> {
         self.turn(Direction::Backward);
         loop {
@@ -111,12 +111,12 @@ impl<'t> Cursor<'t> {
         }
     }
 
-    /// Whether the element last given is a nested bucket.
+    /// Whether the last returned element is a nested bucket.
     pub fn at_bucket(&self) -> bool {
         self.at_bucket
     }
 
-    /// Back to the root, at its first or last element.
+    /// Resets the cursor to the root's first or last element.
     fn restart(&mut self, direction: Direction) -> Result<(), PageError> {
         self.stack.clear();
         self.direction = direction;
@@ -142,7 +142,7 @@ impl<'t> Cursor<'t> {
         self.stack.push((node, index));
     }
 
-    /// From the place the stack points to down to a leaf, along its first or last children.
+    /// Descends from the top of the stack to a leaf, through first or last children depending on the direction.
     #[inline]
     fn descend(&mut self) -> Result<(), PageError> {
         while !self.stack.last().expect("never empty here").0.is_leaf {
@@ -172,7 +172,8 @@ impl<'t> Cursor<'t> {
     }
 
     fn read_ahead(&self) {
-        // At first the branch above as well: that asks for the children of this one and of the next ones.
+        // The first call includes the parent branch, which prefetches the children of this branch and its next
+        // siblings.
         let begins = self.entered == LONG_RUN;
         let levels = if begins { 2 } else { 1 };
         for (branch, index) in &self.stack[self.stack.len().saturating_sub(levels)..] {

@@ -1,4 +1,4 @@
-//! The open database: what is current, who may read, and the state of the one writer.
+//! The open database: its options, the current version, and the state of the single writer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,15 +17,16 @@ use crate::{CommitError, ReadTx, WriteTx};
 pub struct Options {
     /// Takes a shared lock and writes nothing; the file must exist.
     pub read_only: bool,
-    /// The page size in bytes of a file that is created now; `None` = the disk's.
+    /// The page size of a new file, in bytes; `None` means the disk's page size.
     pub page_size: Option<usize>,
-    /// Stores the list of free pages with every commit. etcd does not: it is found by a walk when the file is opened.
+    /// Writes the freelist with every commit. etcd does not, and rebuilds it by a walk of the tree on open.
     pub freelist_sync: bool,
-    /// Bytes of address space reserved for the map (etcd: 10 GiB, or the quota and a tenth). A file that outgrows it is
-    /// mapped anew.
+    /// Bytes of address space to reserve for the memory map (etcd: 10 GiB, or the quota plus 10%). A file that outgrows
+    /// it is remapped.
     pub initial_map: usize,
     pub verify: Verify,
-    /// This process has written the whole file and synced it: it is read as memory has it, which is faster.
+    /// The page cache is known to match the disk, as when this process wrote and synced the entire file. Opening then
+    /// skips `DiskFile::settle`, which is faster.
     pub settled: bool,
 }
 
@@ -42,45 +43,46 @@ impl Default for Options {
     }
 }
 
-/// Whether the whole tree is walked when a file is opened.
+/// Whether opening a file walks and verifies the entire tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verify {
-    /// Only if the list of free pages is needed and not stored in the file.
+    /// Only if the freelist is needed and the file does not store it.
     AsNeeded,
     /// As `AsNeeded`, but this top-level bucket is walked by [`Db::finish_walk`], which must precede the first write
     /// transaction. A caller that reads the whole bucket anyway then reads the file once.
     Deferring(&'static [u8]),
-    /// Never. Where the free pages are not stored, none is used again until the file is opened anew: for a few changes
-    /// to a file that was just copied, and whose bytes are known to be right.
+    /// Never. Without a stored freelist, existing free pages are not reused until the file is reopened. For a few
+    /// changes to a fresh copy that is known to be intact.
     Never,
-    /// Always; any fault refuses the file.
+    /// Always. Any fault makes opening fail.
     Always,
 }
 
-/// An open database file. Dropping it gives the lock back once the last [`ReadTx`] is gone too.
+/// An open database file. The file lock is released once this and every [`ReadTx`] are dropped.
 pub struct Db {
     pub(crate) handle: Arc<FileHandle>,
-    /// The last commit. Locked for the time of copying or replacing a pointer only, never while the disk works.
+    /// The last commit. The lock is never held during I/O.
     current: Mutex<Arc<Version>>,
     pub(crate) writer: Mutex<Writer>,
     free_pages: AtomicU64,
     live_pages: AtomicU64,
-    /// Earlier commits that somebody reads.
+    /// The number of earlier versions that have readers, as of the last `open_reads`.
     older_reads: AtomicU64,
     pub(crate) options: Options,
 }
 
-/// What the one writer keeps between transactions.
+/// The writer's state between transactions.
 pub(crate) struct Writer {
     pub freelist: Freelist,
     /// Earlier commits that may still have readers, oldest first.
     history: Vec<Arc<Version>>,
     pub file_len: u64,
-    /// The mark of the meta that the next commit overwrites.
+    /// The high-water mark in the meta page that the next commit overwrites.
     pub older_mark: u64,
-    /// After a failed write or sync: why nothing is written any more.
+    /// The failed write or sync after which all commits are rejected.
     pub poisoned: Option<String>,
-    /// Room for keys, values and pages of a transaction, kept because fresh memory is dear.
+    /// Buffers for a transaction's keys and values (`arena`) and pages (`out`), reused because fresh memory is
+    /// expensive.
     pub arena: Vec<u8>,
     pub out: Vec<u8>,
     pub joining: Joining,
@@ -119,15 +121,15 @@ impl Db {
         }
     }
 
-    /// The last commit, for as long as the answer lives. Never waits for the writer.
+    /// Opens a read transaction on the last commit. Never waits for the writer.
     pub fn begin_read(&self) -> ReadTx {
         ReadTx { version: self.current() }
     }
 
-    /// The one write transaction. Waits until an earlier one has ended.
+    /// Opens the write transaction. Blocks while another one is open.
     ///
     /// # Panics
-    /// If the database was opened for reading only.
+    /// If the database is read-only, or a deferred walk has not finished.
     pub fn begin_write(&self) -> WriteTx<'_> {
         assert!(!self.options.read_only, "a write to a database opened for reading");
         let mut writer = self.writer.lock();
@@ -138,8 +140,8 @@ impl Db {
         WriteTx::new(self, writer, base)
     }
 
-    /// Commits the state once more, so that both metas tell of it: the last step of who makes a file in several commits
-    /// that mean nothing alone. Else the older one would, if the newer one rots.
+    /// Makes an empty commit, so that both meta pages describe the current state. Call it after building a file in
+    /// several commits: if the newer meta page is corrupted, the older one would otherwise expose an incomplete state.
     ///
     /// # Errors
     /// As [`WriteTx::commit`].
@@ -152,7 +154,7 @@ impl Db {
         self.current.lock().meta.mark * self.handle.page_size as u64
     }
 
-    /// Bytes of free pages, without those that a reader may still see. 0 in a database opened for reading only.
+    /// Bytes of free pages, excluding those that a reader can still reach. 0 if the database is read-only.
     pub fn free_bytes(&self) -> u64 {
         self.free_pages.load(Ordering::Relaxed) * self.handle.page_size as u64
     }
@@ -162,8 +164,8 @@ impl Db {
         self.live_pages.load(Ordering::Relaxed) * self.handle.page_size as u64
     }
 
-    /// Committed states that somebody reads, the newest one included (bbolt: open read transactions). While a commit is
-    /// under way, as of the last time that nobody wrote.
+    /// The number of versions that have readers, always counting the latest (bbolt: open read transactions). During a
+    /// write transaction, it returns the previous count.
     pub fn open_reads(&self) -> usize {
         if let Some(writer) = self.writer.try_lock() {
             let held = writer.history.iter().filter(|version| Arc::strong_count(version) > 1);
@@ -181,7 +183,7 @@ impl Db {
         Arc::clone(&self.current.lock())
     }
 
-    /// Makes a commit the current one.
+    /// Makes a version visible to new readers.
     pub(crate) fn publish(&self, writer: &mut Writer, version: Arc<Version>) {
         let before = std::mem::replace(&mut *self.current.lock(), version);
         writer.history.push(before);
@@ -196,13 +198,13 @@ impl Db {
 }
 
 impl Writer {
-    /// Frees the pages that no open reader sees any more.
+    /// Frees the pending pages that no open reader can reach.
     fn release_pages(&mut self, latest: u64) {
-        // Nobody can come to hold an earlier commit anew except from someone who holds it. `get_mut` also orders the
-        // last reads of a reader that is gone before the writes that follow.
+        // An earlier version can only be cloned from an existing reader, so an unshared one stays unshared. `get_mut`
+        // also orders the last reader's accesses before the writes that follow.
         self.history.retain_mut(|version| Arc::get_mut(version).is_none());
         let mut readers: Vec<u64> = self.history.iter().map(|version| version.meta.txid).collect();
-        // Who begins to read from now on sees at least `latest`, which nothing freed so far belongs to.
+        // New readers see at least `latest`, which references none of the pages freed so far.
         readers.retain(|reader| *reader < latest);
         debug_assert!(readers.is_sorted());
         self.freelist.release(latest, readers);

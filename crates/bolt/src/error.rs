@@ -1,9 +1,9 @@
-//! What can go wrong, one enum per kind of call. Texts begin with bbolt's own words where it has any.
+//! The error types, one per kind of operation. Where bbolt has the same error, the message begins with bbolt's.
 
 use std::io;
 use std::path::PathBuf;
 
-/// A page that is not what its place in the tree demands: the file is damaged.
+/// A page is invalid for its position in the tree: the file is corrupt.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: page {}: {}", .0.path.display(), .0.page, .0.fault)]
 pub struct PageError(Box<Inner>);
@@ -25,7 +25,7 @@ impl PageError {
         }))
     }
 
-    /// The page's number; its first byte is at this times the page size.
+    /// The page ID. Multiply by the page size for the file offset.
     pub fn page(&self) -> u64 {
         self.0.page
     }
@@ -54,6 +54,7 @@ pub enum PageFault {
     Element { index: usize, count: usize },
     #[error("bucket header of {len} bytes is too short")]
     BucketHeader { len: usize },
+    /// The tree has a cycle, or is too deep to be valid.
     #[error("the tree is deeper than {limit} levels or has a cycle")]
     Circle { limit: u64 },
     #[error("multiple references")]
@@ -64,13 +65,13 @@ pub enum PageFault {
     Other(String),
 }
 
-/// Why a database did not open.
+/// Why a database failed to open.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Another process holds the lock; to be tried again by the caller (etcd waits for ever, every 50 ms).
+    /// Another process holds the file lock. The caller may retry; etcd does so every 50 ms, forever.
     #[error("timeout")]
     Locked,
-    /// No valid meta was found.
+    /// No valid meta page was found.
     #[error("invalid database ({}: no meta page at offset {offset})", path.display())]
     Invalid { path: PathBuf, offset: u64 },
     #[error("version mismatch ({}: version {found} at offset {offset})", path.display())]
@@ -79,6 +80,7 @@ pub enum OpenError {
     Checksum { path: PathBuf, offset: u64 },
     #[error("file size too small {size} ({}: {needed} bytes needed)", path.display())]
     TooSmall { path: PathBuf, size: u64, needed: u64 },
+    /// The consistency check found `count` faults.
     #[error("{}: {count} consistency errors, the first: {first}", path.display())]
     Faulty { path: PathBuf, count: usize, first: String },
     #[error("{}: page size {size} is not a power of two from 1024 to 65536", path.display())]
@@ -93,7 +95,7 @@ pub enum OpenError {
     },
 }
 
-/// Why an operation of a write transaction was refused. The transaction goes on as if it had not been asked.
+/// Why an operation in a write transaction failed. The operation has no effect, and the transaction stays usable.
 #[derive(Debug, thiserror::Error)]
 pub enum TxError {
     #[error("bucket not found")]
@@ -108,14 +110,14 @@ pub enum TxError {
     KeyTooLarge,
     #[error("value too large")]
     ValueTooLarge,
-    /// A bucket where a value is asked for, or the other way round.
+    /// The key names a bucket where a value is expected, or the reverse.
     #[error("incompatible value")]
     IncompatibleValue,
     #[error(transparent)]
     Page(#[from] PageError),
 }
 
-/// Why a commit did not happen. After `Disk` and `Poisoned` it is unknown what the file holds until it is opened again.
+/// Why a commit failed. After `Disk` or `Poisoned`, the file's content is unknown until it is reopened.
 #[derive(Debug, thiserror::Error)]
 pub enum CommitError {
     /// Nothing was written.

@@ -1,10 +1,11 @@
-//! Which pages are free, which will be once no reader sees them, and which to take next.
+//! The freelist: free pages, pending pages that are still reachable, and allocation.
 //!
-//! A page freed by commit F and written by commit B is seen by readers of commits B to F-1. It waits in `pending` until
-//! none of those is open; and at least until commit F+1 is durable: before, the older of the two metas is that of F-1,
-//! and counts if the newer one is damaged. All steps cost the logarithm of the number of free runs; nothing is copied
-//! as a whole, so 100 000 free pages cost a commit nothing (unless the list is stored with every commit, which etcd
-//! does not do).
+//! A page written by commit B and freed by commit F is visible to readers of commits B to F-1. It stays in `pending`
+//! until none of those is open, and at least until commit F+1 is durable: until then, the older meta page is that of
+//! F-1, and is the fallback if the newer one is corrupt.
+//!
+//! Ordinary allocation and freeing are logarithmic in the number of free runs, and the list is never copied. So a large
+//! freelist does not slow commits, unless it is stored with each one, which etcd does not do.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 
@@ -35,28 +36,28 @@ impl Run {
 
 /// Pages freed by one commit.
 struct Pending {
-    /// The commit that freed them.
+    /// The txid of the commit that freed them.
     freed: u64,
-    /// Each with the commit that wrote it; 0 if unknown.
+    /// Each run, with the txid that allocated it, or 0 if that is unknown.
     runs: Vec<(Run, u64)>,
 }
 
 #[derive(Default)]
 pub(crate) struct Freelist {
-    /// Free runs, none touching another: start to length.
+    /// The length of each free run, by its first page. Adjacent runs are always merged.
     runs: BTreeMap<PageId, u64>,
-    /// The same, by length.
+    /// The same runs, ordered by length.
     by_len: BTreeSet<(u64, PageId)>,
     free_pages: u64,
     pending: VecDeque<Pending>,
     pending_pages: HashSet<PageId>,
-    /// Those of them that only the older meta keeps from being free.
+    /// The number of pending pages that only the older meta page still references.
     resting_pages: u64,
-    /// The commit that wrote a page, for those written while a reader was open.
+    /// The txid that allocated each run, by its first page. Cleared whenever no reader holds an earlier commit.
     born: HashMap<PageId, u64>,
-    /// The readers open at the last release, ascending.
+    /// The txids of the readers that were open at the last `release`, ascending.
     readers: Vec<u64>,
-    /// What commits up to this one freed has been through a release.
+    /// `release` has examined the pages freed by commits up to this txid.
     released_to: u64,
 }
 
@@ -69,12 +70,12 @@ impl Freelist {
         list
     }
 
-    /// Pages free to be taken.
+    /// The number of pages available for allocation.
     pub fn free_pages(&self) -> u64 {
         self.free_pages
     }
 
-    /// Pages that the next commit frees.
+    /// The number of pending pages that become free after the next commit.
     pub fn resting_pages(&self) -> u64 {
         self.resting_pages
     }
@@ -88,10 +89,10 @@ impl Freelist {
         mark.saturating_sub(self.free_pages + self.pending_pages())
     }
 
-    /// Makes a run free, joined with its neighbours.
+    /// Adds a run to the free pages, and merges it with adjacent runs.
     ///
     /// # Panics
-    /// If a page of it is free already: then two owners would write to it.
+    /// If one of its pages is already free, because that page could be allocated twice.
     pub fn give(&mut self, run: Run) {
         let Run { mut start, mut len } = run;
         assert!(len > 0, "an empty run");
@@ -125,7 +126,7 @@ impl Freelist {
         Run { start, len }
     }
 
-    /// Takes a run of at least `need` pages: the smallest that has `want`, else the largest.
+    /// Allocates an entire run: the smallest with `want` pages, or else the largest, if it has `need` pages.
     pub fn take(&mut self, need: u64, want: u64) -> Option<Run> {
         debug_assert!(need > 0 && need <= want);
         let fitting = self.by_len.range((want, 0)..).next().copied();
@@ -133,8 +134,7 @@ impl Freelist {
         Some(self.take_whole(start, len))
     }
 
-    /// Takes exactly `need` pages, the lowest there are, if they end at or below `limit`. Free runs that reach into
-    /// `avoid` are passed over.
+    /// Allocates the lowest `need` contiguous pages that end at or below `limit`. Skips free runs that overlap `avoid`.
     pub fn take_lowest(&mut self, need: u64, limit: PageId, avoid: Run) -> Option<Run> {
         let (start, len) = self.lowest(need, limit, avoid)?;
         self.take_whole(start, len);
@@ -158,7 +158,8 @@ impl Freelist {
         runs.find(|(start, len)| *len >= need && !avoid.overlaps(Run { start: *start, len: *len }))
     }
 
-    /// The `len` pages below `limit`, beginning with a free one, among which the most are free; and how many those are.
+    /// Of the windows of `len` pages below `limit` that start at a free run, returns the one with the most free pages,
+    /// and their number.
     pub fn best_window(&self, len: u64, limit: PageId) -> Option<(Run, u64)> {
         let runs: Vec<Run> = self
             .runs
@@ -189,7 +190,7 @@ impl Freelist {
         best
     }
 
-    /// The page after the last one below the mark that is not free.
+    /// The page after the last one that is live or pending.
     pub fn end_in_use(&self, mark: PageId) -> PageId {
         match self.runs.last_key_value() {
             Some((start, len)) if start + len == mark => *start,
@@ -197,7 +198,7 @@ impl Freelist {
         }
     }
 
-    /// Takes the free run that ends at the mark, if there is one; the mark falls to its start.
+    /// Removes the free run that ends at the high-water mark, if any. The caller lowers the mark to its start.
     pub fn take_tail(&mut self, mark: PageId) -> Option<Run> {
         let (&start, &len) = self.runs.last_key_value()?;
         (start + len == mark).then(|| self.take_whole(start, len))
@@ -213,7 +214,7 @@ impl Freelist {
         !touches && (run.start..run.start + run.len).all(|id| !self.pending_pages.contains(&id))
     }
 
-    /// Notes the runs that commit `txid` gave up. They must be in use.
+    /// Makes the runs that commit `txid` freed pending. They must be in use.
     pub fn retire(&mut self, txid: u64, freed: &[Run]) {
         let mut runs = Vec::with_capacity(freed.len());
         for run in freed {
@@ -228,24 +229,24 @@ impl Freelist {
         }
     }
 
-    /// Notes that commit `txid` wrote pages from `start` on.
+    /// Records that commit `txid` allocated the run at `start`.
     pub fn wrote(&mut self, txid: u64, start: PageId) {
         self.born.insert(start, txid);
     }
 
-    /// Whether readers that were open at the last release keep pages from being free.
+    /// Whether pages are pending while readers of earlier commits were open at the last `release`.
     pub fn is_held(&self) -> bool {
         !self.readers.is_empty() && self.pending_pages() > 0
     }
 
-    /// Frees what neither an open reader nor the older meta sees. `latest` is the last commit, `readers` are the
-    /// earlier ones that readers hold, ascending.
+    /// Frees the pending pages that neither an open reader nor the older meta page can reach. `latest` is the last
+    /// commit's txid, and `readers` are the earlier txids that readers hold, ascending.
     pub fn release(&mut self, latest: u64, readers: Vec<u64>) {
         if readers.is_empty() {
             self.born.clear();
         }
-        // A reader opened later than a commit does not see what that freed. So a group of pages looked at before need
-        // be looked at again only if a reader below it has closed.
+        // A reader that opens after a commit cannot reach the pages that it freed. So an examined group needs another
+        // check only if an older reader has closed.
         let closed = self.readers.iter().copied().find(|reader| readers.binary_search(reader).is_err());
         let again_from = closed.map_or(self.released_to, |closed| closed.min(self.released_to));
         let mut free = Vec::new();
@@ -280,7 +281,7 @@ impl Freelist {
         free.into_iter().for_each(|run| self.give(run));
     }
 
-    /// All free and pending pages, ascending: what a stored list holds.
+    /// All free and pending pages, ascending: the content of a stored freelist.
     pub fn all(&self) -> Vec<PageId> {
         let mut ids: Vec<PageId> = self.runs.iter().flat_map(|(start, len)| *start..start + len).collect();
         ids.extend(self.pending_pages.iter().copied());
@@ -289,7 +290,7 @@ impl Freelist {
     }
 }
 
-/// Sorts runs and joins those that touch.
+/// Sorts runs, and merges adjacent ones.
 fn join(runs: &mut Vec<Run>) {
     runs.sort_unstable();
     runs.dedup_by(|next, kept| {
@@ -301,7 +302,7 @@ fn join(runs: &mut Vec<Run>) {
     });
 }
 
-/// Reads the list of free pages that is stored with a commit, as it stands there.
+/// Reads a version's stored freelist. The page IDs are not validated.
 pub(crate) fn stored(version: &Version) -> Result<Vec<PageId>, PageError> {
     let id = version.meta.freelist;
     let (header, data) = version.raw(id)?;
@@ -321,12 +322,13 @@ pub(crate) fn stored(version: &Version) -> Result<Vec<PageId>, PageError> {
     Ok((first..first + count).map(|index| u64_at(body, index as usize * 8)).collect())
 }
 
-/// Bytes of a stored list of `count` pages, page header included.
+/// The size of a stored freelist of `count` pages, including the page header.
 pub(crate) fn stored_bytes(count: usize) -> usize {
     HEADER + 8 * (count + usize::from(count >= 0xFFFF))
 }
 
-/// Writes the body and the count of a stored list; returns the count for the page header.
+/// Encodes a freelist into `body`, and returns the count for the page header. From 0xFFFF IDs on, that is 0xFFFF, and
+/// the real count precedes the IDs.
 pub(crate) fn encode(ids: &[PageId], body: &mut [u8]) -> u16 {
     let (count, first) = match u16::try_from(ids.len()) {
         Ok(count) if count < 0xFFFF => (count, 0),
@@ -392,8 +394,8 @@ mod tests {
         list.retire(5, &[run(7, 2)]);
         list.release(5, vec![3]);
         list.retire(6, &[run(100, 1), run(50, 1)]);
-        // Page 100 was written by 5 and given up by 6: the reader of 3 never saw it.
-        // But the older meta does, until commit 7 takes its place.
+        // Commit 5 allocated page 100 and commit 6 freed it, so the reader of commit 3 cannot reach it. The older meta
+        // page can, until commit 7 replaces it.
         list.release(6, vec![3]);
         assert_eq!((list.free_pages(), list.pending_pages()), (0, 4));
         list.release(7, vec![3]);

@@ -1,4 +1,4 @@
-//! The database image that a snapshot carries: the file as one commit sees it.
+//! The database image in a snapshot: the file as of one commit (bbolt's `Tx.WriteTo`).
 
 use std::io;
 
@@ -7,11 +7,11 @@ use crate::version::Version;
 
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Fills `out` with the image from byte `at` on: both metas made from the commit's own, the second one older, then the
-/// pages as the file has them.
+/// Fills `out` with the image from offset `at`. The image has two copies of the version's meta page, the second with a
+/// lower txid, followed by the file's pages.
 ///
-/// The pages are read by way of the file, not the map: among them are free ones, which the writer may be at. What a
-/// free page holds is of no meaning, and the end of the file may have been cut off by now where only free pages were.
+/// It reads the file, not the map, because the image includes free pages, which the writer may be modifying. Their
+/// content is irrelevant. Trailing free pages may have been truncated since, and read as zeros.
 pub(crate) fn read(version: &Version, mut at: u64, mut out: &mut [u8]) -> io::Result<()> {
     let handle = &version.handle;
     let page_size = handle.page_size;
@@ -48,7 +48,7 @@ fn metas(version: &Version) -> Vec<u8> {
     metas
 }
 
-/// Hands over the whole image, piece by piece.
+/// Passes the entire image to `chunk`, in order.
 pub(crate) fn write(version: &Version, chunk: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
     let end = version.meta.mark * version.handle.page_size as u64;
     let mut buffer = vec![0; CHUNK_BYTES];

@@ -1,8 +1,8 @@
-//! Joins neighbouring leaves that deletes have left half empty, for [`Db::reclaim`](crate::Db::reclaim): bbolt does so
-//! only in a file that it copies.
+//! Merges adjacent leaves that deletes have left half empty, for [`Db::reclaim`](crate::Db::reclaim). bbolt achieves
+//! this only by copying the file.
 //!
-//! A step begins where the last one ended and looks at a bounded number of pages. What it joins is an ordinary change
-//! of a transaction: the leaves are merged in memory, and the commit lays them out anew.
+//! Each step resumes where the last one ended, and examines a bounded number of pages. A merge is an ordinary change in
+//! a transaction: the leaves are combined in memory, and the commit splits them into pages again.
 
 use std::sync::Arc;
 
@@ -12,14 +12,14 @@ use crate::split::split;
 use crate::tree::{Body, Child, Tree};
 use crate::{Bucket, PageError, PageFault, ReadTx, TxError, WriteTx};
 
-/// How full joined pages become: as etcd has them in a defragmented file.
+/// The fill factor of merged leaves, as in a file that etcd has defragmented.
 const FILL: f32 = 0.9;
-/// What is to be joined gives back at least this part of its pages.
+/// A merge must save at least one page in this many.
 const LEAST_PART: usize = 16;
-/// Leaves that one step looks at.
+/// A step ends after it has examined this many leaves.
 const MOST_LOOKS: usize = 4096;
 
-/// How far it has come: everything before this key of this top-level bucket has been looked at.
+/// The position of the merge pass: everything before this key of this top-level bucket has been examined.
 #[derive(Default)]
 pub(crate) struct Joining {
     bucket: Vec<u8>,
@@ -27,20 +27,19 @@ pub(crate) struct Joining {
     pub done: bool,
 }
 
-/// Leaves of one page each, side by side under one branch.
+/// Adjacent single-page leaves with the same parent.
 struct Row {
-    /// Under which the branch has the first one.
+    /// The parent's separator key for the first leaf.
     key: Vec<u8>,
     leaves: Vec<PageId>,
-    /// Of all their entries, in bytes.
+    /// The size of each of their entries, in bytes.
     sizes: Vec<usize>,
-    /// Where the next row begins; `None` at the end of the bucket.
+    /// The key at which the next group begins, or `None` at the end of the bucket.
     next: Option<Vec<u8>>,
 }
 
 impl WriteTx<'_> {
-    /// Joins leaves of about `most` pages, as far as there is room for the new ones. Returns how many pages it has
-    /// found worth it.
+    /// Merges about `max_pages` leaves, as far as free pages allow. Returns the number of leaves merged.
     pub(crate) fn join_leaves(&mut self, at: &mut Joining, most: u64) -> Result<u64, PageError> {
         let version = Arc::clone(&self.tree.base);
         let tx = ReadTx { version };
@@ -50,7 +49,7 @@ impl WriteTx<'_> {
             let Some(bucket) = at.bucket(&tx)? else { break };
             let widest = room.min(most.max(8)) as usize;
             if widest < 2 {
-                // More is free after the commit, or there is no room at all.
+                // The commit frees more pages, unless nothing was merged.
                 at.done = joined == 0;
                 break;
             }
@@ -85,14 +84,14 @@ impl WriteTx<'_> {
 }
 
 impl Tree {
-    /// Merges leaves that lie side by side; `key` leads to the first.
+    /// Merges adjacent leaves. `key` leads to the first.
     fn join(&mut self, root: &mut Child, key: &[u8], leaves: &[PageId]) -> Result<(), PageError> {
         let mut path = Vec::new();
         self.path_to(root, key, &mut path)?;
         let [.., (parent, first), _] = path[..] else {
             return Err(self.astray(leaves[0]));
         };
-        // In a damaged file the way down by a key may be another one.
+        // In a corrupt file, the key may lead to different leaves.
         let Body::Branch(entries) = &self.nodes[parent].body else {
             unreachable!("a leaf has no children")
         };
@@ -112,7 +111,7 @@ impl Tree {
 }
 
 impl Joining {
-    /// The bucket it is at; `None` when it has been through all.
+    /// The bucket at or after the cursor, or `None` after the last one.
     fn bucket<'t>(&mut self, tx: &'t ReadTx) -> Result<Option<Bucket<'t>>, PageError> {
         let mut cursor = tx.root().cursor();
         let mut element = cursor.seek(&self.bucket)?;
@@ -131,14 +130,15 @@ impl Joining {
     }
 
     fn next_bucket(&mut self) {
-        // The least name above this one.
+        // The smallest name greater than this one.
         self.bucket.push(0);
         self.key.clear();
     }
 }
 
 impl Row {
-    /// The row that begins where `key` belongs, of `widest` leaves at most; `None` if the bucket is one leaf.
+    /// The group of at most `max_leaves` leaves that starts at the leaf for `key`, or `None` if the bucket is a single
+    /// leaf.
     fn find(bucket: &Bucket<'_>, key: &[u8], widest: usize) -> Result<Option<Row>, PageError> {
         let version = bucket.version;
         let mut node = bucket.root_node()?;

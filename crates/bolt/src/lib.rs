@@ -1,27 +1,25 @@
-//! etcd's database file: the bbolt format, version 2, byte for byte what Go reads and writes.
+//! A storage engine for etcd's database file, byte-compatible with bbolt's format version 2.
 //!
-//! One file of pages: two metas that alternate, a B+tree of buckets, nested buckets, and a list of free pages that is
-//! stored or found again by walking the tree. Changes are copy on write: a commit writes new pages, syncs, then writes
-//! the older of the two metas, and syncs again; a power cut leaves the last commit or the one before it, never a
-//! mixture.
+//! The file consists of pages: two alternating meta pages, a B+tree for each bucket, and a freelist that is either
+//! stored or rebuilt by walking the tree. Changes are copy-on-write: a commit writes new pages, syncs, overwrites the
+//! older meta page, and syncs again. A power loss leaves the last commit or the one before it, never a mixture.
 //!
-//! Readers ([`ReadTx`]) hold a commit and its map for as long as they live, and neither wait for the writer nor make it
-//! wait. There is one writer ([`WriteTx`]) at a time. The crate never opens a file but through [`world::Disk`], never
-//! spawns, sleeps or reads a clock, never retries: after a failed write or sync the state of the file is unknown and
-//! the [`Db`] takes no more commits. Bytes of a damaged file make errors that name the file and the page, never a
-//! panic.
+//! A reader ([`ReadTx`]) pins one commit and its memory map. Readers and the single writer ([`WriteTx`]) never block
+//! each other. All file access goes through [`world::Disk`], and the crate starts no thread, never sleeps and reads no
+//! clock. It never retries: after a failed write or sync, the file's state is unknown, and the [`Db`] rejects further
+//! commits. A corrupt file causes an error that names the file and the page, never a panic.
 //!
-//! | module | its one job |
+//! | Module | Responsibility |
 //! | --- | --- |
-//! | `page`, `meta` | the bytes of a page and of a meta, checked |
-//! | `version` | what a reader holds: a meta, a map, and how a page is found in them |
-//! | `read`, `cursor`, `stats` | buckets, keys and cursors of a committed state |
-//! | `walk`, `check` | every page from the roots down; the faults that may be found |
-//! | `ahead` | which pages a long read will need next |
-//! | `freelist` | which pages are free, which will be, and which to take |
-//! | `open`, `db` | opening, creating, the one writer |
-//! | `write`, `tree`, `spill`, `commit` | the changes of a transaction, and their way to the disk |
-//! | `reclaim`, `join`, `compact`, `image` | giving space back, copying into a new file, the snapshot image |
+//! | `page`, `meta` | encoding and validation of pages and meta pages |
+//! | `version` | one committed state: its meta page, memory map and page lookup |
+//! | `read`, `cursor`, `stats` | read transactions, buckets and cursors |
+//! | `walk`, `check` | traversal of all pages; the consistency check |
+//! | `readahead` | prefetching for long scans |
+//! | `freelist` | free and pending pages; allocation |
+//! | `open`, `db` | opening and creating a file; the writer's state |
+//! | `write`, `tree`, `spill`, `split`, `commit` | write transactions, from in-memory nodes to synced pages |
+//! | `reclaim`, `merge`, `compact`, `image` | online defragmentation; copying to a new file; the snapshot image |
 
 mod ahead;
 mod check;

@@ -1,14 +1,14 @@
-//! A meta page: where the tree begins, how far the file is used, and which commit this is.
+//! The meta page: the root page, the freelist page, the high-water mark and the txid of a commit.
 
 use crate::page::{HEADER, Header, META, PageId, u32_at, u64_at};
 
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
-/// Bytes of a meta page that mean something: page header, fields, checksum.
+/// The used bytes of a meta page: page header, fields and checksum.
 pub(crate) const META_BYTES: usize = HEADER + 64;
 const CHECKSUM_AT: usize = 56;
 
-/// In place of a page number: the list of free pages is not stored.
+/// The freelist page ID of a commit that stores no freelist (bbolt's `PgidNoFreelist`).
 pub(crate) const NO_FREELIST: PageId = u64::MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,14 +16,14 @@ pub(crate) struct Meta {
     pub page_size: u32,
     pub root: PageId,
     pub root_sequence: u64,
-    /// The page of the free list, or [`NO_FREELIST`].
+    /// The freelist's page, or [`NO_FREELIST`].
     pub freelist: PageId,
-    /// The high-water mark: the first page number never used.
+    /// The high-water mark (bbolt's `pgid`): all pages of this commit have lower IDs.
     pub mark: PageId,
     pub txid: u64,
 }
 
-/// Why bytes are no meta.
+/// Why a meta page is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MetaFault {
     Magic,
@@ -32,7 +32,7 @@ pub(crate) enum MetaFault {
 }
 
 impl Meta {
-    /// Reads a meta page. The page header's fields do not matter for this, in Go neither.
+    /// Decodes and validates a meta page. Like bbolt, it ignores the page header.
     ///
     /// # Panics
     /// If `page` is shorter than [`META_BYTES`].
@@ -57,17 +57,17 @@ impl Meta {
         })
     }
 
-    /// Bytes of the file up to the mark.
+    /// The size of the file up to the high-water mark.
     pub fn bytes(&self) -> u64 {
         self.mark.saturating_mul(u64::from(self.page_size))
     }
 
-    /// The page this meta is written to: the two alternate.
+    /// The page to write this meta to. Commits alternate between pages 0 and 1.
     pub fn page(&self) -> PageId {
         self.txid % 2
     }
 
-    /// Writes the page, header and checksum included, into `out`, and leaves the rest of it as it is.
+    /// Writes the header, the fields and the checksum to `out`. The remaining bytes are unchanged.
     pub fn encode(&self, page: PageId, out: &mut [u8]) {
         let header = Header {
             id: page,

@@ -1,4 +1,4 @@
-//! Opens and creates database files: lock, metas, size, map, free pages.
+//! Opens or creates a database file: locks it, selects the meta page, maps it, and loads the freelist.
 
 use std::io;
 use std::path::Path;
@@ -16,18 +16,18 @@ use crate::version::{FileHandle, Version};
 use crate::walk::{Keep, PageSet, Visit, Walk};
 use crate::{OpenError, PageFault, ReadTx};
 
-/// Go reads this much to look for a meta; a shorter file has none for it.
+/// bbolt reads this many bytes to find the first meta page, and finds none in a shorter file.
 pub(crate) const PROBE_BYTES: u64 = 4096;
-/// A new file: two metas, an empty free list, an empty root.
+/// A new file has two meta pages, an empty freelist and an empty root.
 const FRESH_PAGES: usize = 4;
-/// A disk may tear a write between these.
+/// A write can be torn at multiples of this size.
 const SECTOR: usize = 512;
 
 impl Db {
     /// Opens or creates the database at `path`.
     ///
     /// # Errors
-    /// `Locked` at once if another process has it; the others tell what is wrong with the file.
+    /// `Locked`, without waiting, if another process holds the file. Otherwise the file is invalid or I/O failed.
     pub fn open(disk: &DynDisk, path: &Path, options: Options) -> Result<Db, OpenError> {
         let fresh_page_size = options.page_size.unwrap_or_else(|| disk.page_size());
         check_page_size(path, fresh_page_size as u64)?;
@@ -51,7 +51,8 @@ impl Db {
         let found = find_metas(path, &*file, len, disk.page_size())?;
         let meta = found.current;
         let used = meta.bytes();
-        // The rest of the last page of memory reads as zeros under a map, so Go opens a file that lacks less than that.
+        // In a memory map, the rest of the last OS page reads as zeros, so bbolt opens a file that is short by less
+        // than that.
         let readable = len.next_multiple_of(disk.page_size() as u64);
         if used > readable || meta.mark < 2 || usize::try_from(used).is_err() {
             let (path, size, needed) = (path.to_owned(), len, used);
@@ -115,7 +116,7 @@ impl Db {
     }
 }
 
-/// The rest of the walk that finds the free pages.
+/// The state of a deferred walk, which `finish_walk` completes to find the free pages.
 pub(crate) struct Deferred {
     bucket: &'static [u8],
     reached: PageSet,
@@ -135,7 +136,7 @@ fn check_page_size(path: &Path, size: u64) -> Result<(), OpenError> {
     Err(OpenError::PageSize { path, size })
 }
 
-/// bbolt's steps: doubling from 32 KiB to 1 GiB, then by 1 GiB.
+/// Rounds up to a map size as bbolt does: doubling from 32 KiB to 1 GiB, then in steps of 1 GiB.
 pub(crate) fn map_size(bytes: u64) -> usize {
     const GIB: u64 = 1 << 30;
     let size = match bytes {
@@ -145,7 +146,7 @@ pub(crate) fn map_size(bytes: u64) -> usize {
     usize::try_from(size).expect("a file that fits the address space")
 }
 
-/// What a new file holds.
+/// The content of a new file.
 fn fresh_image(page_size: usize) -> Vec<u8> {
     let mut image = vec![0; FRESH_PAGES * page_size];
     for (page, bytes) in image.chunks_exact_mut(page_size).enumerate() {
@@ -172,8 +173,8 @@ fn fresh_image(page_size: usize) -> Vec<u8> {
     image
 }
 
-/// Writes a new file if there is none yet, or if a power cut ended the writing of one: then each sector is either still
-/// zero or as a new file has it, and nobody has stored anything in it.
+/// Initializes the file if it is empty, or if a power loss tore its initialization. In that case each sector is zero or
+/// has its initial content, so the file holds no data.
 fn create_if_new(path: &Path, file: &dyn DiskFile, page_size: usize) -> Result<(), OpenError> {
     let image = fresh_image(page_size);
     let len = file.len().map_err(at(path, "length"))?;
@@ -201,11 +202,11 @@ fn create_if_new(path: &Path, file: &dyn DiskFile, page_size: usize) -> Result<(
 
 struct Found {
     current: Meta,
-    /// The meta that is not current, if it is valid: it must stay readable with all that it reaches.
+    /// The other meta page, if valid. Every page that it references must stay intact.
     older: Option<Meta>,
 }
 
-/// Reads both metas and takes the newer valid one, as Go does.
+/// Reads both meta pages, and selects the newer valid one, as bbolt does.
 fn find_metas(path: &Path, file: &dyn DiskFile, len: u64, default_page_size: usize) -> Result<Found, OpenError> {
     let page_size = find_page_size(path, file, len, default_page_size)?;
     if len < 2 * page_size {
@@ -239,7 +240,7 @@ fn find_metas(path: &Path, file: &dyn DiskFile, len: u64, default_page_size: usi
     Ok(Found { current, older })
 }
 
-/// The page size as page 0 says; if that is no meta, as the first of the places says where page 1 may be.
+/// The page size from meta page 0. If that is invalid, probes each offset at which meta page 1 could be.
 fn find_page_size(path: &Path, file: &dyn DiskFile, len: u64, default_page_size: usize) -> Result<u64, OpenError> {
     if len < 2 * MIN_PAGE_SIZE as u64 {
         let (path, offset) = (path.to_owned(), 0);
@@ -274,7 +275,7 @@ fn walk_tree(version: &Version, left_out: Option<&'static [u8]>) -> Result<PageS
     })
 }
 
-/// Refuses the file at any fault, as Go does when it has no stored list. Returns the pages reached.
+/// Fails on any fault, as bbolt does when it rebuilds the freelist. Returns the reachable pages.
 fn checked_walk<'v: 'w, 'w>(
     version: &'v Version,
     run: impl FnOnce(&mut Walk<'v, 'w, &mut dyn FnMut(Fault) -> Keep>),
@@ -324,9 +325,9 @@ fn load_freelist(version: &Arc<Version>, walked: Option<PageSet>, older: Option<
     Ok(freelist)
 }
 
-/// The pages in use and those that only the older meta reaches. A page that both reach has not been written in between,
-/// nor has any below it: so this looks at no more than the last commit changed. Damage is nothing to report here: what
-/// wrote the file may have kept less of the older state.
+/// The pages in use, plus those that only the older meta page references. A page that both reference is unchanged, and
+/// so is its subtree, so this visits only what the last commit changed. Faults are ignored, because the program that
+/// wrote the file may have preserved less of the older state.
 fn with_older(version: &Version, older: Meta, in_use: &PageSet) -> PageSet {
     let (map, handle) = (Arc::clone(&version.map), Arc::clone(&version.handle));
     let older = Version { meta: older, map, handle };

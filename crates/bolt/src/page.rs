@@ -1,15 +1,15 @@
-//! The bytes of a page: header, elements, checked on the way in and laid out on the way out.
+//! The page layout: headers and elements, with bounds checks on decoding.
 //!
-//! Knows nothing of files or trees. An element that points outside its page gives `None`, and the caller knows which
-//! page to name. Integers are little endian, as on every machine that etcd's files come from.
+//! An element that points outside its page yields `None`, and the caller reports the page. Integers are little-endian,
+//! as on every platform that etcd's files come from.
 
-/// A page's number; its first byte is at this times the page size.
+/// A page ID. Multiply by the page size for the file offset.
 pub(crate) type PageId = u64;
 
-/// Bytes of a page header, and of an element in either kind of page.
+/// The size of a page header. Branch and leaf elements have the same size.
 pub(crate) const HEADER: usize = 16;
 pub(crate) const ELEMENT: usize = 16;
-/// Bytes of a bucket's header in its parent's leaf: root page and sequence.
+/// The size of a bucket's header in its parent's leaf: root page and sequence.
 pub(crate) const BUCKET_HEADER: usize = 16;
 
 pub(crate) const BRANCH: u16 = 0x01;
@@ -20,7 +20,7 @@ pub(crate) const FREELIST: u16 = 0x10;
 /// The flag of a leaf element that is a bucket.
 pub(crate) const BUCKET_FLAG: u32 = 0x01;
 
-/// A valid tree of 2^32 pages with two children a page is half as deep; whatever is deeper runs in a circle.
+/// A valid binary tree of 2^32 pages is half this deep, so a deeper path means a cycle.
 pub(crate) const MAX_DEPTH: usize = 64;
 
 pub(crate) const MIN_PAGE_SIZE: usize = 1024;
@@ -44,7 +44,7 @@ pub(crate) struct Header {
     pub id: PageId,
     pub flags: u16,
     pub count: u16,
-    /// Further pages that belong to this one.
+    /// The number of overflow pages that follow this page.
     pub overflow: u32,
 }
 
@@ -67,7 +67,7 @@ impl Header {
         out[12..16].copy_from_slice(&self.overflow.to_le_bytes());
     }
 
-    /// bbolt's word for the kind of page.
+    /// bbolt's name for the page type.
     pub fn kind(flags: u16) -> String {
         match flags {
             BRANCH => "branch".to_owned(),
@@ -93,19 +93,19 @@ impl Leaf<'_> {
     }
 }
 
-/// A branch or leaf as it lies in the file, or in its parent's leaf if it is an inline bucket.
+/// A borrowed branch or leaf page, or the leaf of an inline bucket.
 #[derive(Clone, Copy)]
 pub(crate) struct NodeRef<'a> {
     /// The page with all its overflow pages.
     data: &'a [u8],
-    /// The page it is on; an inline bucket's is the one of the leaf it lies in.
+    /// The page ID. For an inline bucket, that of the leaf that contains it.
     pub id: PageId,
     pub count: usize,
     pub is_leaf: bool,
 }
 
 impl<'a> NodeRef<'a> {
-    /// Takes what the header says for true as far as the elements fit the bytes; `None` if not.
+    /// Returns `None` unless `data` is a branch or leaf page whose element headers fit in it.
     pub fn new(data: &'a [u8], id: PageId) -> Option<NodeRef<'a>> {
         if data.len() < HEADER {
             return None;
@@ -120,7 +120,7 @@ impl<'a> NodeRef<'a> {
         (HEADER + count * ELEMENT <= data.len()).then_some(NodeRef { data, id, count, is_leaf })
     }
 
-    /// The bytes it takes up, element headers included.
+    /// The entire page, including its header and overflow pages.
     pub fn bytes(&self) -> &'a [u8] {
         self.data
     }
@@ -154,12 +154,12 @@ impl<'a> NodeRef<'a> {
         })
     }
 
-    /// The flags of a leaf element, without a look at its key.
+    /// The flags of a leaf element, without a bounds check of its key or value.
     pub fn leaf_flags(&self, index: usize) -> u32 {
         u32_at(self.element(index).0, 0)
     }
 
-    /// Where an element's key begins, from the start of the page.
+    /// The offset of an element's key from the start of the page.
     pub fn key_offset(&self, index: usize) -> usize {
         let (element, at) = self.element(index);
         at + u32_at(element, if self.is_leaf { 4 } else { 0 }) as usize
@@ -171,7 +171,8 @@ impl<'a> NodeRef<'a> {
         u64_at(self.element(index).0, 8)
     }
 
-    /// The first element with a key not below `key`, and whether it is equal. `Err` names an element outside the page.
+    /// The index of the first key that is at least `key`, and whether it is equal. `Err` is the index of an element
+    /// that points outside the page.
     #[inline]
     pub fn lower_bound(&self, key: &[u8]) -> Result<(usize, bool), usize> {
         let (mut low, mut high) = (0, self.count);
@@ -186,7 +187,7 @@ impl<'a> NodeRef<'a> {
         Ok((low, false))
     }
 
-    /// The child of a branch under which `key` belongs: the last one whose key is not above it, else the first.
+    /// The index of the child for `key`: the last one whose key is at most `key`, or else the first.
     #[inline]
     pub fn child_for(&self, key: &[u8]) -> Result<usize, usize> {
         let (index, exact) = self.lower_bound(key)?;
@@ -194,10 +195,10 @@ impl<'a> NodeRef<'a> {
     }
 }
 
-/// A bucket's header as its parent's leaf holds it.
+/// A bucket's header, stored as a value in its parent's leaf (bbolt's `InBucket`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BucketHeader {
-    /// 0 = the bucket is one leaf that follows in the same value.
+    /// 0 for an inline bucket, whose leaf follows the header in the same value.
     pub root: PageId,
     pub sequence: u64,
 }

@@ -1,4 +1,4 @@
-//! A committed state and its buckets.
+//! Read transactions and their buckets.
 
 use std::io;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use crate::page::{Leaf, MAX_DEPTH, NodeRef};
 use crate::version::{Root, Version};
 use crate::{BucketStats, CheckReport, Cursor, PageError};
 
-/// A committed state, unchanged for as long as this lives. Cheap to clone; may be used from any thread.
+/// A read transaction: an immutable view of one commit. It is cheap to clone, and usable from any thread.
 #[derive(Clone)]
 pub struct ReadTx {
     pub(crate) version: Arc<Version>,
@@ -39,7 +39,7 @@ impl ReadTx {
         self.version.meta.mark * self.version.handle.page_size as u64
     }
 
-    /// The number of the commit.
+    /// The transaction ID of the commit.
     pub fn txid(&self) -> u64 {
         self.version.meta.txid
     }
@@ -49,19 +49,20 @@ impl ReadTx {
         self.version.handle.page_size
     }
 
-    /// Hands over the database image (`docs/data-directory.md#snapshot-files`) piece by piece, exactly [`ReadTx::size`]
-    /// bytes.
+    /// Passes the database image (`docs/data-directory.md#snapshot-files`) to `chunk` in order, exactly
+    /// [`ReadTx::size`] bytes.
     ///
     /// # Errors
-    /// What `chunk` gave, or what reading the file gave.
+    /// `chunk` or a read of the file failed.
     pub fn write_image(&self, chunk: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
         crate::image::write(&self.version, chunk)
     }
 
-    /// Reads the same image from byte `at` on: for those who take it at their own pace. Not beyond [`ReadTx::size`].
+    /// Fills `out` with the same image from offset `at`, for callers that read at their own pace. The range must end
+    /// within [`ReadTx::size`].
     ///
     /// # Errors
-    /// What reading the file gave.
+    /// A read of the file failed.
     pub fn read_image(&self, at: u64, out: &mut [u8]) -> io::Result<()> {
         assert!(at + out.len() as u64 <= self.size(), "an image ends with its last page");
         crate::image::read(&self.version, at, out)
@@ -73,7 +74,7 @@ impl ReadTx {
     }
 }
 
-/// A bucket of a committed state.
+/// A bucket in a read transaction.
 #[derive(Clone, Copy)]
 pub struct Bucket<'t> {
     pub(crate) version: &'t Version,
@@ -82,7 +83,7 @@ pub struct Bucket<'t> {
 }
 
 impl<'t> Bucket<'t> {
-    /// The value of a key; `None` too if the key names a nested bucket.
+    /// The value of a key, or `None` if the key is absent or names a nested bucket.
     pub fn get(&self, key: &[u8]) -> Result<Option<&'t [u8]>, PageError> {
         Ok(self.find(key)?.filter(|(_, leaf)| !leaf.is_bucket()).map(|(_, leaf)| leaf.value))
     }
@@ -128,7 +129,7 @@ impl<'t> Bucket<'t> {
         crate::stats::of(self)
     }
 
-    /// The page of the tree's root; 0 for a bucket that lies in its parent's leaf.
+    /// The root page's ID, or 0 for an inline bucket.
     pub fn root_page(&self) -> u64 {
         match self.root {
             Root::Page(id) => id,

@@ -1,16 +1,16 @@
-//! Gives space back while the database is in use.
+//! Online defragmentation: shrinks the file while the database is in use.
 //!
-//! First, leaves that are half empty are joined (`join`). Then a plan lists the pages in use at the end of the file,
-//! each with the bucket and key that lead to it. A step takes the first of them and rewrites the paths to them, which
-//! is an ordinary copy on write, only that the new pages are the lowest free ones. The pages left behind are free once
-//! no reader sees them; then the high-water mark falls over them and the file is cut. A page that somebody has
-//! rewritten since the plan was made is not found any more and passed over.
+//! First, half-empty leaves are merged (`merge`). Then a plan lists the live pages at the end of the file, each with
+//! the bucket and key that lead to it. Each step rewrites the paths to some of them. That is ordinary copy-on-write,
+//! except that it allocates the lowest free pages. The old pages become free once no reader can reach them; then the
+//! high-water mark is lowered past them, and the file is truncated. A page that was rewritten since the plan was made
+//! is skipped.
 //!
-//! A big value needs a long free run. Where there is none, a step first moves what lies between the free pages of the
-//! most promising place, and the next one moves the value there.
+//! A large value needs a long free run. If there is none, one step evacuates the window with the most free pages, and
+//! the next moves the value there.
 //!
-//! What is cut was free: in no tree of an open reader, and not of the older meta either. That meta's mark must stay
-//! inside the file too, so the file is cut only down to the higher of the two marks.
+//! Only free pages are truncated, so neither an open reader nor the older meta page references them. That meta page's
+//! high-water mark must also stay within the file, so truncation stops at the higher of the two marks.
 
 use std::sync::Arc;
 
@@ -24,32 +24,32 @@ use crate::tree::{Body, Child, Tree};
 use crate::version::{Root, Version};
 use crate::{CommitError, Db, PageError, TxError, WriteTx};
 
-/// Free pages that are not worth a plan: each step leaves some behind for the paths it copies. In a tiny file a quarter
-/// of it counts.
+/// This many free pages do not justify a plan, because each step frees some by copying paths. In a tiny file, the
+/// threshold is a quarter of its pages.
 const SPARE_PAGES: u64 = 16;
-/// In a big file, this part of it is not worth one either: as much comes and goes with ordinary commits.
+/// In a large file, neither does one page in this many: ordinary commits allocate and free that much.
 const SPARE_PART: u64 = 256;
-/// What moving a page may copy besides it: the branches above, which must find room below too.
+/// The pages to allow for each move's copies of its ancestor branches, which also need free pages.
 pub(crate) const PATH_PAGES: u64 = 6;
-/// Under load the file may refill as fast as it is emptied; after this many plans in vain it is time to stop.
+/// Under load, the file can refill as fast as it shrinks. Reclaiming stops after this many plans without progress.
 const FRUITLESS_PLANS: u32 = 3;
-/// A plan lists at most this many pages; the next one has the rest.
+/// The maximum number of pages in a plan. The next plan covers the rest.
 const PLAN_PAGES: usize = 50_000;
 
-/// What one step of [`Db::reclaim`] did.
+/// The result of one [`Db::reclaim`] step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reclaimed {
-    /// Pages moved down or joined.
+    /// Pages relocated or merged.
     pub moved: u64,
-    /// Bytes cut off the file.
+    /// Bytes truncated from the file.
     pub truncated: u64,
-    /// Nothing is left that another step could do now (later, when readers have closed, there may be).
+    /// Another step would achieve nothing now. It may after readers have closed.
     pub done: bool,
-    /// Done, but for pages that readers of earlier commits hold: another step can give more back once they have closed.
+    /// Set with `done` if readers of earlier commits pin pages, so that more may be reclaimed once they close.
     pub held: bool,
 }
 
-/// A page with its overflow pages, to be moved, and the way to it.
+/// A page to relocate with its overflow pages, and how to find it in the tree.
 struct Victim {
     run: Run,
     /// An index into [`Plan::buckets`].
@@ -58,38 +58,38 @@ struct Victim {
     key: Vec<u8>,
 }
 
-/// The pages to move. They are taken from the end: big ones first, while long runs are still free, then from the last
-/// page down.
+/// The pages to relocate. They are popped largest first, while long runs are still free, then in descending page order.
 #[derive(Default)]
 pub(crate) struct Plan {
     /// The path of names of each bucket that has victims.
     buckets: Vec<Vec<Vec<u8>>>,
     victims: Vec<Victim>,
-    /// A page that found no room: those below it stay too.
+    /// A page that could not be moved. Moving lower pages is then pointless.
     blocked: PageId,
-    /// A page for which room was made by the last step.
+    /// The page for which the last step cleared a window.
     cleared: Option<PageId>,
     /// The page after the last one in use when the plan was made.
     end: PageId,
-    /// The free pages before it then.
+    /// The number of free pages below `end` at that time.
     free_below: u64,
-    /// The commit of the last step.
+    /// The txid after the last step, to detect other writers.
     txid: u64,
-    /// Plans before this one that gained nothing because others wrote in between.
+    /// The number of preceding plans that gained nothing because of concurrent writes.
     fruitless: u32,
 }
 
 impl Db {
-    /// One small step: joins leaves of about `max_pages` pages; or, when that is done, moves at most `max_pages` pages
-    /// from the end of the file into free ones in one commit, lowers the high-water mark over what is free at the end,
-    /// and cuts the file. To be called again until it says `done`.
+    /// Runs one step of online defragmentation. Call it repeatedly until the result is `done`.
+    ///
+    /// The first steps each merge about `max_pages` leaves. Later ones move about `max_pages` pages from the end of the
+    /// file into free pages in one commit, lower the high-water mark, and truncate the file.
     ///
     /// # Errors
     /// As [`WriteTx::commit`].
     pub fn reclaim(&self, max_pages: usize) -> Result<Reclaimed, CommitError> {
         let mut tx = self.begin_write();
         if tx.writer.freelist.resting_pages() > 0 {
-            // What the last step left behind is room for this one.
+            // An empty commit frees the pages that only the older meta page references, so that this step can use them.
             let (limit, avoid) = (tx.tree.base.meta.mark, Run::NONE);
             tx.commit_placed(Placement::Lowest { limit, avoid }, &mut |_| {})?;
             tx = self.begin_write();
@@ -118,14 +118,14 @@ impl Db {
         if moved == 0 {
             tx.rollback();
         } else if tx.commit_placed(Placement::Lowest { limit, avoid }, &mut |_| {})?.is_none() {
-            // The paths to the pages take up more room than there is.
+            // The copied paths need more free pages than there are.
             plan.victims.clear();
             moved = 0;
         }
         let done = moved == 0 && !self.lower_marks()?;
         let mut writer = self.writer.lock();
         plan.txid = self.current().meta.txid;
-        // Where a copy would take the file's place, this one is cut.
+        // etcd has this failpoint before it renames the defragmented copy. Truncation is the equivalent step here.
         world::fail::point("defragBeforeRename");
         writer.plan = Some(plan).filter(|_| !done);
         if done {
@@ -141,7 +141,7 @@ impl Db {
         })
     }
 
-    /// A step that joins leaves.
+    /// A step of the merge phase.
     fn join(&self, mut tx: WriteTx<'_>, max_pages: u64) -> Result<Reclaimed, CommitError> {
         let mut joining = std::mem::take(&mut tx.writer.joining);
         let moved = tx.join_leaves(&mut joining, max_pages)?;
@@ -162,8 +162,8 @@ impl Db {
         })
     }
 
-    /// Makes a commit that only lowers the mark over the free pages at the end, or takes a lowered mark to the other
-    /// meta too, if there is cause; returns whether there was.
+    /// If needed, makes an empty commit that lowers the high-water mark past trailing free pages, or copies a lowered
+    /// mark to the other meta page. Returns whether it committed.
     fn lower_marks(&self) -> Result<bool, CommitError> {
         let tx = self.begin_write();
         let mark = tx.tree.base.meta.mark;
@@ -176,7 +176,7 @@ impl Db {
         Ok(tx.commit_placed(Placement::Lowest { limit, avoid }, &mut |_| {})?.is_some())
     }
 
-    /// Cuts the file down to what both metas need.
+    /// Truncates the file to the size that both meta pages need. Returns the number of bytes removed.
     fn cut(&self, writer: &mut Writer) -> Result<u64, CommitError> {
         let mark = self.current().meta.mark.max(writer.older_mark);
         let needed = (mark * self.handle.page_size as u64).max(PROBE_BYTES);
@@ -200,8 +200,8 @@ impl Db {
 }
 
 impl WriteTx<'_> {
-    /// A plan for what is in use now. An empty one if the last plan has not brought the end down nor has room come up
-    /// since: copying paths costs pages too, and where the two are even it is time to stop.
+    /// Plans the next relocations. If the last plan neither lowered the end nor freed pages below it, returns that
+    /// exhausted plan, because copying paths then costs as much as it gains. Concurrent writes allow a few retries.
     fn next_plan(&mut self, last: Option<Plan>) -> Result<Plan, PageError> {
         let mark = self.tree.base.meta.mark;
         let end = self.writer.freelist.end_in_use(mark);
@@ -229,8 +229,8 @@ impl WriteTx<'_> {
         })
     }
 
-    /// Marks the paths to the next victims for rewriting, as far as there is room below them. Returns how many pages
-    /// those have, and a run that the commit is to keep clear.
+    /// Dirties the paths to the next victims, as far as there are free pages below them. Returns their page count, and
+    /// a run that the commit must not allocate from.
     fn move_pages(&mut self, plan: &mut Plan, max_pages: u64) -> Result<(u64, Run), PageError> {
         let mut moved = 0;
         let mut room = self.writer.freelist.free_pages();
@@ -248,7 +248,7 @@ impl WriteTx<'_> {
                     room -= need + PATH_PAGES;
                 }
                 if cleared {
-                    // Alone, so that nothing else is put where room was made for it.
+                    // Move it alone, so that no other page takes the cleared window.
                     break;
                 }
             } else if moved > 0 {
@@ -261,15 +261,15 @@ impl WriteTx<'_> {
                     plan.victims.push(victim);
                     return Ok((occupants, window));
                 }
-                // What lies below it cannot be cut off while it stays.
+                // While this page stays, the file cannot be truncated below it.
                 plan.blocked = victim.run.start;
             }
         }
         Ok((moved, Run::NONE))
     }
 
-    /// Marks what is in the way of a long free run for a victim of several pages. Returns how many pages that are, and
-    /// the run.
+    /// Dirties the pages that obstruct a free run long enough for a multi-page victim. Returns their number, and that
+    /// run.
     fn clear_window(&mut self, victim: Run) -> Result<Option<(u64, Run)>, PageError> {
         let freelist = &self.writer.freelist;
         if victim.len == 1 {
@@ -292,7 +292,8 @@ impl WriteTx<'_> {
         Ok(Some((pages, window)))
     }
 
-    /// Makes nodes on the way to a page, so that the commit rewrites it. False if it is not there any more.
+    /// Loads the path to a page as nodes, so that the commit rewrites it. Returns false if the page is no longer in the
+    /// tree.
     fn touch(&mut self, path: &[Vec<u8>], victim: &Victim) -> Result<bool, PageError> {
         let names: Vec<&[u8]> = path.iter().map(Vec::as_slice).collect();
         let at = match self.open_path(&names) {
@@ -309,7 +310,7 @@ impl WriteTx<'_> {
 }
 
 impl Tree {
-    /// Makes nodes from the root down to the page, if the key leads to it.
+    /// Loads the nodes from the root to `page`. Returns false if `key` does not lead to it.
     fn touch(&mut self, root: &mut Child, page: PageId, key: &[u8]) -> Result<bool, PageError> {
         let mut way = Vec::new();
         let mut at = *root;
@@ -356,7 +357,7 @@ impl Tree {
 }
 
 impl Plan {
-    /// Finds the pages that are wanted.
+    /// Walks the tree, and lists the pages that `select` accepts.
     fn make(version: &Arc<Version>, wanted: impl Fn(Run) -> bool) -> Result<Plan, PageError> {
         let mut plan = Plan::default();
         let mut visited = 0;

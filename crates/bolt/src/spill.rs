@@ -1,8 +1,8 @@
-//! From changed nodes to page images: small nodes are merged, big ones split, pages allocated, bytes laid out.
+//! Rebalance and spill: merges small nodes, splits large ones, allocates pages and serializes them. It does no I/O.
 //!
-//! Thresholds are bbolt's, except for large values. Goes from the leaves up, so that a parent knows its children's pages; all new pages of one
-//! parent's children are allocated together and laid out in key order, which makes runs that one call writes. Nothing
-//! is written here.
+//! The thresholds are bbolt's, except for large values. Spilling goes from the leaves up, so that a parent knows its
+//! children's page IDs. The children of one parent are allocated together and in key order, so that one write can cover
+//! them.
 
 use crate::PageError;
 use crate::PageFault;
@@ -11,30 +11,30 @@ use crate::page::{BRANCH, BucketHeader, ELEMENT, HEADER, Header, LEAF, MAX_DEPTH
 use crate::split::{separate_large, split};
 use crate::tree::{Body, BranchEntry, Child, LeafEntry, NodeId, Tree};
 
-/// Page images that lie in `out` and belong to contiguous pages.
+/// Contiguous pages, serialized in `Spill::out`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Segment {
     pub run: Run,
-    /// Where in `out` the first one begins.
+    /// The offset of the first page in `out`.
     pub at: usize,
 }
 
-/// The pages a transaction takes, and what is to be written to them.
+/// A transaction's allocated pages and their content.
 pub(crate) struct Spill<'w> {
     pub freelist: &'w mut Freelist,
     pub page_size: usize,
-    /// The high-water mark, raised when no free run has room.
+    /// The high-water mark. It rises when no free run is long enough.
     pub mark: PageId,
-    /// Takes the lowest pages there are, but for those in this run, instead of the longest runs: for reclaim.
+    /// Set by `reclaim`: allocate the lowest free pages outside this run, instead of long runs.
     pub lowest: Option<Run>,
-    /// What is left of the free run at hand.
+    /// The unused remainder of the current free run.
     rest: Option<Run>,
-    /// All pages taken.
+    /// All allocated pages.
     pub taken: Vec<Run>,
     pub segments: Vec<Segment>,
     pub out: Vec<u8>,
     old_mark: PageId,
-    /// What the mark fell over.
+    /// The free runs that lowering the mark removed from the freelist.
     cut: Vec<Run>,
 }
 
@@ -55,10 +55,10 @@ impl<'w> Spill<'w> {
         }
     }
 
-    /// Gives back what was taken: nothing of it was written.
+    /// Returns the allocated pages to the freelist, and restores the mark. None of them may have been written.
     pub fn undo(&mut self) {
         self.give_back_rest();
-        // Pages taken by raising the mark were nobody's before, unless the mark had been lowered below them.
+        // Pages from raising the mark were either never in the freelist, or are part of `trimmed`.
         let lowest_mark = self.cut.iter().map(|run| run.start).min().unwrap_or(self.old_mark);
         for run in self.taken.drain(..).filter(|run| run.start < lowest_mark) {
             self.freelist.give(run);
@@ -73,7 +73,7 @@ impl<'w> Spill<'w> {
         }
     }
 
-    /// Lets the mark fall over the free pages below it.
+    /// Lowers the high-water mark past trailing free pages.
     pub fn lower_mark(&mut self) {
         while let Some(run) = self.freelist.take_tail(self.mark) {
             self.mark = run.start;
@@ -81,13 +81,13 @@ impl<'w> Spill<'w> {
         }
     }
 
-    /// The image that `place` gave last, of this many pages.
+    /// The buffer that `allocate_image` returned last, which has `pages` pages.
     pub fn last_image(&mut self, pages: usize) -> &mut [u8] {
         let at = self.out.len() - pages * self.page_size;
         &mut self.out[at..]
     }
 
-    /// Takes `need` contiguous pages; `want` are needed in all before long.
+    /// Allocates `need` contiguous pages. `want` is the total that is expected soon, to choose a run that fits it all.
     fn allocate(&mut self, need: u64, want: u64) -> PageId {
         let start = self.allocate_free(need, want).unwrap_or_else(|| {
             self.mark += need;
@@ -118,7 +118,7 @@ impl<'w> Spill<'w> {
         Some(run.start)
     }
 
-    /// Room for `pages` page images, zeroed, for pages newly taken.
+    /// Allocates enough pages for `bytes`. Returns the first page's ID, and a zeroed buffer for their content.
     pub fn place(&mut self, bytes: usize, want: u64) -> (PageId, &mut [u8]) {
         let pages = bytes.div_ceil(self.page_size);
         let start = self.allocate(pages as u64, want);
@@ -133,10 +133,9 @@ impl<'w> Spill<'w> {
     }
 }
 
-/// Merges and collapses.
+/// Rebalancing.
 impl Tree {
-    /// Merges the nodes under a root that have become too small, and lowers the tree if its root has one child left.
-    /// Returns the root.
+    /// Merges the underfull nodes under a root, and collapses a root with a single child. Returns the new root.
     pub fn rebalance(&mut self, mut root: NodeId, fill: f32) -> Result<NodeId, PageError> {
         let threshold = (self.base.handle.page_size as f32 * fill) as usize / 2;
         self.rebalance_under(root, threshold)?;
@@ -187,7 +186,8 @@ impl Tree {
                 Child::Node(child) if siblings > 1 && too_small(&self.nodes[child]) => {
                     let left = index.saturating_sub(1);
                     self.merge(id, left)?;
-                    // An only child has siblings now. It may have one child itself, and bbolt panics on such a branch.
+                    // A former only child now has siblings. It may have a single child itself, and bbolt panics on such
+                    // a branch.
                     let merged = self.child_node(id, left)?;
                     self.merge_small_children(merged, threshold)?;
                     index = left;
@@ -245,9 +245,9 @@ impl Tree {
     }
 }
 
-/// Splits and page images.
+/// Splitting and serialization.
 impl Tree {
-    /// Lays out all nodes under a root; returns the root's page.
+    /// Serializes all nodes under a root, and returns the root's page ID.
     pub fn spill(&mut self, mut root: NodeId, fill: f32, to: &mut Spill<'_>) -> PageId {
         self.spill_children(root, fill, to);
         loop {
@@ -293,8 +293,8 @@ impl Tree {
         self.nodes[id].body = Body::Branch(spilled);
     }
 
-    /// Splits one node, whose children are pages by now, into page images, and adds an entry for each to `parts`.
-    /// Returns what is still wanted for its siblings.
+    /// Splits and serializes a node whose children are already spilled, and adds a branch entry for each page to
+    /// `parts`. Returns the `want` that remains for its siblings.
     fn spill_node(
         &mut self,
         id: NodeId,
@@ -362,7 +362,7 @@ impl Tree {
         }
     }
 
-    /// The value of a bucket that fits into its parent's leaf; `None` if it is to have pages of its own.
+    /// The bucket's value as an inline bucket, or `None` if it needs its own pages.
     pub fn inline_value(&self, root: NodeId, sequence: u64) -> Option<Vec<u8>> {
         let Body::Leaf(entries) = &self.nodes[root].body else {
             return None;

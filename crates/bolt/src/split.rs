@@ -1,13 +1,12 @@
-//! Where the entries of a node are cut into pages.
+//! Chooses where to split a node's entries into pages.
 
 use crate::page::{ELEMENT, HEADER};
 
-/// A page that is split keeps at least this many keys in each part.
+/// The minimum number of keys in each part of a split (bbolt's `MinKeysPerPage`).
 const MIN_KEYS: usize = 2;
 
-/// Cuts the entries of a node into pages: ranges of entries with their size in bytes. bbolt's rule: while more than
-/// four are left and they do not fit one page, a page is filled up to `fill` with at least two, and at least two are
-/// left over.
+/// Splits a node's entries into parts of `(start, end, bytes)`, by bbolt's rule: while more than four entries remain
+/// and they do not fit in one page, fill a page up to `fill` with at least two, and leave at least two.
 pub(crate) fn split(
     data: impl Iterator<Item = usize> + Clone,
     count: usize,
@@ -22,7 +21,7 @@ pub(crate) fn split(
     while count - from > 2 * MIN_KEYS && left >= page_size {
         let mut size = HEADER;
         let mut taken = 0;
-        // The entry that no longer fits begins the next page, so sizes are looked at before they are taken.
+        // Peek at the sizes, because the first entry that does not fit starts the next page.
         let mut ahead = sizes.clone();
         while taken + 1 < count - from - MIN_KEYS {
             let next = ahead.next().expect("as many sizes as entries");
@@ -41,14 +40,14 @@ pub(crate) fn split(
     parts
 }
 
-/// Cuts leaves of several pages further, wherever that takes next to no more pages. A change to a leaf rewrites all of it,
-/// so a large value that shares one is written again when its neighbor is added or compacted.
+/// Splits multi-page leaves further, where that needs almost no extra pages. A change rewrites the entire leaf, so a
+/// large value that shares one is rewritten whenever its neighbor is added or compacted.
 pub(crate) fn separate_large(
     leaves: Vec<(usize, usize, usize)>,
     size_of: impl Fn(usize) -> usize,
     page_size: usize,
 ) -> Vec<(usize, usize, usize)> {
-    /// A cut may add one page in this many.
+    /// A split may add one page in this many.
     const TOLERANCE: usize = 32;
     let pages = |bytes: usize| bytes.div_ceil(page_size);
     let mut separated = Vec::with_capacity(leaves.len());

@@ -5,7 +5,7 @@ use crate::read::Bucket;
 use crate::version::{Root, Version};
 use crate::{PageError, PageFault};
 
-/// As bbolt's `BucketStats`, with nested buckets counted in.
+/// bbolt's `BucketStats`. The counts include nested buckets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BucketStats {
     pub branch_pages: u64,
@@ -51,7 +51,7 @@ pub(crate) fn of(bucket: &Bucket<'_>) -> Result<BucketStats, PageError> {
 
 struct Count<'v> {
     version: &'v Version,
-    /// A sound tree has no more pages than the file; what has more runs in a circle.
+    /// A valid tree has no more pages than the file, so running out means a cycle.
     pages_left: u64,
 }
 

@@ -1,8 +1,8 @@
-//! The changed part of the trees in a write transaction: nodes in memory above pages in the file.
+//! The in-memory nodes of a write transaction, layered over the pages in the file.
 //!
-//! A node is made from its page when something under it changes; everything not touched stays a page number. Keys and
-//! values are never copied one by one: an entry says where its bytes lie, in the map or in the transaction's arena.
-//! Never allocates pages and never writes: `spill` does.
+//! A page is loaded as a node when something under it changes; untouched subtrees remain page IDs. Entries do not own
+//! their keys and values: they point into the memory map or the transaction's arena. Page allocation is left to
+//! `spill`.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use crate::{PageError, PageFault};
 /// An index into [`Tree::nodes`].
 pub(crate) type NodeId = usize;
 
-/// Where bytes lie: an offset in the file, or with this bit set in the arena.
+/// Marks an entry's offset as one in the arena, not in the file.
 const IN_ARENA: u64 = 1 << 63;
 
-/// A leaf with more entries than this is split in memory when one is put into its midst: moving them costs too much.
+/// An insert into the middle of a leaf with more entries splits it in memory, because shifting them is too slow.
 const CROWDED: usize = 2048;
 
-/// A key with its value right behind it.
+/// The location of a key, which its value follows directly.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeafEntry {
     pub at: u64,
@@ -70,7 +70,7 @@ impl Body {
         }
     }
 
-    /// Bytes as a page, header included.
+    /// The serialized size, including the page header.
     pub fn size(&self) -> usize {
         HEADER
             + match self {
@@ -82,9 +82,9 @@ impl Body {
 
 pub(crate) struct Node {
     pub body: Body,
-    /// The pages it was made from, to be given up.
+    /// The pages that it was loaded from, which are freed when it is spilled or discarded.
     pub page: Option<Run>,
-    /// Something was taken out: it may be too small now.
+    /// An entry was removed, so the node may need rebalancing (bbolt's `unbalanced`).
     pub shrunk: bool,
 }
 
@@ -92,7 +92,7 @@ pub(crate) struct Tree {
     pub base: Arc<Version>,
     pub nodes: Vec<Node>,
     pub arena: Vec<u8>,
-    /// Pages that this transaction gives up.
+    /// The pages that this transaction frees.
     pub freed: Vec<Run>,
 }
 
@@ -124,7 +124,7 @@ impl Tree {
         self.bytes(entry.value_at(), entry.value_len as usize)
     }
 
-    /// Keeps a key and its value for the length of the transaction.
+    /// Copies a key and its value into the arena.
     #[inline]
     pub fn keep(&mut self, key: &[u8], value: &[u8], flags: u32) -> LeafEntry {
         let at = self.arena.len() as u64 | IN_ARENA;
@@ -151,7 +151,7 @@ impl Tree {
         self.nodes.len() - 1
     }
 
-    /// A node's copy of a page.
+    /// Loads a page as a node.
     pub fn load(&mut self, id: PageId) -> Result<NodeId, PageError> {
         let page_size = self.base.handle.page_size;
         let node = self.base.node(id)?;
@@ -163,7 +163,7 @@ impl Tree {
         Ok(self.add(body, Some(run)))
     }
 
-    /// A node of an inline bucket, whose page image lies at `at`.
+    /// Loads an inline bucket, whose leaf is at offset `at`.
     pub fn load_inline(&mut self, page: PageId, at: u64, len: usize) -> Result<NodeId, PageError> {
         let data = self.bytes(at, len);
         let body = match NodeRef::new(data, page) {
@@ -173,7 +173,7 @@ impl Tree {
         Ok(self.add(body, None))
     }
 
-    /// The node of a child, made from its page if need be.
+    /// A child as a node, loaded from its page if necessary.
     pub fn child_node(&mut self, parent: NodeId, index: usize) -> Result<NodeId, PageError> {
         let Body::Branch(entries) = &self.nodes[parent].body else {
             unreachable!("a leaf has no children")
@@ -190,18 +190,18 @@ impl Tree {
         }
     }
 
-    /// Where a key is in a leaf, or would be.
+    /// The index of a key in a leaf, or where to insert it.
     fn place_in_leaf(&self, entries: &[LeafEntry], key: &[u8]) -> Result<usize, usize> {
         entries.binary_search_by(|entry| self.leaf_key(entry).cmp(key))
     }
 
-    /// The child of a branch under which `key` belongs: the last one whose key is not above it, else the first.
+    /// The index of the child for `key`: the last one whose key is at most `key`, or else the first.
     pub fn place_in_branch(&self, entries: &[BranchEntry], key: &[u8]) -> usize {
         let above = |entry: &BranchEntry| self.bytes(entry.at, entry.key_len as usize).cmp(key) != Ordering::Greater;
         entries.partition_point(above).saturating_sub(1)
     }
 
-    /// Finds a key without making nodes. The page is for messages.
+    /// Finds a key without loading nodes. Also returns its page ID, for error messages.
     pub fn find(&self, root: Child, key: &[u8]) -> Result<Option<(LeafEntry, PageId)>, PageError> {
         let mut at = root;
         for _ in 0..MAX_DEPTH {
@@ -240,8 +240,8 @@ impl Tree {
         Ok(Step::Found(Some(read_leaf(&self.base, &node, index, offset)?)))
     }
 
-    /// Makes nodes from the root down to the leaf where `key` belongs; notes them with the index taken in `path`, the
-    /// leaf last. `root` becomes a node.
+    /// Loads the nodes from `root` to the leaf for `key`. Stores each in `path` with the index of the child taken, the
+    /// leaf last.
     pub fn path_to(&mut self, root: &mut Child, key: &[u8], path: &mut Vec<(NodeId, usize)>) -> Result<(), PageError> {
         path.clear();
         let mut at = self.root_node(root)?;
@@ -259,7 +259,7 @@ impl Tree {
         Err(self.base.circle(self.nodes[at].page.map_or(0, |run| run.start), MAX_DEPTH as u64))
     }
 
-    /// The node of a root, made from its page if need be.
+    /// A root as a node, loaded from its page if necessary.
     pub fn root_node(&mut self, root: &mut Child) -> Result<NodeId, PageError> {
         match *root {
             Child::Node(node) => Ok(node),
@@ -271,7 +271,7 @@ impl Tree {
         }
     }
 
-    /// Whether `key` is above all in this leaf, which is not empty.
+    /// Whether the leaf is nonempty, and `key` is greater than all its keys.
     #[inline]
     pub fn is_beyond(&self, leaf: NodeId, key: &[u8]) -> bool {
         match &self.nodes[leaf].body {
@@ -287,8 +287,8 @@ impl Tree {
         }
     }
 
-    /// Puts an entry in place of the one with its key, or between its neighbours. `path` is from [`Tree::path_to`].
-    /// Returns the leaf if its place is at the end of the whole tree.
+    /// Inserts or replaces an entry. `path` is from [`Tree::path_to`]. Returns the leaf if the entry was appended at
+    /// the end of the entire tree.
     pub fn insert(&mut self, root: &mut Child, path: &[(NodeId, usize)], entry: LeafEntry) -> Option<NodeId> {
         let (leaf, _) = *path.last().expect("a path ends at a leaf");
         let Body::Leaf(entries) = &self.nodes[leaf].body else {
@@ -345,7 +345,7 @@ impl Tree {
         }
     }
 
-    /// Takes an entry out of the leaf at the end of `path`; false if it is not there.
+    /// Removes `key` from the leaf at the end of `path`. Returns false if it is absent.
     pub fn remove(&mut self, path: &[(NodeId, usize)], key: &[u8]) -> bool {
         let (leaf, _) = *path.last().expect("a path ends at a leaf");
         let Body::Leaf(entries) = &self.nodes[leaf].body else {
@@ -361,7 +361,7 @@ impl Tree {
         true
     }
 
-    /// Gives up a node and its pages; what was in it lives elsewhere now, or nowhere.
+    /// Frees a node's pages, and returns its entries.
     pub fn discard(&mut self, node: NodeId) -> Body {
         let node = &mut self.nodes[node];
         self.freed.extend(node.page.take());
@@ -369,17 +369,16 @@ impl Tree {
     }
 }
 
-/// The pages of whole trees.
+/// Collecting the pages of a deleted bucket.
 impl Tree {
-    /// Adds all pages of a bucket's tree to `out`, and those of the buckets nested in it but for the ones that `skip`
-    /// names.
+    /// Adds the pages of a bucket and its nested buckets to `out`, except the directly nested ones that `skip` selects.
     pub fn collect_pages(
         &self,
         root: Child,
         skip: impl Fn(&[u8]) -> bool,
         out: &mut Vec<Run>,
     ) -> Result<(), PageError> {
-        // The flag: this tree is the bucket's own, so `skip` speaks of the names in it.
+        // The flag is true for the bucket's own tree, the only one to which `skip` applies.
         let mut work = vec![(root, true)];
         while let Some((at, own)) = work.pop() {
             if out.len() as u64 > self.base.meta.mark {

@@ -1,4 +1,4 @@
-//! One committed state: a meta, the map its pages are read from, and the checks on the way to a page.
+//! One committed state: its meta page, its memory map, and validated access to its pages.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,14 +16,14 @@ pub(crate) struct FileHandle {
     pub page_size: usize,
 }
 
-/// What a reader holds. While it lives, no page that its tree reaches is written to or cut off.
+/// The state that a reader pins. While it exists, no page that it references is overwritten or truncated.
 pub(crate) struct Version {
     pub meta: Meta,
     pub map: Arc<dyn Map>,
     pub handle: Arc<FileHandle>,
 }
 
-/// Where a bucket's tree begins.
+/// The root of a bucket's tree.
 #[derive(Clone, Copy)]
 pub(crate) enum Root<'a> {
     Page(PageId),
@@ -46,16 +46,16 @@ impl Version {
         self.fault(page, PageFault::Circle { limit })
     }
 
-    /// Bytes of the file, below the mark.
+    /// A slice of the file, below the high-water mark.
     #[inline]
     #[allow(unsafe_code)] // the one place where the map is read
     pub fn bytes(&self, offset: usize, len: usize) -> &[u8] {
-        // SAFETY: the mark was checked against the file when this version was made. As long as it lives, nothing that
-        // its tree reaches is written to or cut off.
+        // SAFETY: the high-water mark was checked against the file when this version was created. While it exists, no
+        // page that it references is overwritten or truncated.
         unsafe { self.map.slice(offset, len) }
     }
 
-    /// The header of a page below the mark and all its bytes, overflow pages included, whatever kind it is.
+    /// The header and the bytes of a page of any type, including its overflow pages.
     #[inline]
     pub fn raw(&self, id: PageId) -> Result<(Header, &[u8]), PageError> {
         let mark = self.meta.mark;
@@ -63,7 +63,7 @@ impl Version {
             return Err(self.fault(id, PageFault::OutOfBounds { mark }));
         }
         let page_size = self.handle.page_size;
-        // The mark was checked against the map when this version was made, so nothing here overflows.
+        // The mark was checked against the map when this version was created, so this cannot overflow.
         let offset = id as usize * page_size;
         let first = self.bytes(offset, page_size);
         let header = Header::decode(&first[..HEADER]);
@@ -108,7 +108,7 @@ impl Version {
         )
     }
 
-    /// Reads a bucket's value in leaf page `page`.
+    /// Decodes a bucket's value into its root and sequence. `page` is the leaf that holds the value.
     pub fn bucket_root<'a>(&self, page: PageId, value: &'a [u8]) -> Result<(Root<'a>, u64), PageError> {
         let header = BucketHeader::decode(value)
             .ok_or_else(|| self.fault(page, PageFault::BucketHeader { len: value.len() }))?;

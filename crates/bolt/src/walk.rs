@@ -1,11 +1,11 @@
-//! Walks every page that the tree reaches, once, and reports what bbolt refuses: for `check`, and for opening a file
-//! whose list of free pages is not stored.
+//! Visits every reachable page once, and reports the faults that bbolt rejects. Used by `check`, and to rebuild the
+//! freelist on open.
 
 use crate::check::{Fault, Hex, PageCounts, Stack, page_fault};
 use crate::page::{BRANCH, BUCKET_FLAG, Header, LEAF, MAX_DEPTH, NodeRef, PageId};
 use crate::version::{Root, Version};
 
-/// A set of page numbers below a mark, one bit each.
+/// A bitmap of page IDs below a high-water mark.
 pub(crate) struct PageSet(Vec<u64>);
 
 impl PageSet {
@@ -13,7 +13,7 @@ impl PageSet {
         PageSet(vec![0; usize::try_from(mark.div_ceil(64)).expect("a page set of a mapped file")])
     }
 
-    /// All pages below the mark but these.
+    /// All pages below the mark except `ids`.
     pub fn all_but(ids: &[PageId], mark: PageId) -> PageSet {
         let mut set = PageSet::new(mark);
         set.0.fill(u64::MAX);
@@ -21,7 +21,7 @@ impl PageSet {
         set
     }
 
-    /// Whether it was there already.
+    /// Returns whether the page was already in the set, the opposite of `HashSet::insert`.
     pub fn insert(&mut self, id: PageId) -> bool {
         let (word, bit) = (&mut self.0[(id / 64) as usize], 1 << (id % 64));
         let was = *word & bit != 0;
@@ -33,7 +33,7 @@ impl PageSet {
         self.0.get((id / 64) as usize).is_some_and(|word| word & (1 << (id % 64)) != 0)
     }
 
-    /// The runs of pages from `from` to below `to` that are not in the set: first page and length.
+    /// The runs in `from..to` that are not in the set, as first page and length.
     pub fn gaps(&self, from: PageId, to: PageId) -> impl Iterator<Item = (PageId, u64)> {
         let mut at = from;
         std::iter::from_fn(move || {
@@ -43,7 +43,7 @@ impl PageSet {
         })
     }
 
-    /// The runs of pages from `from` to below `to` that are in the set.
+    /// The runs in `from..to` that are in the set.
     pub fn runs(&self, from: PageId, to: PageId) -> impl Iterator<Item = (PageId, u64)> {
         let mut at = from;
         std::iter::from_fn(move || {
@@ -67,27 +67,27 @@ impl PageSet {
     }
 }
 
-/// What the receiver of a fault wants.
+/// Whether a walk continues after a fault.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Keep {
     Going,
     Stop,
 }
 
-/// One walk. Never enters a page twice, so it ends on any file.
+/// A traversal that never enters a page twice, so it terminates on any file.
 pub(crate) struct Walk<'v, 'w, F: FnMut(Fault) -> Keep> {
     version: &'v Version,
     freed: Option<&'v PageSet>,
     report: F,
     reached: PageSet,
     counts: PageCounts,
-    /// Nested buckets still to be walked. A list, not recursion: how deep buckets are nested is the file's choice.
+    /// Nested buckets to walk. A list avoids recursion, whose depth the file would control.
     buckets: Vec<Root<'v>>,
     stack: Vec<PageId>,
     stopped: bool,
-    /// No pages are passed over: it pays to read ahead.
+    /// False if the walk skips subtrees, which would make readahead wasteful.
     whole: bool,
-    /// A bucket that is nested in the first one walked, and is not entered.
+    /// A bucket to skip, directly nested in the first one walked.
     left_out: Option<&'static [u8]>,
     /// Receives the entries of the first bucket walked.
     visit: Option<Visit<'w, 'v>>,
@@ -116,7 +116,7 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
         }
     }
 
-    /// Does not enter these pages.
+    /// Marks these pages as reached, so that the walk does not enter them.
     pub fn pass_over(&mut self, pages: &PageSet) {
         self.whole = false;
         let reached = &mut self.reached.0;
@@ -124,7 +124,7 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
         reached.iter_mut().zip(&pages.0).for_each(|(reached, known)| *reached |= known);
     }
 
-    /// Counts the pages of a stored free list as reached.
+    /// Marks the pages of a stored freelist as reached.
     pub fn mark_freelist(&mut self, id: PageId) {
         if let Ok((header, _)) = self.version.raw(id) {
             (id..=id + u64::from(header.overflow)).for_each(|id| {
@@ -135,12 +135,12 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
         }
     }
 
-    /// Does not enter this top-level bucket.
+    /// Skips this top-level bucket.
     pub fn leave_out(&mut self, bucket: Option<&'static [u8]>) {
         self.left_out = bucket;
     }
 
-    /// Continues an earlier walk with the bucket that it left out.
+    /// Continues an earlier walk with the bucket that it skipped.
     pub fn resume(&mut self, reached: PageSet, root: Root<'v>, visit: Visit<'w, 'v>) {
         (self.reached, self.visit) = (reached, Some(visit));
         self.buckets_from(root);
@@ -170,7 +170,7 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
         }
     }
 
-    /// What was reached, the counts, and whether the walk came to its end.
+    /// Returns the reached pages, their counts, and whether the walk completed.
     pub fn finish(self) -> (PageSet, PageCounts, bool) {
         (self.reached, self.counts, !self.stopped)
     }
@@ -185,7 +185,7 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
         Stack(self.stack.iter().copied().chain([page]).collect())
     }
 
-    /// Walks a page and what is under it. Its keys must lie in `min..max`. Returns the highest key found.
+    /// Walks a page and its subtree, whose keys must be in `min..max`. Returns the highest key found.
     fn page(&mut self, id: PageId, min: Option<&'v [u8]>, max: Option<&'v [u8]>) -> Option<&'v [u8]> {
         if self.stopped {
             return None;
@@ -228,7 +228,7 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
         highest
     }
 
-    /// Notes that a page was reached; false if it is not to be entered.
+    /// Marks a page as reached. Returns whether to enter it.
     fn reach(&mut self, id: PageId, header: &Header) -> bool {
         let mut twice = false;
         for page in id..=id + u64::from(header.overflow) {

@@ -1,4 +1,4 @@
-//! The one write transaction: its changes are seen by itself alone until `commit`.
+//! The write transaction. Its changes are invisible to readers until `commit`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,25 +11,25 @@ use crate::tree::{Child, NodeId, Tree};
 use crate::version::Version;
 use crate::{Db, MAX_KEY_BYTES, MAX_VALUE_BYTES, PageFault, TxError};
 
-/// How full pages are made unless told otherwise.
+/// bbolt's `DefaultFillPercent`.
 const DEFAULT_FILL: f32 = 0.5;
 
-/// The bucket of the top-level buckets.
+/// The index of the root bucket, which holds the top-level buckets.
 pub(crate) const ROOT: usize = 0;
 
-/// An opened bucket of one [`WriteTx`]. Of no use in another, or after the bucket was deleted.
+/// A handle to an open bucket. It is valid only in its [`WriteTx`], and until the bucket is deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BucketId(usize);
 
-/// What a commit did.
+/// Statistics of one commit.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CommitStats {
     pub txid: u64,
     /// Data pages written, overflow pages included.
     pub pages_written: u64,
-    /// Calls of write for data pages.
+    /// The number of write calls for data pages.
     pub writes: u64,
-    /// Pages given up by this commit.
+    /// Pages freed by this commit.
     pub pages_freed: u64,
 }
 
@@ -37,11 +37,11 @@ pub(crate) struct OpenBucket {
     pub root: Child,
     pub sequence: u64,
     pub fill: f32,
-    /// The rightmost leaf, once something was put there: the way for keys that only grow.
+    /// The rightmost leaf, after an append to it. This is the fast path for ascending keys.
     tail: Option<NodeId>,
     /// Nested buckets opened in this transaction.
     pub children: BTreeMap<Vec<u8>, usize>,
-    /// Something in it, not in nested ones, is to be written.
+    /// The bucket itself has changed, not counting its nested buckets.
     pub dirty: bool,
     deleted: bool,
 }
@@ -82,7 +82,7 @@ impl<'db> WriteTx<'db> {
         }
     }
 
-    /// The number this commit will have.
+    /// The transaction ID that the commit will have.
     pub fn txid(&self) -> u64 {
         self.tree.base.meta.txid + 1
     }
@@ -92,7 +92,7 @@ impl<'db> WriteTx<'db> {
         Ok(self.open_path(path)?.map(BucketId))
     }
 
-    /// Makes a bucket; all but the last name of the path must exist.
+    /// Creates a bucket. Its parent buckets must exist.
     pub fn create_bucket(&mut self, path: &[&[u8]]) -> Result<BucketId, TxError> {
         let (parent, name) = self.parent_of(path)?;
         if name.is_empty() {
@@ -108,7 +108,7 @@ impl<'db> WriteTx<'db> {
             return Err(TxError::IncompatibleValue);
         }
         let header = BucketHeader { root: 0, sequence: 0 };
-        // What is put now is written over when the new bucket itself is: it only holds the place.
+        // A placeholder, which spilling the new bucket overwrites.
         self.put_entry(parent, name, &header.encode(), BUCKET_FLAG)?;
         let root = Child::Node(self.tree.add_leaf(Vec::new()));
         let id = self.add_bucket(parent, name, OpenBucket::new(root, 0));
@@ -123,7 +123,7 @@ impl<'db> WriteTx<'db> {
         }
     }
 
-    /// Deletes a bucket with all that is in it.
+    /// Deletes a bucket, with its keys and nested buckets.
     pub fn delete_bucket(&mut self, path: &[&[u8]]) -> Result<(), TxError> {
         let (parent, name) = self.parent_of(path)?;
         let Some(bucket) = self.open_nested(parent, name)? else {
@@ -153,7 +153,7 @@ impl<'db> WriteTx<'db> {
         self.put_entry(at, key, value, 0)
     }
 
-    /// Takes a key out; returns whether it was there.
+    /// Deletes a key, and returns whether it existed.
     pub fn delete(&mut self, bucket: BucketId, key: &[u8]) -> Result<bool, TxError> {
         let at = self.checked(bucket);
         match self.tree.find(self.buckets[at].root, key)? {
@@ -182,13 +182,13 @@ impl<'db> WriteTx<'db> {
         self.buckets[at].dirty = true;
     }
 
-    /// How full pages are made when a node is split, 0.1 to 1.0; 0.5 unless told. Holds for this transaction.
+    /// Sets how full split pages are, from 0.1 to 1.0. The default is 0.5, and the setting lasts for this transaction.
     pub fn set_fill_percent(&mut self, bucket: BucketId, fill: f32) {
         let at = self.checked(bucket);
         self.buckets[at].fill = fill.clamp(0.1, 1.0);
     }
 
-    /// Forgets the changes; the same as dropping it.
+    /// Discards the changes, as dropping the transaction does.
     pub fn rollback(self) {}
 
     fn checked(&self, bucket: BucketId) -> usize {
@@ -249,7 +249,7 @@ impl<'db> WriteTx<'db> {
         Ok(Some(self.add_bucket(parent, name, OpenBucket::new(root, header.sequence))))
     }
 
-    /// Puts an entry of either kind. The caller has checked key and value.
+    /// Inserts a value or a bucket header. The caller has validated the key and the value.
     pub(crate) fn put_entry(&mut self, at: usize, key: &[u8], value: &[u8], flags: u32) -> Result<(), TxError> {
         let bucket = &mut self.buckets[at];
         if let Some(tail) = bucket.tail.filter(|tail| self.tree.is_beyond(*tail, key)) {
@@ -265,7 +265,7 @@ impl<'db> WriteTx<'db> {
         if let Some(tail) = self.tree.insert(&mut bucket.root, &self.path, entry) {
             bucket.tail = Some(tail);
         } else if bucket.tail == self.path.last().map(|(leaf, _)| *leaf) {
-            // It may have been split: its right half is the tail now.
+            // The leaf may have been split, and would then no longer be the rightmost.
             bucket.tail = None;
         }
         bucket.dirty = true;
@@ -279,14 +279,14 @@ impl<'db> WriteTx<'db> {
         Ok(self.tree.remove(&self.path, key))
     }
 
-    /// Gives up all pages of a bucket and of those nested in it. Looks first and changes after, for a page may be
-    /// unreadable.
+    /// Frees the pages of a bucket and its nested buckets. It collects them all first, so that a corrupt page leaves
+    /// the transaction unchanged.
     fn discard_bucket(&mut self, at: usize) -> Result<(), TxError> {
         let mut doomed = vec![at];
         let mut pages = Vec::new();
         let mut next = 0;
         while let Some(bucket) = doomed.get(next).map(|id| &self.buckets[*id]) {
-            // Those opened may have been changed; each is looked at by itself.
+            // Open nested buckets may have changed, so they are collected from their current roots instead.
             self.tree
                 .collect_pages(bucket.root, |name| bucket.children.contains_key(name), &mut pages)?;
             doomed.extend(bucket.children.values().copied());
@@ -303,7 +303,7 @@ impl<'db> WriteTx<'db> {
 
 impl Drop for WriteTx<'_> {
     fn drop(&mut self) {
-        // Nothing was taken from the free list unless a commit had begun, and that gives back what it took.
+        // The freelist needs no rollback: only a commit allocates, and it undoes that itself.
         let mut arena = std::mem::take(&mut self.tree.arena);
         const KEEP_BYTES: usize = 64 << 20;
         if arena.capacity() <= KEEP_BYTES {

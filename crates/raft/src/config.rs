@@ -5,54 +5,54 @@ use std::sync::Arc;
 use crate::logger::{Logger, Silent};
 use crate::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, NO_LIMIT, NONE, StorageError};
 
-/// How a leader makes sure that it still leads before it answers a read.
+/// How a leader confirms its leadership before it serves a read index request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReadOnlyOption {
-    /// It asks a quorum.
+    /// By a round of heartbeats to a quorum.
     #[default]
     Safe,
-    /// It trusts its lease (`check_quorum`), and with it that clocks do not drift too far.
+    /// By its lease (`check_quorum`). This is safe only if clock drift is bounded.
     LeaseBased,
 }
 
 /// The settings of a node. `Config::new(id)` gives etcd's defaults.
 #[derive(Clone)]
 pub struct Config {
-    /// Who we are; not 0 and not one of the two local targets.
+    /// This node's ID. It must not be 0, [`LOCAL_APPEND_THREAD`] or [`LOCAL_APPLY_THREAD`].
     pub id: u64,
-    /// Ticks without a leader's word after which an election begins (with jitter: up to twice as many).
+    /// Ticks without a message from the leader before an election starts. Jitter makes it up to twice as long.
     pub election_ticks: u64,
     /// Ticks between a leader's heartbeats.
     pub heartbeat_ticks: u64,
-    /// Storage is written by message (`MsgStorageAppend`, `MsgStorageApply` with their responses), not between `ready`
-    /// and `advance`.
+    /// Requests storage work by `MsgStorageAppend` and `MsgStorageApply` messages, instead of between `ready` and
+    /// `advance`.
     pub async_storage_writes: bool,
-    /// The last index the application has applied; entries up to it are not given out again.
+    /// The last index that the application has applied. Entries up to it are not returned again.
     pub applied: u64,
-    /// The most bytes of entries in one `MsgApp`; 0 means one entry a message.
+    /// Maximum bytes of entries in one `MsgApp`; 0 means one entry per message.
     pub max_size_per_msg: u64,
-    /// The most bytes of committed entries being applied at a time, one entry at least; 0 means as `max_size_per_msg`.
-    /// If that is 0 too, nothing is ever applied on a node that starts with something applied: so it is in Go raft.
+    /// Maximum bytes of committed entries being applied at a time, but at least one entry; 0 means `max_size_per_msg`.
+    /// If that is 0 too, a node that starts with a nonzero `applied` never applies anything, as in Go raft.
     pub max_committed_size_per_ready: u64,
-    /// The most bytes of payload in a leader's uncommitted entries before proposals are dropped; 0 means no limit.
+    /// Maximum payload bytes in a leader's uncommitted entries, beyond which it drops proposals; 0 means no limit.
     pub max_uncommitted_entries_size: u64,
-    /// The most `MsgApp` under way to one peer.
+    /// Maximum number of `MsgApp` in flight to one peer.
     pub max_inflight_msgs: usize,
-    /// The most bytes of payload under way to one peer; 0 means no limit.
+    /// Maximum payload bytes in flight to one peer; 0 means no limit.
     pub max_inflight_bytes: u64,
-    /// A leader that has not heard of a quorum for an election timeout steps down.
+    /// A leader steps down if it has not heard from a quorum for an election timeout.
     pub check_quorum: bool,
-    /// An election begins with asking whether it could be won (thesis 9.6).
+    /// A node runs a pre-vote before it increments its term (Raft thesis, section 9.6).
     pub pre_vote: bool,
     pub read_only_option: ReadOnlyOption,
-    /// Followers drop proposals and do not send them on to the leader.
+    /// Followers drop proposals instead of forwarding them to the leader.
     pub disable_proposal_forwarding: bool,
     /// Configuration changes are not checked against the current configuration when they are proposed.
     pub disable_conf_change_validation: bool,
     /// A leader that is removed, or made a learner, steps down.
     pub step_down_on_removal: bool,
     pub logger: Arc<dyn Logger>,
-    /// Feeds the jitter of election timeouts.
+    /// Seeds the randomized election timeouts.
     pub seed: u64,
 }
 
@@ -81,10 +81,10 @@ impl Config {
         }
     }
 
-    /// Checks the settings and puts in what 0 stands for.
+    /// Validates the settings, and replaces each 0 with the value that it stands for.
     ///
     /// # Errors
-    /// The first rule that they break.
+    /// The first invalid setting.
     pub(crate) fn validate(mut self) -> Result<Config, ConfigError> {
         if self.id == NONE {
             return Err(ConfigError::NoId);
@@ -119,7 +119,7 @@ impl Config {
     }
 }
 
-/// Why a node can not start.
+/// Why a node cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error("cannot use none as id")]
@@ -136,10 +136,10 @@ pub enum ConfigError {
     InflightBytes,
     #[error("CheckQuorum must be enabled when ReadOnlyOption is ReadOnlyLeaseBased")]
     LeaseWithoutCheckQuorum,
-    /// The storage could not say what it holds.
+    /// The storage failed to return its initial state or its bounds.
     #[error("reading the stored state: {0}")]
     Storage(#[from] StorageError),
-    /// What the storage holds can not be: a commit index beyond the log, a configuration that no change leads to.
+    /// The stored state is invalid, such as a commit index beyond the Raft log or an impossible configuration.
     #[error("{0}")]
     Stored(String),
 }

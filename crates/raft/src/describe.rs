@@ -1,4 +1,4 @@
-//! Messages, entries and states as text: Go raft's forms, which its scripts print and its users know from logs.
+//! Formats messages, entries and states as Go raft does in its test scripts and log lines.
 
 use std::fmt::{self, Display, Formatter, Write};
 
@@ -55,7 +55,7 @@ fn is_empty(snapshot: &Snapshot) -> bool {
     snapshot.metadata.as_ref().is_none_or(|metadata| metadata.index() == 0)
 }
 
-/// What is to be done, one line an item.
+/// The contents of a `Ready`, one item per line.
 pub fn ready(ready: &Ready) -> String {
     let mut text = String::new();
     if let Some(state) = &ready.soft_state {
@@ -144,7 +144,7 @@ fn put_message(text: &mut String, indent: &str, message: &Message) {
     }
 }
 
-/// A node as messages name it.
+/// A node ID in hexadecimal, or the name of a special target.
 pub fn target(id: u64) -> String {
     match id {
         NONE => "None".to_owned(),
@@ -173,7 +173,7 @@ pub fn entry(entry: &Entry) -> String {
     format!("{}/{} {kind}{gap}{content}", entry.term(), entry.index())
 }
 
-/// [`entry`], one a line.
+/// One [`entry`] per line.
 pub fn entries(entries: &[Entry]) -> String {
     let mut text = String::new();
     for one in entries {
@@ -238,7 +238,7 @@ impl Display for Quoted<'_> {
     }
 }
 
-/// A change of the configuration, with what an absent field stands for.
+/// A configuration change, with absent fields shown as their defaults.
 pub fn conf_change(change: &ConfChangeV2) -> String {
     let transition = name_of(change.transition.unwrap_or_default(), ConfChangeTransition::as_str_name);
     let mut text = format!("transition:{transition}");
@@ -257,7 +257,7 @@ fn name_of<E: TryFrom<i32>>(number: i32, name: impl Fn(&E) -> &'static str) -> S
     E::try_from(number).map_or_else(|_| number.to_string(), |value| name(&value).to_owned())
 }
 
-/// A configuration in protobuf's text form, in one line: `voters:1 voters:2 learners:3`. Only what is set is written.
+/// A configuration in single-line protobuf text format: `voters:1 voters:2 learners:3`. Unset fields are omitted.
 pub(crate) struct ProtoText<'a>(pub &'a ConfState);
 
 impl Display for ProtoText<'_> {

@@ -1,36 +1,38 @@
-//! Why a message or a proposal was not taken. The texts are Go raft's.
+//! Errors for rejected messages and proposals. Where Go raft has the same error, the text matches.
 
-/// Why [`RawNode`](crate::RawNode) did not take something. Its state is as before.
+/// Why [`RawNode`](crate::RawNode) rejected a message or proposal. The node may still have adopted the message's term
+/// and leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StepError {
-    /// There is no leader, leadership is being handed over, too much is uncommitted, or this node is not in the
-    /// configuration.
+    /// There is no leader, forwarding is disabled, a leadership transfer is in progress, the limit on uncommitted
+    /// entries is reached, or the leader has been removed.
     #[error("raft proposal dropped")]
     ProposalDropped,
     /// A message of a local type that claims to come from a peer.
     #[error("raft: cannot step raft local message")]
     LocalMessage,
-    /// An answer from a node that is not in the configuration.
+    /// A response from a node that is not in the configuration.
     #[error("raft: cannot step as peer not found")]
     PeerNotFound,
-    /// A message type that raft does not know, or a message that lacks what its type needs.
+    /// The message has an unknown type, or fields that are invalid for its type.
     #[error("raft: malformed message")]
     Malformed,
-    /// A peer acknowledges entries that this leader does not have, which nobody can have got from it.
+    /// A peer acknowledged an index beyond this leader's last entry.
     #[error("raft: entries acknowledged beyond the leader's log")]
     BeyondLog,
-    /// The leader's log has another entry at a position that is committed here. Go raft ends the process here, or
-    /// does not look.
+    /// The leader has a different entry at an index that is committed on this node. Go raft either panics or does not
+    /// check.
     #[error("entry {index} conflict with committed entry [committed({committed})]")]
     Conflict { index: u64, committed: u64 },
-    /// The leader commits what this node has confirmed to hold, and it is not there. Go raft ends the process here.
+    /// The leader's commit index is beyond this node's Raft log, so the node has lost entries that it acknowledged. Go
+    /// raft panics.
     #[error("tocommit({commit}) is out of range [lastIndex({last})]. Was the raft log corrupted, truncated, or lost?")]
     Lost { commit: u64, last: u64 },
 }
 
 impl StepError {
-    /// This node and the leader can't both be right about what is committed: a disk has lost something, or was put
-    /// back to an older state. The node must not go on.
+    /// Whether this node and the leader disagree about committed entries, because a disk lost data or was rolled back.
+    /// The caller must stop the node.
     pub fn is_contradiction(self) -> bool {
         matches!(self, StepError::Conflict { .. } | StepError::Lost { .. })
     }

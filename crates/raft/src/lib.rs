@@ -1,9 +1,8 @@
-//! Consensus as a pure state machine, equal in behaviour to go.etcd.io/raft v3.7.
+//! Raft consensus as a pure state machine, with the behavior of go.etcd.io/raft v3.7.
 //!
-//! A proposal becomes a log entry and messages to the peers, answers of the peers become commits. What happened goes in
-//! (`tick`, `step`, `propose`), what must be done comes out (`Ready`). It has no clock but ticks, no chance but the
-//! seed in its [`Config`], and it never touches a disk or a socket: reading the log goes through [`Storage`], writing
-//! it is asked of the caller.
+//! The caller drives a [`RawNode`] with `tick`, `step` and `propose`, and performs the work that each [`Ready`]
+//! describes. Ticks are the only clock, and the seed in [`Config`] is the only randomness. The crate does no I/O: it
+//! reads the Raft log through [`Storage`], and leaves writing and sending to the caller.
 
 pub mod conf_change;
 mod config;
@@ -27,11 +26,11 @@ pub use raw_node::RawNode;
 pub use ready::{ReadState, Ready, Role, SoftState};
 pub use status::{BasicStatus, Status};
 
-/// No node: the leader of a term that has none, the vote of who has not voted.
+/// The node ID that means no node: no known leader, or no vote cast.
 pub const NONE: u64 = 0;
-/// The target of `MsgStorageAppend`: whoever writes the log, with asynchronous storage writes.
+/// The target of `MsgStorageAppend`: the caller's Raft log writer, with asynchronous storage writes.
 pub const LOCAL_APPEND_THREAD: u64 = u64::MAX;
-/// The target of `MsgStorageApply`: whoever applies committed entries, with asynchronous storage writes.
+/// The target of `MsgStorageApply`: the caller's applier, with asynchronous storage writes.
 pub const LOCAL_APPLY_THREAD: u64 = u64::MAX - 1;
-/// For the size limits of [`Config`].
+/// Disables a size limit of [`Config`].
 pub const NO_LIMIT: u64 = u64::MAX;

@@ -1,8 +1,8 @@
-//! Where raft's log lines go. The lines are Go raft's own, word for word; operators search for them.
+//! The logging interface. Lines match Go raft's verbatim, because operators search for them.
 
 use std::fmt;
 
-/// How grave a line is. `Fatal` lines precede a panic.
+/// The severity of a line. `Fatal` lines precede a panic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
     Debug,
@@ -12,8 +12,7 @@ pub enum Level {
     Fatal,
 }
 
-/// Takes raft's log lines. A line that is not wanted should cost nothing: `line` is formatted only if the logger does
-/// so.
+/// Receives log lines. `line` is not formatted yet, so discarding it is cheap.
 pub trait Logger: Send + Sync {
     fn log(&self, level: Level, line: fmt::Arguments<'_>);
 }
@@ -37,7 +36,7 @@ macro_rules! warning {
 macro_rules! error {
     ($logger:expr, $($arg:tt)*) => { $logger.log($crate::logger::Level::Error, format_args!($($arg)*)) };
 }
-/// The own state is broken: says so and ends the process, since going on could lose acknowledged writes.
+/// Logs and panics. For corrupt local state, where continuing could lose acknowledged writes.
 macro_rules! fatal {
     ($logger:expr, $($arg:tt)*) => {{
         $logger.log($crate::logger::Level::Fatal, format_args!($($arg)*));

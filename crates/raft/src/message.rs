@@ -1,11 +1,11 @@
-//! Making messages, and telling apart what a peer may send from what it may not.
+//! Constructs and classifies messages, and validates those from peers.
 
 use api::pb::raftpb::{Entry, Message, MessageType};
 
 use crate::log::EntryId;
 use crate::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, NONE, StepError};
 
-/// No cluster counts this far: terms and indexes beyond it come from a broken sender, and below it nothing overflows.
+/// No real cluster reaches this term or index, and arithmetic on smaller values cannot overflow.
 const FARTHEST: u64 = 1 << 62;
 
 pub(crate) fn message(kind: MessageType, to: u64) -> Message {
@@ -16,8 +16,7 @@ pub(crate) fn message(kind: MessageType, to: u64) -> Message {
     }
 }
 
-/// The message's type; none if it is one that this version does not know. (The generated accessor would answer
-/// `MsgHup`.)
+/// The message's type, or `None` if it is unknown. The generated accessor would return `MsgHup` instead.
 pub(crate) fn kind_of(message: &Message) -> Option<MessageType> {
     MessageType::try_from(message.r#type.unwrap_or_default()).ok()
 }
@@ -26,7 +25,7 @@ pub(crate) fn is_local_target(id: u64) -> bool {
     id == LOCAL_APPEND_THREAD || id == LOCAL_APPLY_THREAD
 }
 
-/// Types that only the own application and storage use.
+/// Types that never cross the network.
 pub(crate) fn is_local(kind: MessageType) -> bool {
     use MessageType::*;
     matches!(
@@ -43,7 +42,7 @@ pub(crate) fn is_local(kind: MessageType) -> bool {
     )
 }
 
-/// Types that answer something; they are taken from members only.
+/// Response types, which are accepted only from members of the configuration and from the local storage.
 pub(crate) fn is_response(kind: MessageType) -> bool {
     use MessageType::*;
     matches!(
@@ -59,10 +58,10 @@ pub(crate) fn is_response(kind: MessageType) -> bool {
     )
 }
 
-/// Checks what a peer sends before it can reach anything: whatever passes can not make the core panic or overflow.
+/// Validates a peer's message before it is stepped, so that it cannot cause a panic or an overflow.
 ///
 /// # Errors
-/// `Malformed`. Go raft panics on some of these and does nonsense with others; no raft sends any of them.
+/// `Malformed`. No correct node sends such a message. Go raft panics on some, and mishandles others.
 pub(crate) fn check(message: &Message, kind: MessageType, own_id: u64) -> Result<(), StepError> {
     use MessageType::*;
     let from = message.from();
@@ -81,7 +80,7 @@ pub(crate) fn check(message: &Message, kind: MessageType, own_id: u64) -> Result
         && match kind {
             MsgApp => asks(message, own_id) && is_slice(message),
             MsgVote | MsgPreVote | MsgHeartbeat | MsgSnap => asks(message, own_id),
-            // The own log takes whatever the own raft appends.
+            // A leader never rejects its own append.
             MsgAppResp if from == own_id => message.term() != 0 && !message.reject(),
             MsgAppResp | MsgVoteResp | MsgPreVoteResp | MsgHeartbeatResp => from != NONE && message.term() != 0,
             MsgProp => !message.entries.is_empty(),
@@ -91,14 +90,14 @@ pub(crate) fn check(message: &Message, kind: MessageType, own_id: u64) -> Result
     if sane { Ok(()) } else { Err(StepError::Malformed) }
 }
 
-/// What is answered comes from somebody else, who is in a term.
+/// A request must have a term, and a sender other than this node.
 fn asks(message: &Message, own_id: u64) -> bool {
     let from = message.from();
     from != NONE && from != own_id && message.term() != 0
 }
 
-/// The entries of a `MsgApp` follow each other and its previous entry, with terms that never fall and do not exceed the
-/// sender's.
+/// Whether the entries of a `MsgApp` continue from its previous entry without a gap, with terms that never decrease and
+/// do not exceed the sender's.
 fn is_slice(message: &Message) -> bool {
     let mut before = EntryId {
         term: message.log_term(),
@@ -114,7 +113,6 @@ fn is_slice(message: &Message) -> bool {
     }) && before.term <= message.term()
 }
 
-/// The index of the last entry.
 pub(crate) fn last_index(entries: &[Entry]) -> Option<u64> {
     entries.last().map(Entry::index)
 }

@@ -1,8 +1,8 @@
-//! The door to a node: what happened goes in, [`Ready`] comes out.
+//! The public interface of a node: ticks, messages and proposals go in, and [`Ready`] comes out.
 //!
-//! With asynchronous storage writes, writing and applying are messages to the two local targets, whose `responses` are
-//! handed to `step` or sent on when the work is done; many may be under way at a time. Without, each `ready` is done
-//! completely, then `advance` is called.
+//! With asynchronous storage writes, appends and applies are messages to the two local targets, and many may be in
+//! flight. When one completes, the caller steps or sends its `responses`. Otherwise, the caller completes each `Ready`,
+//! then calls `advance`.
 
 use api::pb::raftpb::{ConfChange, ConfChangeV2, ConfState, Entry, EntryType, HardState, Message, MessageType};
 use bytes::Bytes;
@@ -26,16 +26,16 @@ pub struct RawNode<S> {
     /// As of the last `Ready`.
     soft_state: SoftState,
     hard_state: HardState,
-    /// What `advance` steps.
+    /// Messages to this node, which `advance` steps.
     on_advance: Vec<Message>,
 }
 
 impl<S: Storage> RawNode<S> {
-    /// A follower that begins with the state in the storage. A new cluster begins with a storage that holds its
-    /// configuration: in a snapshot, or as applied entries that the caller hands to `apply_conf_change` again.
+    /// Creates a follower from the stored state. To bootstrap a cluster, the storage must hold its configuration: in a
+    /// snapshot, or as applied entries that the caller passes to `apply_conf_change` again.
     ///
     /// # Errors
-    /// The settings break a rule, or what the storage holds can not be.
+    /// The settings or the stored state are invalid.
     pub fn new(config: Config, storage: S) -> Result<RawNode<S>, ConfigError> {
         let async_storage_writes = config.async_storage_writes;
         let raft = Raft::new(config, storage)?;
@@ -48,15 +48,15 @@ impl<S: Storage> RawNode<S> {
         })
     }
 
-    /// One tick of the caller's clock.
+    /// Advances the logical clock by one tick.
     pub fn tick(&mut self) {
         self.raft.tick();
     }
 
-    /// Begins an election, if this node may.
+    /// Starts an election, if this node is eligible.
     ///
     /// # Errors
-    /// None; the result is there for symmetry with the other steps.
+    /// Never. It returns a `Result` for consistency with the other steps.
     pub fn campaign(&mut self) -> Result<(), StepError> {
         self.raft.step(message(MessageType::MsgHup, self.raft.id))
     }
@@ -64,8 +64,8 @@ impl<S: Storage> RawNode<S> {
     /// Proposes one entry.
     ///
     /// # Errors
-    /// `ProposalDropped`: nothing was done, and another try may succeed. `Ok` is no promise: a proposal may get lost on
-    /// its way.
+    /// `ProposalDropped`: the proposal had no effect, and may be retried. `Ok` does not guarantee a commit, because the
+    /// proposal can still be lost.
     pub fn propose(&mut self, data: Bytes) -> Result<(), StepError> {
         self.propose_entries(vec![Entry {
             data: Some(data),
@@ -73,7 +73,7 @@ impl<S: Storage> RawNode<S> {
         }])
     }
 
-    /// Proposes entries, all or none of which are taken. Their terms and indexes are put in by the leader.
+    /// Proposes entries, which are accepted or dropped together. The leader assigns their terms and indexes.
     ///
     /// # Errors
     /// As [`RawNode::propose`]; `Malformed` if there are none, or one is a change that does not decode.
@@ -88,8 +88,8 @@ impl<S: Storage> RawNode<S> {
         })
     }
 
-    /// Proposes a change of the configuration. The leader turns it into an empty entry if another one is not applied
-    /// yet.
+    /// Proposes a configuration change. The leader replaces it with an empty entry if an earlier one is not yet
+    /// applied.
     ///
     /// # Errors
     /// As [`RawNode::propose`].
@@ -97,7 +97,7 @@ impl<S: Storage> RawNode<S> {
         self.propose_change(EntryType::EntryConfChange, change.encode_to_vec())
     }
 
-    /// Proposes a change of the newer form. No version of etcd can apply those: it must not be used in its clusters.
+    /// Proposes a `ConfChangeV2`. No etcd release can apply one, so do not use it in an etcd cluster.
     ///
     /// # Errors
     /// As [`RawNode::propose`].
@@ -113,13 +113,13 @@ impl<S: Storage> RawNode<S> {
         }])
     }
 
-    /// Takes a message from a peer, or the response of a storage write. The caller has made sure that it is for this
-    /// node and, if it comes from a peer, really from that one.
+    /// Handles a message from a peer, or a storage response. The caller must have verified its recipient and its
+    /// sender.
     ///
     /// # Errors
-    /// The message is refused, and nothing has changed but perhaps the term. After a contradiction
-    /// ([`StepError::is_contradiction`]) the caller must end the node, as Go raft ends its process: going on could
-    /// lose acknowledged writes.
+    /// The message is rejected, although the node may have adopted its term and leader. After a contradiction
+    /// ([`StepError::is_contradiction`]) the caller must stop the node, because continuing could lose acknowledged
+    /// writes. Go raft panics there.
     pub fn step(&mut self, message: Message) -> Result<(), StepError> {
         let kind = kind_of(&message).ok_or(StepError::Malformed)?;
         let from = message.from();
@@ -137,16 +137,16 @@ impl<S: Storage> RawNode<S> {
         self.raft.step(message)
     }
 
-    /// The entry with this change is being applied (`conf_change::to_v2` turns the older form into this one). Entries
-    /// that lie before a snapshot which is applied already are not to be applied any more, this one neither.
+    /// Applies the change of a committed entry; `conf_change::to_v2` converts a `ConfChange`. Do not call it for an
+    /// entry that an applied snapshot already covers.
     ///
     /// # Errors
-    /// The change does not fit the configuration. Go raft panics here; nothing has changed.
+    /// The change is invalid for the active configuration, which stays in effect. Go raft panics instead.
     pub fn apply_conf_change(&mut self, change: &ConfChangeV2) -> Result<ConfState, ChangeError> {
         self.raft.apply_conf_change(change)
     }
 
-    /// Whether `ready` would give anything.
+    /// Whether `ready` would return any work.
     pub fn has_ready(&self) -> bool {
         let raft = &self.raft;
         let hard_state = raft.hard_state();
@@ -160,7 +160,7 @@ impl<S: Storage> RawNode<S> {
             || !raft.read_states.is_empty()
     }
 
-    /// What is to be done now. All of it must be done.
+    /// Returns the pending work. It is returned only once, so the caller must perform all of it.
     pub fn ready(&mut self) -> Ready {
         let allow_unstable = !self.async_storage_writes;
         let raft = &mut self.raft;
@@ -188,8 +188,8 @@ impl<S: Storage> RawNode<S> {
         ready
     }
 
-    /// Without asynchronous writes: what waits for the disk goes out with `ready`, whose rules put writing first; what
-    /// is for this node waits for `advance`.
+    /// Without asynchronous writes, responses to peers go into `ready`, because the caller writes before it sends.
+    /// Responses to this node wait for `advance`.
     fn note_advance(&mut self, ready: &mut Ready) {
         let raft = &mut self.raft;
         if !self.on_advance.is_empty() {
@@ -220,13 +220,14 @@ impl<S: Storage> RawNode<S> {
         }
     }
 
-    /// What `ready` gave is done. Not for asynchronous storage writes, where the responses say so.
+    /// Reports that the last `Ready` is complete. Do not call it with asynchronous storage writes, which use responses
+    /// instead.
     pub fn advance(&mut self) {
         if self.async_storage_writes {
             fatal!(self.raft.logger, "Advance must not be called when using AsyncStorageWrites");
         }
         for message in std::mem::take(&mut self.on_advance) {
-            // None of these can be refused in a way that matters: they are this node's own.
+            // These messages are the node's own, so an error needs no handling.
             let _ = self.raft.step(message);
         }
     }
@@ -243,7 +244,7 @@ impl<S: Storage> RawNode<S> {
         }
     }
 
-    /// Without allocating.
+    /// Unlike [`RawNode::status`], it does not allocate.
     pub fn basic_status(&self) -> BasicStatus {
         BasicStatus {
             id: self.raft.id,
@@ -269,7 +270,7 @@ impl<S: Storage> RawNode<S> {
         self.raft.tracker.voter_nodes()
     }
 
-    /// Whether this node is the whole quorum.
+    /// Whether this node alone is a quorum.
     pub fn is_only_voter(&self) -> bool {
         self.raft.is_only_voter()
     }
@@ -296,7 +297,7 @@ impl<S: Storage> RawNode<S> {
         while self.raft.role == Role::Leader && self.raft.try_send_append(id, false) {}
     }
 
-    /// The last message to `id` could not be sent.
+    /// Reports that the last message to `id` could not be sent.
     pub fn report_unreachable(&mut self, id: u64) {
         self.report(Message {
             from: Some(id),
@@ -304,7 +305,7 @@ impl<S: Storage> RawNode<S> {
         });
     }
 
-    /// The snapshot for `id` has been sent, or not.
+    /// Reports whether the snapshot for `id` was delivered.
     pub fn report_snapshot(&mut self, id: u64, ok: bool) {
         self.report(Message {
             from: Some(id),
@@ -313,7 +314,7 @@ impl<S: Storage> RawNode<S> {
         });
     }
 
-    /// Asks the leader to make way for `transferee`.
+    /// Asks the leader to transfer leadership to `transferee`.
     pub fn transfer_leader(&mut self, transferee: u64) {
         self.report(Message {
             from: Some(transferee),
@@ -321,16 +322,17 @@ impl<S: Storage> RawNode<S> {
         });
     }
 
-    /// A follower forgets who leads, so that it may vote at once. For callers that know that the leader is gone.
+    /// Makes a follower forget its leader, so that it can grant votes immediately. Use it when the leader is known to
+    /// be down.
     ///
     /// # Errors
-    /// None; the result is there for symmetry with the other steps.
+    /// Never. It returns a `Result` for consistency with the other steps.
     pub fn forget_leader(&mut self) -> Result<(), StepError> {
         self.raft.step(message(MessageType::MsgForgetLeader, self.raft.id))
     }
 
-    /// Asks for an index to read at. The answer comes in [`Ready::read_states`] with the same context; it may get lost,
-    /// so ask again.
+    /// Requests a read index, which appears in [`Ready::read_states`] with the same context. The request can be lost,
+    /// so the caller must retry.
     pub fn read_index(&mut self, context: Bytes) {
         self.report(Message {
             entries: vec![Entry {
@@ -341,7 +343,7 @@ impl<S: Storage> RawNode<S> {
         });
     }
 
-    /// Steps what is never refused with an error.
+    /// Steps a local message whose type cannot fail.
     fn report(&mut self, message: Message) {
         let _ = self.raft.step(message);
     }
@@ -354,7 +356,7 @@ impl<S: Storage> RawNode<S> {
         &mut self.raft.log.storage
     }
 
-    /// The ticks of silence after which the next election begins. Scripts set what chance has chosen otherwise.
+    /// Overrides the randomized election timeout until the next reset, for test scripts.
     pub fn set_election_timeout(&mut self, ticks: u64) {
         self.raft.randomized_election_ticks = ticks;
     }

@@ -1,11 +1,11 @@
-//! What a node says of itself, for metrics and for people.
+//! A node's status, for metrics and diagnostics.
 
 use api::pb::raftpb::HardState;
 
 use crate::SoftState;
 use crate::progress::{Config, ProgressMap};
 
-/// A node's state without what it knows of others.
+/// A node's state, without the configuration and the progress of other members.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct BasicStatus {
     pub id: u64,
@@ -13,15 +13,15 @@ pub struct BasicStatus {
     pub soft_state: SoftState,
     /// The last index that is applied.
     pub applied: u64,
-    /// Whom leadership is being handed to, 0 if nobody.
+    /// The target of the leadership transfer in progress, or 0.
     pub lead_transferee: u64,
 }
 
-/// A node's state, its configuration and, at the leader, what it knows of the members.
+/// A node's state, its configuration and, on the leader, the progress of all members.
 #[derive(Clone, Debug)]
 pub struct Status {
     pub basic: BasicStatus,
     pub config: Config,
-    /// Empty but at the leader.
+    /// Empty except on the leader.
     pub progress: ProgressMap,
 }

@@ -1,16 +1,15 @@
-//! Records as bytes: the frame around a record, the record's fields, and the running checksum
-//! (`docs/data-directory.md#records`).
+//! The WAL record format: framing, record fields, and the rolling CRC (`docs/data-directory.md#records`).
 //!
-//! Encoding is by hand, because it has to be cheap (an entry is encoded once, straight into the write buffer) and
-//! because it must write every scalar even when it is zero: 3.5 and 3.6 always do, and read so.
+//! The encoder is handwritten for two reasons. It encodes each entry once, directly into the write buffer. It also
+//! writes every scalar field, even if zero, as etcd 3.5 and 3.6 do and expect.
 
 use api::pb::raftpb::{ConfState, Entry, HardState};
 use api::pb::walpb;
 
-/// The length field before a record.
+/// The size of the length field that precedes each record.
 pub(crate) const FRAME_BYTES: u64 = 8;
 
-/// The record types of the log.
+/// The WAL record types.
 pub mod kind {
     pub const METADATA: i64 = 1;
     pub const ENTRY: i64 = 2;
@@ -19,12 +18,12 @@ pub mod kind {
     pub const SNAPSHOT: i64 = 5;
 }
 
-/// The tags of a record's fields.
+/// The protobuf tags of `walpb.Record`.
 const TYPE: u8 = 0x08;
 const CRC: u8 = 0x10;
 const DATA: u8 = 0x1a;
 
-/// What a length field says: the record's bytes and the padding after it.
+/// A decoded length field: the size of the record, and of the padding that aligns the next one to 8 bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Frame {
     pub(crate) len: u64,
@@ -55,18 +54,19 @@ impl Frame {
         }
     }
 
-    /// Whether somebody writes this length field for the frame that it was read as. The oldest logs have no padding.
+    /// Whether a WAL writer could have produced `field`, which decoded to this frame. The oldest WALs have no padding.
     pub(crate) fn is_written_as(self, field: u64) -> bool {
         self.encode() == field && (self.pad == 0 || self == Frame::of(self.len))
     }
 
-    /// The whole frame: length field, record, padding.
+    /// The size of the length field, the record and the padding together.
     pub(crate) fn total(self) -> u64 {
         FRAME_BYTES + self.len + self.pad
     }
 }
 
-/// The length of the record that begins here, by its own fields; `None` if none does.
+/// The length of the record at the start of `head`, computed from its protobuf fields. `None` if no record starts
+/// there.
 pub(crate) fn record_len(head: &[u8]) -> Option<u64> {
     let mut rest = head.strip_prefix(&[TYPE])?;
     prost::decode_length_delimiter(&mut rest).ok()?;
@@ -82,19 +82,19 @@ pub(crate) fn record_len(head: &[u8]) -> Option<u64> {
     data.checked_add((head.len() - rest.len()) as u64)
 }
 
-/// Whether a record may begin so, of which no more is there.
+/// Whether `head`, which may be too short for `record_len`, could be the start of a record.
 pub(crate) fn may_begin_record(head: &[u8]) -> bool {
     head.first().is_none_or(|first| *first == TYPE)
 }
 
-/// Encodes records one behind the other and carries the running checksum. The buffer is kept between batches.
+/// Encodes consecutive records, and maintains the rolling CRC. The buffer is reused between batches.
 pub(crate) struct Encoder {
     buffer: Vec<u8>,
     crc: u32,
 }
 
 impl Encoder {
-    /// Goes on with the running checksum of what the file holds.
+    /// `crc` is the rolling CRC of the records already in the WAL.
     pub(crate) fn new(crc: u32) -> Encoder {
         Encoder { buffer: Vec::new(), crc }
     }
@@ -103,20 +103,20 @@ impl Encoder {
         &self.buffer
     }
 
-    /// The running checksum after all that was encoded.
+    /// The rolling CRC after the last encoded record.
     pub(crate) fn running_crc(&self) -> u32 {
         self.crc
     }
 
     pub(crate) fn clear(&mut self) {
-        // One huge batch must not hold its memory for ever.
+        // Do not retain the memory of one huge batch.
         if self.buffer.capacity() > 8 << 20 {
             self.buffer = Vec::new();
         }
         self.buffer.clear();
     }
 
-    /// The checksum record, first in every segment: no data, the running value so far.
+    /// Encodes the CRC record that starts every segment. It has no data, and carries the rolling CRC so far.
     pub(crate) fn crc(&mut self) {
         self.frame(kind::CRC, None);
     }
@@ -161,7 +161,7 @@ impl Encoder {
         }
     }
 
-    /// A record whose data is two pieces one behind the other: an entry's own data is not copied to be put together.
+    /// Encodes a record whose data is `first` followed by `second`, which saves a copy of an entry's payload.
     fn record(&mut self, kind: i64, first: &[u8], second: &[u8]) {
         self.crc = crc32c::crc32c_append(self.crc, first);
         self.crc = crc32c::crc32c_append(self.crc, second);
@@ -186,12 +186,12 @@ impl Encoder {
     }
 }
 
-/// An enumeration goes onto the wire sign-extended.
+/// Protobuf sign-extends enum values to 64 bits.
 fn varint_of(value: Option<i32>) -> u64 {
     i64::from(value.unwrap_or(0)).cast_unsigned()
 }
 
-/// ConfState with `auto_leave` always there and the lists unpacked.
+/// Encodes a `ConfState` with unpacked lists, and with `auto_leave` always present.
 pub(crate) fn encode_conf_state(conf_state: &ConfState) -> Vec<u8> {
     use prost::Message;
     let all = ConfState {
@@ -201,7 +201,7 @@ pub(crate) fn encode_conf_state(conf_state: &ConfState) -> Vec<u8> {
     all.encode_to_vec()
 }
 
-/// A few fields on the stack: at most four tags with ten-byte numbers.
+/// A stack buffer for up to four protobuf fields, each a tag and a varint of at most ten bytes.
 struct Small {
     bytes: [u8; 44],
     len: usize,
@@ -255,7 +255,7 @@ mod tests {
         assert_eq!(Frame::decode(0x7f00_0000_0000_0001), Frame { len: 1, pad: 0 });
     }
 
-    /// `docs/data-directory.md#records`: the start of a segment from the reference's test data.
+    /// The expected bytes are from etcd's test data. See `docs/data-directory.md#records`.
     #[test]
     fn the_start_of_a_segment_is_etcds() {
         let mut encoder = Encoder::new(0);

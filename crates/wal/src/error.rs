@@ -1,13 +1,12 @@
-//! What can go wrong with the log and with snapshot files. Every text names the file, and the offset where there is
-//! one.
+//! Errors of the WAL and of snapshot files. Messages name the file and the offset, where they apply.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// An error of the log. The texts begin as those of etcd 3.7, because tools and people look for them.
+/// A WAL error. Messages start like those of etcd 3.7, because tools and operators search for them.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
-    /// A call to the disk failed.
+    /// A disk operation failed.
     #[error("wal: {call} {} failed: {source}", path.display())]
     Disk {
         call: &'static str,
@@ -15,7 +14,7 @@ pub enum WalError {
         #[source]
         source: io::Error,
     },
-    /// A write or sync failed before; what the file holds is unknown, and nothing is tried again.
+    /// An earlier write or sync failed. The file's content is unknown, so the WAL does not retry.
     #[error("wal: an earlier write or sync of {} failed, so further writes are rejected", dir.display())]
     Poisoned { dir: PathBuf },
     #[error(
@@ -27,8 +26,7 @@ pub enum WalError {
         file: String,
         offset: u64,
     },
-    /// A record reaches beyond the end of its file, or was torn by a power cut. In the last segment `Wal::open` repairs
-    /// it.
+    /// A record extends past the end of its file, or is a torn write. `Wal::open` repairs this in the last segment.
     #[error("unexpected EOF: {detail}: in file '{file}' at position: {offset}")]
     UnexpectedEof { detail: String, file: String, offset: u64 },
     #[error("wal: {what} cannot be decoded: {detail}: in file '{file}' at position: {offset}")]
@@ -78,13 +76,13 @@ pub enum WalError {
          directory",
         path.display())]
     NameTaken { path: PathBuf },
-    /// 3.5 and later want the membership in every snapshot record but the first.
+    /// etcd 3.5 and later require a `ConfState` in every snapshot record except the initial one.
     #[error("wal: a snapshot record for index {index} without its ConfState")]
     SnapshotWithoutConfState { index: u64 },
 }
 
 impl WalError {
-    /// True for a record that ends too early: what a power cut leaves in the last segment.
+    /// Whether a record is incomplete, as after a torn write in the last segment.
     pub fn is_unexpected_eof(&self) -> bool {
         matches!(self, WalError::UnexpectedEof { .. })
     }
@@ -108,12 +106,12 @@ pub enum SnapError {
     CrcMismatch { expected: u32, computed: u32, path: PathBuf },
     #[error("snap: '{}' cannot be decoded: {detail}", path.display())]
     Undecodable { detail: String, path: PathBuf },
-    /// The received database image that should be there is not.
+    /// The `.snap.db` file of a received snapshot is missing.
     #[error("snap: snapshot file doesn't exist: '{}'", path.display())]
     NoDatabase { path: PathBuf },
 }
 
-/// Gives an `io::Error` its file.
+/// Adds the operation and the path to an `io::Error`.
 pub(crate) trait At<T> {
     fn at(self, call: &'static str, path: &Path) -> Result<T, WalError>;
     fn at_snap(self, call: &'static str, path: &Path) -> Result<T, SnapError>;

@@ -1,8 +1,8 @@
-//! The write-ahead log and the `.snap` files, as etcd 3.5 to 3.7 write them (`docs/data-directory.md`).
+//! The write-ahead log and the `.snap` files, in the format of etcd 3.5 to 3.7 (`docs/data-directory.md`).
 //!
-//! What raft wants kept is appended here and synced before anybody is told. A plain synchronous library over
-//! `world::Disk`: it never spawns, waits or looks at a clock, never decides when to sync (the log thread does), and
-//! never tries a failed write again.
+//! Raft entries and hard state are appended here, and must be synced before they are acknowledged. The crate is
+//! synchronous code over `world::Disk`: it starts no thread and reads no clock. The caller (the `log` thread) decides
+//! when to sync, and a failed write is never retried.
 
 mod codec;
 mod error;
@@ -31,13 +31,13 @@ pub use segment::{PrepareJob, Prepared};
 pub use tail::Tail;
 pub use writer::{Wal, WalBatch};
 
-/// The size at which a segment is followed by the next: 64 000 000 bytes, a decimal number, as in etcd.
+/// The size at which the WAL starts a new segment. As in etcd, it is 64 MB, not 64 MiB.
 pub const SEGMENT_BYTES: u64 = 64 * 1000 * 1000;
 
 /// Settings that only tests change.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The size at which a segment is cut.
+    /// The size at which the WAL starts a new segment.
     pub segment_bytes: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The files of a log and their names.
+//! Segment file names: parsing, listing, and selecting the segments to replay.
 
 use std::fmt;
 use std::path::Path;
@@ -8,7 +8,7 @@ use world::DynDisk;
 use crate::WalError;
 use crate::error::At;
 
-/// The name of a segment: its number, and the raft index first expected in it.
+/// A segment's name: its sequence number, and the Raft index expected first in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentName {
     pub sequence: u64,
@@ -16,7 +16,7 @@ pub struct SegmentName {
 }
 
 impl SegmentName {
-    /// Reads `{sequence:016x}-{index:016x}.wal`.
+    /// Parses `{sequence:016x}-{index:016x}.wal`.
     pub fn parse(name: &str) -> Option<SegmentName> {
         let (sequence, index) = name.strip_suffix(".wal")?.split_once('-')?;
         Some(SegmentName {
@@ -32,16 +32,16 @@ impl fmt::Display for SegmentName {
     }
 }
 
-/// Sixteen lower-case hex digits.
+/// Parses exactly 16 lowercase hex digits.
 pub(crate) fn parse_hex16(text: &str) -> Option<u64> {
     let digits = text.len() == 16 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
     if digits { u64::from_str_radix(text, 16).ok() } else { None }
 }
 
-/// The segments in a folder, oldest first. All other names are passed over.
+/// Lists the segments in a directory, oldest first. Other files are ignored.
 ///
 /// # Errors
-/// If the folder cannot be read.
+/// If the directory cannot be read.
 pub fn segments(disk: &DynDisk, dir: &Path) -> Result<Vec<SegmentName>, WalError> {
     let entries = disk.list(dir).at("list", dir)?;
     let mut names: Vec<SegmentName> = entries.iter().filter_map(|entry| SegmentName::parse(&entry.name)).collect();
@@ -49,11 +49,10 @@ pub fn segments(disk: &DynDisk, dir: &Path) -> Result<Vec<SegmentName>, WalError
     Ok(names)
 }
 
-/// True if the folder holds a log: at least one name that ends in `.wal`, even a misnamed one. A folder that does not
-/// exist holds none.
+/// Whether the directory exists and holds a WAL. Any name that ends in `.wal` counts, even a malformed one.
 ///
 /// # Errors
-/// If the folder cannot be read.
+/// If the directory cannot be read.
 pub fn exists(disk: &DynDisk, dir: &Path) -> Result<bool, WalError> {
     if !disk.exists(dir).at("look for", dir)? {
         return Ok(false);
@@ -62,7 +61,7 @@ pub fn exists(disk: &DynDisk, dir: &Path) -> Result<bool, WalError> {
     Ok(entries.iter().any(|entry| entry.name.ends_with(".wal")))
 }
 
-/// The segments needed to read from a snapshot's index on: from the last whose index is not above it.
+/// Returns the segments needed to replay from `index`: the last one whose name is not above it, and all later ones.
 pub(crate) fn choose(mut names: Vec<SegmentName>, index: u64, dir: &Path) -> Result<Vec<SegmentName>, WalError> {
     let Some(first) = names.iter().rposition(|name| name.index <= index) else {
         return Err(WalError::FileNotFound {
@@ -72,7 +71,7 @@ pub(crate) fn choose(mut names: Vec<SegmentName>, index: u64, dir: &Path) -> Res
     };
     let chosen = names.split_off(first);
     for pair in chosen.windows(2) {
-        // As in etcd, checked only after a nonzero number.
+        // As in etcd, a gap after sequence number 0 is not detected.
         if pair[0].sequence != 0 && Some(pair[1].sequence) != pair[0].sequence.checked_add(1) {
             return Err(WalError::NotContinuous {
                 before: pair[0].to_string(),

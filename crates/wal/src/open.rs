@@ -1,4 +1,4 @@
-//! Creating and opening logs, and the repair of a torn end.
+//! Creates and opens a WAL, and repairs a torn write.
 
 use std::path::{Path, PathBuf};
 
@@ -18,39 +18,39 @@ use crate::segment::{DIR_MODE, SEGMENT_MODE, lock, prepare_sparse, tmp_path};
 use crate::writer::{Segment, Tail, Wal};
 use crate::{Options, WalError};
 
-/// A log opened for appending, and all it held after the start snapshot.
+/// A WAL that is open for appending, and its content after the start snapshot.
 pub struct Opened {
     pub wal: Wal,
     pub metadata: Bytes,
     pub hard_state: HardState,
-    /// Those with an index above the start's, without gap.
+    /// The consecutive entries after the start snapshot.
     pub entries: Vec<Entry>,
-    /// Whether the start snapshot has a record.
+    /// Whether the WAL has a record of the start snapshot.
     pub start_found: bool,
-    /// Set if the end of the last segment was torn and has been cut off.
+    /// Set if a torn write was truncated from the last segment.
     pub repaired: Option<Repair>,
 }
 
-/// What the repair of a torn end did.
+/// Describes the repair of a torn write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repair {
-    /// The segment, which was cut at `offset`.
+    /// The segment that was truncated at `offset`.
     pub file: PathBuf,
     pub offset: u64,
-    /// How many bytes were cut off, not counting zeros at the end. More than one torn write's worth means lost records.
+    /// The number of bytes truncated, excluding trailing zeros. More than one write's worth indicates lost records.
     pub lost_bytes: u64,
-    /// The copy made before.
+    /// The `.broken` copy of the segment before the repair.
     pub broken: PathBuf,
-    /// What was wrong at `offset`.
+    /// Why the record at `offset` was invalid.
     pub reason: String,
 }
 
 impl Wal {
-    /// Makes a new log in a folder that holds none, and the folder if need be. What else lies there stays. The log
-    /// comes into being whole or not at all: its first segment gets its name last. The folder's parent must be there.
+    /// Creates a WAL in `dir`, and `dir` itself if necessary. Its parent must exist, and other files in it are kept.
+    /// Creation is atomic, because the first segment is renamed into place last.
     ///
     /// # Errors
-    /// `AlreadyExists`, `NameTaken`, or what the disk says.
+    /// `AlreadyExists`, `NameTaken`, or an I/O error.
     pub fn create(disk: &DynDisk, dir: &Path, metadata: &[u8]) -> Result<Wal, WalError> {
         Wal::create_with(disk, dir, metadata, Options::default())
     }
@@ -94,12 +94,11 @@ impl Wal {
         Ok(Wal::assemble(disk, dir, options, metadata, vec![Segment { name, file }], tail))
     }
 
-    /// Opens a log to go on writing behind a snapshot: locks the segments from there on, reads them, and makes the end
-    /// clean. If a power cut tore the end of the last segment, that segment is copied to `.broken` and cut at the last
-    /// good record, once.
+    /// Opens a WAL for appending: locks and replays the segments from the `start` snapshot on, and zeroes the space
+    /// after the last record. If the last segment ends in a torn write, it is first copied to `.broken`.
     ///
     /// # Errors
-    /// `Locked` if another process has it, damage that is not a torn end, and what the disk says.
+    /// `Locked` if another process has the WAL open, corruption other than a torn write, or an I/O error.
     pub fn open(disk: &DynDisk, dir: &Path, start: &walpb::Snapshot) -> Result<Opened, WalError> {
         Wal::open_with(disk, dir, start, Options::default())
     }
@@ -118,7 +117,7 @@ impl Wal {
     }
 }
 
-/// A WAL that is locked and was read from a snapshot on, but is not modified yet.
+/// A WAL that has been locked and replayed from a snapshot, but not yet modified.
 pub struct Scanned {
     disk: DynDisk,
     dir: PathBuf,
@@ -129,8 +128,8 @@ pub struct Scanned {
 }
 
 impl Scanned {
-    /// Reads only the segments from `start` on. `is_settled`: the page cache is known to equal the disk, so it is kept
-    /// (see [`DiskFile::settle`]).
+    /// Reads only the segments from `start` on. Set `is_settled` if the page cache is known to match the disk, to skip
+    /// [`DiskFile::settle`].
     ///
     /// # Errors
     /// As [`Wal::open`].
@@ -143,8 +142,8 @@ impl Scanned {
             lock(&*file, &path)?;
             files.push((name, file));
         }
-        // A killed process may have left a name or a record that was never synced. What is read here counts as kept, so
-        // it must be.
+        // A killed process may have left unsynced directory entries or records. The caller treats everything read here
+        // as durable, so sync it first.
         disk.sync_dir(dir).at("sync", dir)?;
         disk.sync_name(dir).at("sync the name of", dir)?;
 
@@ -165,7 +164,7 @@ impl Scanned {
         })
     }
 
-    /// The newest snapshot that these segments record and their last hard state commits.
+    /// The newest snapshot record in these segments whose index the last hard state commits.
     pub fn newest_snapshot(&self) -> Option<&walpb::Snapshot> {
         let committed = |snapshot: &&walpb::Snapshot| snapshot.index() <= self.replay.hard_state.commit();
         self.replay
@@ -182,7 +181,7 @@ impl Scanned {
     pub fn open(self, options: Options) -> Result<Opened, WalError> {
         let (disk, dir, records, mut replay, torn) = (&self.disk, &self.dir, self.records, self.replay, self.torn);
         let ((_, written_to), crc) = (records.position(), records.crc());
-        // Every log begins with it: one that ends before is no log, and is left as it is.
+        // Every WAL starts with metadata. Without it these files are not a WAL, so leave them unmodified.
         let metadata = replay.metadata.take().ok_or_else(|| records.no_metadata(torn.as_deref()))?;
         let files = records.into_files();
         let segments: Vec<Segment> = files.into_iter().map(|(name, file)| Segment { name, file }).collect();
@@ -213,14 +212,14 @@ impl Scanned {
     }
 }
 
-/// Somebody else's files stay as they are, also those that have a name which the log will want for its next segments.
+/// Fails if a foreign file has one of the temporary segment names, because the WAL would overwrite it later.
 fn check_names_to_come(disk: &DynDisk, dir: &Path) -> Result<(), WalError> {
     for path in [tmp_path(dir, 0), tmp_path(dir, 1)] {
         if disk.exists(&path).at("look for", &path)? {
             let file = disk.open(&path, OpenMode::Read).at("open", &path)?;
             let mut head = [0; 512];
             let read = file.read_at(&mut head, 0).at("read", &path)?;
-            // Zeros: a log that is gone has left it.
+            // A file that starts with zeros is a preallocated segment of a deleted WAL.
             if head[..read].iter().any(|byte| *byte != 0) {
                 return Err(WalError::NameTaken { path });
             }
@@ -229,8 +228,8 @@ fn check_names_to_come(disk: &DynDisk, dir: &Path) -> Result<(), WalError> {
     Ok(())
 }
 
-/// Cuts off whatever stands behind the last record and makes it durable that there are zeros: a later torn write is
-/// known by them, and old bytes must not come back behind new ones.
+/// Durably replaces everything after the last record with zeros. Torn write detection relies on them, and stale bytes
+/// must not reappear after new records.
 fn clean_end(file: &dyn DiskFile, path: &Path, end: u64, options: Options) -> Result<(), WalError> {
     file.set_len(end).at("cut", path)?;
     if end < options.segment_bytes {
@@ -241,7 +240,7 @@ fn clean_end(file: &dyn DiskFile, path: &Path, end: u64, options: Options) -> Re
     file.sync_data().at("sync", path)
 }
 
-/// Copies the segment to `.broken`. The caller then cuts it.
+/// Copies the segment to `.broken`. The caller then truncates it.
 fn repair(
     disk: &DynDisk,
     dir: &Path,
@@ -261,7 +260,7 @@ fn repair(
         let count = usize::try_from(len - at).unwrap_or(usize::MAX).min(chunk.len());
         let part = &mut chunk[..count];
         file.read_exact_at(part, at).at("read", path)?;
-        // Runs of zeros stay holes: a segment is mostly that.
+        // Keep the copy sparse, because a segment may be mostly zeros.
         if let Some(last) = part.iter().rposition(|b| *b != 0) {
             copy.write_at(part, at).at("write to", &broken)?;
             used = used.max(at + last as u64 + 1);
@@ -280,7 +279,7 @@ fn repair(
     })
 }
 
-/// The name beside it; a slash at the end of the path does not count.
+/// Appends `suffix` to the last path component, ignoring a trailing slash.
 fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(suffix);

@@ -16,7 +16,7 @@ pub(crate) struct Overwritten {
 }
 
 impl Overwritten {
-    /// Takes the last entry of each append.
+    /// Call this with the last entry of each append.
     pub fn note(&mut self, entry: &Entry) {
         self.highest = self.highest.max(entry.index());
         self.last = (entry.index() < self.highest).then(|| entry.clone());

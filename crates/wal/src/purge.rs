@@ -8,11 +8,11 @@ use crate::WalError;
 use crate::error::At;
 use crate::names::segments;
 
-/// Removes the oldest segments beyond `keep` (0: keeps all), up to the first that somebody holds locked; gives their
-/// names. What a restart needs is protected by the locks that the open log holds (`Wal::release_locks_to`).
+/// Removes the oldest segments until `keep` remain (0 disables purging), and returns their names. Stops at the first
+/// locked segment: the open WAL locks those that a restart needs (see `Wal::release_locks_to`).
 ///
 /// # Errors
-/// What the disk says.
+/// On an I/O error.
 pub fn purge(disk: &DynDisk, dir: &Path, keep: usize) -> Result<Vec<String>, WalError> {
     let names = segments(disk, dir)?;
     let mut removed = Vec::new();
@@ -26,8 +26,7 @@ pub fn purge(disk: &DynDisk, dir: &Path, keep: usize) -> Result<Vec<String>, Wal
             break;
         }
         disk.remove_file(&path).at("remove", &path)?;
-        // One by one: a power cut that kept the removal of a later one only would leave a hole, and a log with a hole
-        // does not open.
+        // Sync each removal. Otherwise a power loss could persist only a later one, and a WAL with a gap does not open.
         disk.sync_dir(dir).at("sync", dir)?;
         removed.push(name.to_string());
     }

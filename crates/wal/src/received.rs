@@ -1,5 +1,5 @@
-//! A database image on its way in from another member: under a name that the next start sweeps away until it is whole
-//! and durable.
+//! Writes a database image that another member sends. Until it is complete and durable, it has a temporary name, which
+//! the next startup removes.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use world::{DiskFile, DynDisk, OpenMode};
 use crate::error::{At, SnapError};
 use crate::snap::{MODE, database_path};
 
-/// The file being written. Dropped before [`ReceivedDatabase::finish`], it is removed.
+/// A partly received database image. Dropping it before [`ReceivedDatabase::finish`] removes the file.
 pub struct ReceivedDatabase {
     disk: DynDisk,
     dir: PathBuf,
@@ -17,20 +17,19 @@ pub struct ReceivedDatabase {
     temporary: PathBuf,
     file: Option<Box<dyn DiskFile>>,
     len: u64,
-    /// How many of its bytes were synced on the way.
+    /// The number of bytes synced so far.
     synced: u64,
 }
 
-/// So many bytes are synced at a time: a large image that reaches the disk in one go keeps every other sync there
-/// waiting, and those of this disk's logs are what clients wait for.
+/// The sync interval. Flushing a large image all at once would stall other syncs on the disk, including the WAL syncs
+/// that clients wait for.
 const SYNC_BYTES: u64 = 8 << 20;
 
 impl ReceivedDatabase {
-    /// Begins the image that belongs to the snapshot of this index. `number` tells images apart that are received at
-    /// the same time.
+    /// Starts the image for the snapshot at `index`. `number` distinguishes concurrent transfers.
     ///
     /// # Errors
-    /// What the disk says.
+    /// On an I/O error.
     pub fn begin(disk: &DynDisk, dir: PathBuf, index: u64, number: u64) -> Result<ReceivedDatabase, SnapError> {
         let temporary = dir.join(format!("tmp{number}"));
         let file = disk.open(&temporary, OpenMode::CreateNew(MODE)).at_snap("create", &temporary)?;
@@ -48,7 +47,7 @@ impl ReceivedDatabase {
     /// Appends the next bytes.
     ///
     /// # Errors
-    /// What the disk says.
+    /// On an I/O error.
     pub fn write(&mut self, chunk: &[u8]) -> Result<(), SnapError> {
         if let Some(file) = &self.file {
             file.write_at(chunk, self.len).at_snap("write to", &self.temporary)?;
@@ -61,11 +60,11 @@ impl ReceivedDatabase {
         Ok(())
     }
 
-    /// The image is whole: makes it durable under the name by which [`crate::snap::find_database`] finds it, unless it
-    /// is there already. Gives its size in bytes.
+    /// Syncs the complete image, and renames it to where [`crate::snap::find_database`] looks. If that file already
+    /// exists, this image is discarded. Returns the size in bytes.
     ///
     /// # Errors
-    /// What the disk says; then nothing is there.
+    /// On an I/O error. The temporary file is then removed.
     pub fn finish(mut self) -> Result<u64, SnapError> {
         let path = database_path(&self.dir, self.index);
         if self.disk.exists(&path).at_snap("look for", &path)? {
@@ -86,7 +85,7 @@ impl Drop for ReceivedDatabase {
     fn drop(&mut self) {
         if self.file.take().is_some() {
             takes(Way::ImageCutOff);
-            // If this fails, the next start does it.
+            // If this fails, the next startup removes the file.
             let _ = self.disk.remove_file(&self.temporary);
         }
     }

@@ -1,11 +1,15 @@
-//! Reads records one by one, through all segments, checking frames and the running checksum. Changes nothing.
+//! Reads records sequentially across segments, and validates their frames and the rolling CRC. Never modifies a file.
 //!
-//! A zero length field, or the end of a file, ends a segment. In the last segment a record that the file is too short
-//! for, and one whose checksum fails while one of its 512-byte sectors is all zero, is what a power cut leaves:
-//! `UnexpectedEof` (`docs/data-directory.md#torn-writes`). No end is taken for one before it is clear that the disk has
-//! not lost what it held: all records behind it would be cut off. Two things tell. No checksum covers the length field,
-//! but the record behind it says its length too. And the log is written forward over zeros, while a disk writes whole
-//! sectors: each holds what the log wrote up to some moment, and zeros.
+//! A zero length field or the end of the file ends a segment. In the last segment, a record is a torn write
+//! (`UnexpectedEof`) if it extends past the end of the file, or if it fails its CRC and one of its 512-byte sectors is
+//! all zeros. See `docs/data-directory.md#torn-writes`.
+//!
+//! Mistaking corruption for the end of the WAL would truncate all later records, so an apparent end must pass two
+//! checks:
+//!
+//! - No CRC covers the length field, but the record's own protobuf fields also give its length. The two must agree.
+//! - The WAL is written sequentially over zeros, and a disk writes sectors atomically. Each sector must therefore hold
+//!   a prefix of its WAL data, followed by zeros.
 
 use std::path::Path;
 
@@ -19,26 +23,26 @@ use crate::codec::{FRAME_BYTES, Frame, kind, may_begin_record, record_len};
 use crate::error::At;
 use crate::names::SegmentName;
 
-/// The unit a disk writes whole.
+/// The unit that a disk writes atomically.
 const SECTOR: u64 = 512;
-/// No record's fields before its data are longer.
+/// An upper bound on the size of a record's fields before its data.
 const HEAD_BYTES: u64 = 40;
-/// How much is read at once.
+/// The read-ahead size.
 const CHUNK: usize = 1 << 20;
 
-/// One record and where it stands.
+/// A record and its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     /// See [`kind`].
     pub kind: i64,
-    /// The running checksum after this record's data, as written in it.
+    /// The stored rolling CRC, which includes this record's data.
     pub crc: u32,
     pub data: Bytes,
-    /// Which of the files read, see [`Records::file_name`].
+    /// The index of the segment among those being read. See [`Records::file_name`].
     pub file: usize,
-    /// Where its frame begins.
+    /// The offset of the record's length field.
     pub offset: u64,
-    /// The record's bytes without length field and padding.
+    /// The record's size, without the length field and padding.
     pub len: u64,
     pub pad: u64,
 }
@@ -46,12 +50,12 @@ pub struct Record {
 /// Segments open for reading.
 pub struct Records {
     files: Vec<Segment>,
-    /// The file being read, its size, and the end of its last good record.
+    /// The segment being read. `size` is its length, and `offset` the end of its last valid record.
     current: usize,
     size: u64,
     offset: u64,
     crc: u32,
-    /// The bytes of the file from `chunk_start` on.
+    /// Buffered file content, starting at `chunk_start`.
     chunk: Vec<u8>,
     chunk_start: u64,
     done: bool,
@@ -66,8 +70,8 @@ impl Records {
         Records::over(open_all(disk, dir, names)?)
     }
 
-    /// Opens segments that this process is writing, at a record that has this running checksum before it. Nothing is
-    /// settled: what this process has written is what it reads.
+    /// Opens segments that this process is writing, at `offset` in the first one. `crc` is the rolling CRC at that
+    /// offset. Skips `DiskFile::settle`, because the process only reads back its own writes.
     ///
     /// # Errors
     /// If one cannot be opened.
@@ -83,7 +87,7 @@ impl Records {
         Ok(records)
     }
 
-    /// Reads files that are open already; at least one.
+    /// Starts reading open files after `DiskFile::settle`. `files` must not be empty.
     pub(crate) fn over(files: Vec<Segment>) -> Result<Records, WalError> {
         for (_, file) in &files {
             file.settle().at("sync", file.path())?;
@@ -111,22 +115,22 @@ impl Records {
         self.files
     }
 
-    /// The name of a file read.
+    /// The name of the segment with this index among those being read.
     pub fn file_name(&self, file: usize) -> String {
         self.files[file].0.to_string()
     }
 
-    /// The file being read (counted from 0) and the end of its last good record.
+    /// The zero-based index of the current segment, and the end of its last valid record.
     pub fn position(&self) -> (usize, u64) {
         (self.current, self.offset)
     }
 
-    /// Whether the last segment is being read: only there a torn record is what a power cut leaves.
+    /// Whether the current segment is the last, the only one that can end in a torn write.
     pub fn in_last_file(&self) -> bool {
         self.current + 1 == self.files.len()
     }
 
-    /// The running checksum after the last good record.
+    /// The rolling CRC after the last valid record.
     pub(crate) fn crc(&self) -> u32 {
         self.crc
     }
@@ -141,11 +145,11 @@ impl Records {
         Ok(())
     }
 
-    /// The next record; `None` at a clean end of the last segment. After an error there is nothing more to read.
+    /// Returns the next record, or `None` at a clean end of the last segment. Reading cannot continue past an error.
     ///
     /// # Errors
-    /// Whatever is wrong at [`Records::position`].
-    #[allow(clippy::should_implement_trait)] // an error ends it, and the position is asked between two records
+    /// An invalid record at [`Records::position`], or an I/O error.
+    #[allow(clippy::should_implement_trait)] // Not an iterator: an error is final, and callers query the position between records.
     pub fn next(&mut self) -> Result<Option<Record>, WalError> {
         while !self.done {
             if let Some(frame) = self.frame()? {
@@ -160,7 +164,7 @@ impl Records {
         Ok(None)
     }
 
-    /// The length field at the position; `None` where the segment ends.
+    /// Reads the length field at the current position. Returns `None` at the end of the segment.
     fn frame(&mut self) -> Result<Option<Frame>, WalError> {
         let rest = self.size - self.offset;
         if rest == 0 {
@@ -232,25 +236,24 @@ impl Records {
         })
     }
 
-    /// The running checksum that a record must have.
+    /// The rolling CRC that the next record must carry.
     fn sum(&self, kind: i64, crc: u32, data: &[u8]) -> u32 {
         match kind {
-            // Nothing has been summed yet when reading starts at a later segment.
+            // Reading started at a later segment, so its CRC record seeds the chain.
             kind::CRC if self.crc == 0 => crc,
             kind::CRC => self.crc,
             _ => crc32c::crc32c_append(self.crc, data),
         }
     }
 
-    /// What the length field at the position says seems to end the log. A power cut leaves that field as it was
-    /// written, or zeros.
+    /// Cross-checks a length field that appears to end the WAL. A power loss leaves that field either intact or zero.
     ///
     /// # Errors
-    /// The record behind it is whole and has another length: the field has rotted, and what follows is good.
+    /// If an intact record of a different length follows. The field is then corrupt, and the WAL does not end here.
     fn check_length(&mut self, frame: Frame) -> Result<(), WalError> {
         let start = self.offset + FRAME_BYTES;
         let rest = self.size.saturating_sub(start);
-        // Where the record begins in the next sector, a power cut can take the field alone.
+        // If the record starts in the next sector, a torn write can lose the length field alone.
         if rest == 0 || (frame.len == 0 && start.is_multiple_of(SECTOR)) {
             return Ok(());
         }
@@ -268,8 +271,8 @@ impl Records {
         Err(self.rotten_length(&format!("it is {}, but an intact record of {len} bytes follows", frame.len)))
     }
 
-    /// Whether a record of this length begins behind the length field, or zeros do, as far as the same sector shows it:
-    /// that much was written together.
+    /// Whether the bytes after the length field are zeros, or the start of a record of that length. Examines only the
+    /// field's own sector, which was written atomically with it.
     fn is_record(&mut self, frame: Frame) -> Result<bool, WalError> {
         let start = self.offset + FRAME_BYTES;
         let in_sector = start.next_multiple_of(SECTOR) - start;
@@ -284,7 +287,7 @@ impl Records {
         })
     }
 
-    /// The log ends at the position, and should have begun with its metadata.
+    /// The error for a WAL that ends before its metadata record.
     pub(crate) fn no_metadata(&self, torn: Option<&str>) -> WalError {
         WalError::Undecodable {
             what: "the WAL metadata",
@@ -303,8 +306,8 @@ impl Records {
         }
     }
 
-    /// Bytes of the file, which must be there. `len` is at most the file's length, so what is allocated is bounded by
-    /// it.
+    /// Returns a range of the current segment, which must lie within the file. The file size therefore bounds the
+    /// allocation, even for a corrupt length.
     fn bytes(&mut self, offset: u64, len: u64) -> Result<&[u8], WalError> {
         let have = self.chunk_start + self.chunk.len() as u64;
         if offset < self.chunk_start || offset + len > have {
@@ -327,7 +330,7 @@ impl Records {
         }
     }
 
-    /// Whether the damaged record at the position is one that a power cut tore, and then the error that says so.
+    /// Returns `UnexpectedEof` if the invalid record at the current position is a torn write.
     fn torn(&mut self, frame: Frame) -> Result<Option<WalError>, WalError> {
         if !self.in_last_file() || !self.is_record(frame)? || !self.lacks_sector(frame)? {
             return Ok(None);
@@ -337,8 +340,8 @@ impl Records {
         Ok(Some(self.unexpected_eof(detail.to_owned())))
     }
 
-    /// Whether one of the sectors that the record stands in was not written to any more: behind the length field, or
-    /// from its start on, it is zero, also where the record has ended.
+    /// Whether one of the record's sectors was never written: it is zero from its start, or from the end of the length
+    /// field, to its end, even beyond the record.
     fn lacks_sector(&mut self, frame: Frame) -> Result<bool, WalError> {
         let mut at = self.offset + FRAME_BYTES;
         let end = at + frame.len;
@@ -362,7 +365,7 @@ impl Records {
     }
 }
 
-/// A file of the log, open.
+/// An open segment file.
 type Segment = (SegmentName, Box<dyn DiskFile>);
 
 fn open_all(disk: &DynDisk, dir: &Path, names: &[SegmentName]) -> Result<Vec<Segment>, WalError> {

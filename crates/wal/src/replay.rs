@@ -1,4 +1,4 @@
-//! From records to what raft starts with: metadata, hard state, entries. Reading only.
+//! Replays records into the state that Raft restarts from: metadata, hard state and entries. Never modifies a file.
 
 use std::path::Path;
 
@@ -15,14 +15,14 @@ use crate::names::{choose, segments};
 use crate::overwritten::Overwritten;
 use crate::records::{Record, Records};
 
-/// What reading found, without changing anything.
+/// The result of a read-only replay.
 #[derive(Clone, Debug)]
 pub struct ReadOutcome {
     pub metadata: Option<Bytes>,
     pub hard_state: HardState,
-    /// Those with an index above the start's, without gap.
+    /// The consecutive entries after the start snapshot.
     pub entries: Vec<Entry>,
-    /// Whether the start snapshot has a record. Etcd insists on it when it only reads, and not when it goes on writing.
+    /// Whether the WAL has a record of the start snapshot. etcd requires one in read mode, but not in write mode.
     pub start_found: bool,
     pub end: End,
 }
@@ -32,16 +32,16 @@ pub struct ReadOutcome {
 pub struct End {
     /// The name of the last file read.
     pub file: String,
-    /// The end of its last good record.
+    /// The end of its last valid record.
     pub offset: u64,
-    /// `None`: a clean end. Else what is wrong there: the file ends inside a record, or a power cut tore it.
+    /// Describes the torn write at `offset`. `None` for a clean end.
     pub torn: Option<String>,
 }
 
-/// Reads a log without changing or locking anything. A torn end of the last segment is no error.
+/// Replays a WAL without modifying or locking it. A torn write in the last segment is not an error.
 ///
 /// # Errors
-/// Damage, and what the disk says; the text names file and offset.
+/// Corruption, with its file and offset, or an I/O error.
 pub fn read(disk: &DynDisk, dir: &Path, start: &walpb::Snapshot) -> Result<ReadOutcome, WalError> {
     let names = choose(segments(disk, dir)?, start.index.unwrap_or(0), dir)?;
     let mut records = Records::open(disk, dir, &names)?;
@@ -61,8 +61,8 @@ pub fn read(disk: &DynDisk, dir: &Path, start: &walpb::Snapshot) -> Result<ReadO
     })
 }
 
-/// The snapshot records of all segments, in file order, that raft may start from: those not above the last committed
-/// index. The last one is the disk snapshot that 3.7 starts from.
+/// Returns the snapshot records that Raft may restart from, in file order: those at or below the last commit index.
+/// etcd 3.7 starts from the last one.
 ///
 /// # Errors
 /// As [`read`]; also if there is no segment.
@@ -94,7 +94,7 @@ pub fn valid_snapshots(disk: &DynDisk, dir: &Path) -> Result<Vec<walpb::Snapshot
     Ok(snapshots)
 }
 
-/// The next record. The second is set instead if the last segment ends torn.
+/// Returns the next record or, if the last segment ends in a torn write, its description.
 fn next_or_torn(records: &mut Records) -> Result<(Option<Record>, Option<String>), WalError> {
     match records.next() {
         Ok(record) => Ok((record, None)),
@@ -111,14 +111,14 @@ pub(crate) fn decode<M: Message + Default>(
     M::decode(record.data.clone()).map_err(|error| rotten(what, error.to_string(), record, records))
 }
 
-/// The entry of a record.
 pub(crate) fn entry_of(record: &Record, records: &Records) -> Result<Entry, WalError> {
     let mut entry: Entry = decode("an entry", record, records)?;
-    // 3.7 leaves out what is zero; whoever gets the entry from us may be a 3.5, which does not.
+    // etcd 3.7 omits zero fields. Restore them, because the entry may be sent to a 3.5 member, which always writes
+    // them.
     entry.index.get_or_insert(0);
     entry.term.get_or_insert(0);
     let kind = *entry.r#type.get_or_insert(0);
-    // The checksum does not cover a record's type: this may be a hard state whose type byte has rotted.
+    // The CRC does not cover the record type, so this may be a hard state with a corrupt type byte.
     if EntryType::try_from(kind).is_err() {
         return Err(rotten("an entry", format!("there is no entry type {kind}"), record, records));
     }
@@ -128,11 +128,10 @@ pub(crate) fn entry_of(record: &Record, records: &Records) -> Result<Entry, WalE
     Ok(entry)
 }
 
-/// The hard state of a record.
 pub(crate) fn hard_state_of(record: &Record, records: &Records) -> Result<HardState, WalError> {
     let state: HardState = decode("a hard state", record, records)?;
-    // An entry whose type byte has rotted: it may have data, and the type of most is zero, where a hard state has its
-    // term.
+    // Detect an entry with a corrupt record type. It either has an extra data field, or decodes with term 0, because
+    // field 1 is the entry type and is usually zero.
     let is_entry =
         state.encoded_len() != record.data.len() || (state.term.unwrap_or(0) == 0 && state.commit.unwrap_or(0) > 0);
     if is_entry {
@@ -155,7 +154,7 @@ fn rotten(what: &'static str, detail: String, record: &Record, records: &Records
     }
 }
 
-/// Gathers what the records say, in file order.
+/// Accumulates the state that the records describe, in file order.
 pub(crate) struct Replay {
     start_index: u64,
     start_term: u64,
@@ -187,7 +186,7 @@ impl Replay {
         }
     }
 
-    /// Reads to the end; gives what is wrong with it if the last segment ends torn.
+    /// Replays all records. Returns a description of the torn write, if the last segment ends in one.
     pub(crate) fn run(&mut self, records: &mut Records) -> Result<Option<String>, WalError> {
         loop {
             match next_or_torn(records)? {
@@ -244,7 +243,7 @@ impl Replay {
         Ok(())
     }
 
-    /// An index already there is replaced, with everything after it: raft overwrote its tail.
+    /// An entry at an existing index replaces that entry and all later ones, because Raft has overwritten them.
     fn entry(&mut self, record: &Record, records: &Records) -> Result<(), WalError> {
         let entry = entry_of(record, records)?;
         let (index, term) = (entry.index.unwrap_or(0), entry.term.unwrap_or(0));

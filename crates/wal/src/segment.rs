@@ -1,7 +1,7 @@
-//! The next segment, made ready before it is needed, on another thread's time.
+//! Preallocates the next segment on another thread, before the WAL needs it.
 //!
-//! It is made under the name `0.tmp` or `1.tmp`. For small syncs it is filled with zeros: records then overwrite blocks
-//! that exist already, so that a sync has no metadata to write (measured: 106 to 139 us against 180 to 206).
+//! The file is named `0.tmp` or `1.tmp`. If syncs are small, it is filled with zeros. Records then overwrite existing
+//! blocks, so a sync has no metadata to write (measured: 106 to 139 us per sync, instead of 180 to 206 us).
 
 use std::path::{Path, PathBuf};
 
@@ -13,14 +13,14 @@ use crate::error::At;
 
 /// Permission bits of segments.
 pub(crate) const SEGMENT_MODE: u32 = 0o600;
-/// Permission bits of the log's folder.
+/// Permission bits of the WAL directory.
 pub(crate) const DIR_MODE: u32 = 0o700;
 
-/// Zeros that go to the disk at a time: the syncs of the log wait behind them.
+/// The sync interval while zero-filling. It is small because WAL syncs queue after this I/O.
 const SYNC_BYTES: u64 = 2 << 20;
 
-/// Linux caches a file in pieces as large as the writes that made them, and each later write and sync walks through all
-/// blocks of its piece.
+/// Kept small: Linux caches a file in folios as large as the writes that created them, and each later write and sync
+/// iterates over all blocks of its folio.
 static ZEROS: [u8; 32 << 10] = [0; 32 << 10];
 
 /// Writes zeros over a range.
@@ -38,7 +38,7 @@ pub(crate) fn tmp_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number}.tmp"))
 }
 
-/// The work of making the next segment ready. Can be run on any thread, while the log goes on.
+/// Preallocates the next segment. It can run on any thread, concurrently with appends.
 #[derive(Debug)]
 pub struct PrepareJob {
     pub(crate) path: PathBuf,
@@ -46,23 +46,23 @@ pub struct PrepareJob {
     pub(crate) zero_fill: bool,
 }
 
-/// A segment made ready, to be handed to `Wal::prepared`.
+/// A preallocated segment, to be passed to `Wal::prepared`.
 pub struct Prepared {
     pub(crate) path: PathBuf,
     pub(crate) file: Box<dyn DiskFile>,
-    /// Up to where it is filled with zeros.
+    /// The length of the zero-filled prefix.
     pub(crate) filled: u64,
 }
 
 impl PrepareJob {
-    /// Writes and syncs the file.
+    /// Creates the file, either sparse or zero-filled and synced.
     ///
     /// # Errors
-    /// What the disk says. The log can do without: it then makes the segment itself when it needs it.
+    /// On an I/O error. It is not fatal: the WAL then creates the segment itself when it needs one.
     pub fn run(self, disk: &DynDisk) -> Result<Prepared, WalError> {
         let filled = self.write(disk);
         if filled.is_err() {
-            // A disk that is full should not stay so because of this; if it cannot be removed, opening ignores it.
+            // Free the space, in case the disk is full. If this fails, opening the WAL ignores the file.
             let _ = disk.remove_file(&self.path);
         }
         filled
@@ -85,14 +85,14 @@ impl PrepareJob {
     }
 }
 
-/// A segment of the full length without allocated blocks.
+/// Creates a sparse segment of the full length.
 pub(crate) fn prepare_sparse(disk: &DynDisk, path: PathBuf, bytes: u64) -> Result<Prepared, WalError> {
     let file = open_empty(disk, &path)?;
     file.set_len(bytes).at("extend", &path)?;
     Ok(Prepared { path, file, filled: 0 })
 }
 
-/// Opens a file under a temporary name, whatever an earlier run left there.
+/// Opens and locks a temporary file, and discards any content from an earlier process.
 fn open_empty(disk: &DynDisk, path: &Path) -> Result<Box<dyn DiskFile>, WalError> {
     let was_left = disk.exists(path).at("look for", path)?;
     let file = disk.open(path, OpenMode::CreateIfMissing(SEGMENT_MODE)).at("create", path)?;
@@ -100,7 +100,7 @@ fn open_empty(disk: &DynDisk, path: &Path) -> Result<Box<dyn DiskFile>, WalError
     file.set_len(0).at("empty", path)?;
     if was_left {
         takes(Way::SegmentLeft);
-        // The earlier run may have ended because a sync of this very file failed.
+        // The earlier process may have exited because a sync of this file failed.
         file.settle().at("sync", path)?;
     }
     Ok(file)

@@ -1,8 +1,8 @@
-//! `.snap` files: raft snapshots whose data is the membership as 3.5 and 3.6 want it, and the database images received
-//! beside them.
+//! `.snap` files, which are Raft snapshots that hold the membership as a v2 store, and received database images
+//! (`.snap.db`).
 //!
-//! 3.7 starts from the log's snapshot records and never reads these files; 3.5 and 3.6 start from nothing else. So each
-//! disk snapshot writes one, before its record goes into the log: a record never lacks its file.
+//! etcd 3.7 starts from the WAL's snapshot records and never reads `.snap` files, but 3.5 and 3.6 require them. Each
+//! disk snapshot therefore writes its file before its WAL record, so that no record lacks a file.
 
 use std::path::{Path, PathBuf};
 
@@ -17,15 +17,15 @@ use crate::SnapError;
 use crate::error::At;
 use crate::names::parse_hex16;
 
-/// Permission bits before the umask, as etcd gives them.
+/// Permission bits before the umask, as in etcd.
 pub(crate) const MODE: u32 = 0o666;
 
-/// The name of a snapshot file: term first, then index (the log has it the other way round).
+/// The name of a snapshot file: term first, then index. WAL snapshot records use the opposite order.
 pub fn file_name(term: u64, index: u64) -> String {
     format!("{term:016x}-{index:016x}.snap")
 }
 
-/// Term and index of a snapshot file's name.
+/// Parses the term and index from a snapshot file's name.
 pub fn parse_name(name: &str) -> Option<(u64, u64)> {
     let (term, index) = name.strip_suffix(".snap")?.split_once('-')?;
     Some((parse_hex16(term)?, parse_hex16(index)?))
@@ -40,7 +40,7 @@ pub fn newest_name(disk: &DynDisk, dir: &Path) -> Result<Option<(u64, u64)>, Sna
     Ok(names.iter().filter_map(|name| parse_name(name)).max_by_key(|(_, index)| *index))
 }
 
-/// Encodes a snapshot file, every scalar written.
+/// Encodes a snapshot file, with every scalar field present even if zero.
 pub fn encode(snapshot: &raftpb::Snapshot) -> Vec<u8> {
     let metadata = snapshot.metadata.clone().unwrap_or_default();
     let mut conf_state = metadata.conf_state.unwrap_or_default();
@@ -61,24 +61,24 @@ pub fn encode(snapshot: &raftpb::Snapshot) -> Vec<u8> {
     envelope.encode_to_vec()
 }
 
-/// What is done of saving a snapshot file. Told at once, so that whoever has a clock can time the parts.
+/// A completed stage of saving a snapshot file. This crate reads no clock, so the caller times the stages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Saved {
-    /// Its bytes are made.
+    /// The snapshot has been encoded.
     Encoded,
-    /// They are durable.
+    /// The file is durable.
     Synced,
 }
 
-/// Writes a snapshot file, syncs it and its name. An empty snapshot (index 0) is not written.
+/// Writes a snapshot file, and syncs it and its directory. An empty snapshot (index 0) is not written.
 ///
 /// # Errors
-/// What the disk says; then the file is removed again.
+/// On an I/O error. The file is then removed.
 pub fn save(disk: &DynDisk, dir: &Path, snapshot: &raftpb::Snapshot) -> Result<(), SnapError> {
     save_telling(disk, dir, snapshot, &mut |_| {})
 }
 
-/// The same, telling what is done.
+/// Like [`save`], and calls `on_progress` after each stage.
 ///
 /// # Errors
 /// As [`save`].
@@ -106,7 +106,7 @@ pub fn save_telling(
     };
     let written = write();
     if written.is_err() {
-        // Half a file would be set aside as broken at the next start; if it cannot be removed, it is.
+        // If the partial file cannot be removed, the next startup renames it to `.broken`.
         let _ = disk.remove_file(&path);
     } else {
         done(Saved::Synced);
@@ -117,7 +117,7 @@ pub fn save_telling(
 /// Reads a snapshot file.
 ///
 /// # Errors
-/// `Disk`, or what is wrong with the content.
+/// `Disk`, or an error of [`decode`].
 pub fn read(disk: &DynDisk, path: &Path) -> Result<raftpb::Snapshot, SnapError> {
     let file = disk.open(path, OpenMode::Read).at_snap("open", path)?;
     file.settle().at_snap("sync", path)?;
@@ -127,7 +127,7 @@ pub fn read(disk: &DynDisk, path: &Path) -> Result<raftpb::Snapshot, SnapError> 
     decode(content.into(), path)
 }
 
-/// Decodes a snapshot file's content; the path is for the message.
+/// Decodes a snapshot file's content. `path` is used only in errors.
 ///
 /// # Errors
 /// `Empty`, `CrcMismatch`, `Undecodable`.
@@ -151,7 +151,7 @@ pub fn decode(content: Bytes, path: &Path) -> Result<raftpb::Snapshot, SnapError
     raftpb::Snapshot::decode(data).map_err(undecodable)
 }
 
-/// A snapshot found, and what was set aside on the way to it.
+/// The result of [`load_newest`].
 #[derive(Clone, Debug)]
 pub struct Loaded {
     pub snapshot: raftpb::Snapshot,
@@ -160,11 +160,11 @@ pub struct Loaded {
     pub broken: Vec<(PathBuf, String)>,
 }
 
-/// The newest snapshot file that decodes and whose term and index are among the valid snapshot records of the log.
-/// Files passed on the way that do not decode are renamed `.broken`.
+/// Loads the newest intact snapshot file whose term and index match one of the `valid` WAL snapshot records. Corrupt
+/// files found before it are renamed to `.broken`.
 ///
 /// # Errors
-/// `NoSnapshot` if there is none, and what the disk says.
+/// `NoSnapshot` if there is none, or an I/O error.
 pub fn load_newest(disk: &DynDisk, dir: &Path, valid: &[walpb::Snapshot]) -> Result<Loaded, SnapError> {
     let mut broken = Vec::new();
     for name in names_ending(disk, dir, ".snap")?.into_iter().rev() {
@@ -190,11 +190,11 @@ pub fn load_newest(disk: &DynDisk, dir: &Path, valid: &[walpb::Snapshot]) -> Res
     Err(SnapError::NoSnapshot { dir: dir.to_owned() })
 }
 
-/// Removes the oldest `.snap` files beyond `keep`, and the oldest `.snap.db` beyond `keep` (0: keeps all); gives their
-/// names.
+/// Removes all but the newest `keep` `.snap` files, and likewise the `.snap.db` files (0 disables purging). Returns the
+/// removed names.
 ///
 /// # Errors
-/// What the disk says.
+/// On an I/O error.
 pub fn purge(disk: &DynDisk, dir: &Path, keep: usize) -> Result<Vec<String>, SnapError> {
     let mut removed = Vec::new();
     if keep == 0 {
@@ -210,15 +210,15 @@ pub fn purge(disk: &DynDisk, dir: &Path, keep: usize) -> Result<Vec<String>, Sna
     Ok(removed)
 }
 
-/// Where the database image received with the snapshot of this index is kept until it takes the database's place.
+/// The path of the database image received with the snapshot at `index`, until it replaces the database.
 pub fn database_path(dir: &Path, index: u64) -> PathBuf {
     dir.join(format!("{index:016x}.snap.db"))
 }
 
-/// The database image received with the snapshot of this index.
+/// Returns the path of the database image received with the snapshot at `index`.
 ///
 /// # Errors
-/// `NoDatabase` if it is not there, and what the disk says.
+/// `NoDatabase` if it does not exist, or an I/O error.
 pub fn find_database(disk: &DynDisk, dir: &Path, index: u64) -> Result<PathBuf, SnapError> {
     let path = database_path(dir, index);
     if disk.exists(&path).at_snap("look for", &path)? {
@@ -228,10 +228,10 @@ pub fn find_database(disk: &DynDisk, dir: &Path, index: u64) -> Result<PathBuf, 
     }
 }
 
-/// Removes the received database images older than this disk snapshot; gives their names.
+/// Removes the received database images below `index`, and returns their names.
 ///
 /// # Errors
-/// What the disk says.
+/// On an I/O error.
 pub fn remove_databases_below(disk: &DynDisk, dir: &Path, index: u64) -> Result<Vec<String>, SnapError> {
     let mut removed = Vec::new();
     for name in names_ending(disk, dir, ".snap.db")? {
@@ -247,11 +247,11 @@ pub fn remove_databases_below(disk: &DynDisk, dir: &Path, index: u64) -> Result<
     Ok(removed)
 }
 
-/// Removes what a stopped process may have left half done: images being received (`tmp*`) and defragmentation output
+/// Removes the temporary files of an earlier process: partly received images (`tmp*`) and defragmentation output
 /// (`db.tmp*`).
 ///
 /// # Errors
-/// What the disk says.
+/// On an I/O error.
 pub fn remove_leftovers(disk: &DynDisk, dir: &Path) -> Result<Vec<String>, SnapError> {
     let mut removed = Vec::new();
     for entry in disk.list(dir).at_snap("list", dir)? {

@@ -1,8 +1,7 @@
-//! Follows a log that a member is writing: gives committed entries from the files, as long after their time as they lie
-//! there.
+//! Tails the WAL of a running member, and returns committed entries for as long as their segments exist.
 //!
-//! For whoever takes them elsewhere at a pace of its own (backups). Takes no lock, syncs nothing, and keeps nothing in
-//! memory between two reads but its place.
+//! Backups use it to copy entries at their own pace. It takes no lock, syncs nothing, and keeps only its position
+//! between reads.
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +15,7 @@ use crate::records::Records;
 use crate::replay::{decode, entry_of, hard_state_of};
 use crate::{Record, WalError};
 
-/// Behind a record: where reading goes on.
+/// The position after a record, and the rolling CRC there.
 #[derive(Clone, Copy, Debug)]
 struct Place {
     segment: SegmentName,
@@ -24,17 +23,17 @@ struct Place {
     crc: u32,
 }
 
-/// A place in a log that grows.
+/// Reads committed entries from a WAL that is still being written.
 pub struct Tail {
     disk: DynDisk,
     dir: PathBuf,
-    /// The index of the entry to be given next.
+    /// The index of the next entry to return.
     next: u64,
     place: Option<Place>,
 }
 
 impl Tail {
-    /// Begins at the entry with this index, which may be still to come.
+    /// Starts at the entry with index `next`, which need not exist yet.
     pub fn new(disk: &DynDisk, dir: &Path, next: u64) -> Tail {
         Tail {
             disk: disk.clone(),
@@ -44,18 +43,17 @@ impl Tail {
         }
     }
 
-    /// The index of the entry that comes next.
+    /// The index of the next entry to return.
     pub fn next_index(&self) -> u64 {
         self.next
     }
 
-    /// The next entries, about `most` bytes of them; none where there is nothing new. `applied` is the index and term
-    /// of an entry that this member has applied: what stands before that very entry is committed, and so is what the
-    /// log itself calls so.
+    /// Returns about `max_bytes` of the next committed entries, or none if there are no new ones. `applied` is the
+    /// index and term of an entry that this member has applied. An entry counts as committed if it is that entry or
+    /// precedes it, or if a hard state in the WAL commits it.
     ///
     /// # Errors
-    /// `FileNotFound` if the segment has been deleted, `Gap` where a snapshot took the place of entries; damage; what
-    /// the disk says.
+    /// `FileNotFound` if the segment was purged, `Gap` if a snapshot replaced the entries, corruption, or an I/O error.
     pub fn read(&mut self, applied: (u64, u64), most: usize) -> Result<Vec<Entry>, WalError> {
         let (mut records, segments) = self.records()?;
         let mut found = Found::new(self.next, most);
@@ -100,7 +98,7 @@ impl Tail {
         Ok(entries.into_iter().map(|(entry, _)| entry).collect())
     }
 
-    /// The log from the place on.
+    /// Opens the WAL at the cursor, or at the start of the segment that holds the next entry.
     fn records(&self) -> Result<(Records, Vec<SegmentName>), WalError> {
         let names = choose(segments(&self.disk, &self.dir)?, self.next, &self.dir)?;
         // The next entry may be the first of a later segment.
@@ -110,13 +108,13 @@ impl Tail {
     }
 }
 
-/// Entries as the log had them at the record read last.
+/// The entries from `first` on, as of the last record read. Uncommitted ones may still be overwritten.
 struct Found {
     first: u64,
     entries: Vec<(Entry, Place)>,
     bytes: usize,
     most: usize,
-    /// Entries were left out, for there are enough.
+    /// Later entries were skipped, because `max_bytes` was reached.
     cut: bool,
     /// Index and term of the entry read last.
     last_seen: (u64, u64),
@@ -139,7 +137,7 @@ impl Found {
         }
     }
 
-    /// An index already there is replaced, with everything after it: raft overwrote its tail.
+    /// An entry at an existing index replaces that entry and all later ones, because Raft has overwritten them.
     fn add(&mut self, entry: Entry, place: Place, record: &Record, records: &Records) -> Result<(), WalError> {
         let (index, term) = (entry.index.unwrap_or(0), entry.term.unwrap_or(0));
         self.last_seen = (index, term);
@@ -194,8 +192,8 @@ impl Found {
         self.cut = false;
     }
 
-    /// Whether more of the log would change nothing: there are enough, and they are committed, or there is nothing that
-    /// is asked for.
+    /// Whether reading can stop: all buffered entries are committed, and either the buffer is full or the commit index
+    /// has reached `applied`.
     fn is_complete(&self, applied: u64) -> bool {
         let enough = self.cut || self.bytes >= self.most || self.committed >= applied;
         enough

@@ -1,13 +1,13 @@
-//! The v2 store as JSON: the form in which 3.5 and 3.6 keep the membership in `.snap` files and in MsgSnap
+//! The v2 store's JSON, in which etcd 3.5 and 3.6 keep the membership in `.snap` files and in MsgSnap
 //! (`docs/data-directory.md#membership-in-snap-files`).
 //!
-//! What is written is, byte for byte, what 3.6 and 3.7 write for the same membership: a fresh store, in which each
-//! member, removed member and the cluster version was set once. An incomplete one would destroy the membership on a
+//! The output is byte for byte what etcd 3.6 and 3.7 write for the same membership: a fresh store in which each member,
+//! each removed member and the cluster version was set once. An incomplete store would destroy the membership after a
 //! rollback to 3.5.
 
 use serde_json::Value;
 
-/// A member as the v2 store knows it.
+/// A member's attributes in the v2 store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
     pub id: u64,
@@ -26,16 +26,16 @@ pub struct Membership {
     pub cluster_version: Option<String>,
 }
 
-/// Why v2 store JSON was not understood.
+/// The v2 store JSON is malformed.
 #[derive(Debug, thiserror::Error)]
 #[error("v2 store: {0}")]
 pub struct DecodeError(pub String);
 
-/// How many events the store remembers; the list is always this long.
+/// The size of the store's event ring. Unused slots are written as `null`.
 const HISTORY: usize = 1000;
 const PERMANENT: &str = "0001-01-01T00:00:00Z";
 
-/// The JSON that 3.6 and 3.7 write for this membership, members and removed members set in the order given.
+/// Encodes the membership as etcd 3.6 and 3.7 do. Members and removed members are set in the given order.
 pub fn encode(membership: &Membership) -> Vec<u8> {
     let mut store = Store::default();
     for member in &membership.members {
@@ -85,7 +85,7 @@ fn quote_list(json: &mut String, list: &[String]) {
     json.push(']');
 }
 
-/// A string as Go's encoder writes it: `<`, `>`, `&` and the line separators are escaped too.
+/// Quotes a string like Go's `encoding/json`, which also escapes `<`, `>`, `&`, U+2028 and U+2029.
 fn quote(json: &mut String, text: &str) {
     json.push('"');
     for c in text.chars() {
@@ -106,7 +106,7 @@ fn quote(json: &mut String, text: &str) {
     json.push('"');
 }
 
-/// One write to the store. Each takes the next index, from 1.
+/// One write to the store. Writes have consecutive indexes, starting at 1.
 struct Event {
     action: &'static str,
     path: String,
@@ -118,7 +118,7 @@ struct Store {
     events: Vec<Event>,
 }
 
-/// A node of the tree as it is written: a directory has children, a leaf has a value.
+/// A node of the store's tree: a directory with children, or a leaf with a value.
 #[derive(Default)]
 struct Node {
     index: usize,
@@ -131,7 +131,7 @@ impl Store {
         self.events.push(Event { action, path, value });
     }
 
-    /// New folders carry the index of the write that made them.
+    /// An implicitly created directory gets the index of the write that created it.
     fn tree(&self) -> Node {
         let mut root = Node::default();
         for fixed in ["0", "1"] {
@@ -160,7 +160,7 @@ impl Store {
             if slot > 0 {
                 json.push(',');
             }
-            // The list is a ring: of the events that share a slot, the last one counts.
+            // The list is a ring buffer, so each slot holds the last event that maps to it.
             match (slot..count).step_by(HISTORY).next_back() {
                 Some(i) => self.write_event(&mut json, i),
                 None => json.push_str("null"),
@@ -217,10 +217,10 @@ fn write_node(json: &mut String, path: &str, prefix: &str, node: &Node) {
     json.push_str("}}");
 }
 
-/// Reads the membership out of what 3.5, 3.6 or 3.7 wrote; members by ascending id text.
+/// Decodes the membership from a v2 store of etcd 3.5, 3.6 or 3.7. Members are sorted by their hex ID as a string.
 ///
 /// # Errors
-/// If it is no JSON of that shape.
+/// If the input is not JSON of the expected shape.
 pub fn decode(json: &[u8]) -> Result<Membership, DecodeError> {
     let top: Value = serde_json::from_slice(json).map_err(|error| DecodeError(error.to_string()))?;
     let cluster = child(&top["Root"], "0").ok_or_else(|| DecodeError("no directory /0".to_owned()))?;
@@ -237,7 +237,7 @@ pub fn decode(json: &[u8]) -> Result<Membership, DecodeError> {
     Ok(membership)
 }
 
-/// Whether clients of the v2 API have stored keys, which nothing else in a data directory holds.
+/// Whether the store has keys of v2 API clients. They exist nowhere else in a data directory.
 pub fn has_keys(json: &[u8]) -> bool {
     serde_json::from_slice(json).is_ok_and(|top: Value| children(child(&top["Root"], "1")).next().is_some())
 }
@@ -281,7 +281,7 @@ fn parse_value(node: &Value, what: &str) -> Result<Value, DecodeError> {
     serde_json::from_str(text).map_err(|error| DecodeError(format!("attributes of {what}: {error}")))
 }
 
-/// A list of strings; `null` and nothing are an empty one, as in Go.
+/// Decodes a list of strings. As in Go, `null` or a missing field is an empty list.
 fn strings(value: &Value, what: &str) -> Result<Vec<String>, DecodeError> {
     let bad = || DecodeError(format!("attributes of {what}: not a list of strings"));
     match value {
@@ -295,7 +295,6 @@ fn strings(value: &Value, what: &str) -> Result<Vec<String>, DecodeError> {
 mod tests {
     use super::*;
 
-    /// Found by fuzzing: the name was lost.
     #[test]
     fn a_member_with_a_name_alone_keeps_it() {
         let membership = Membership {

@@ -1,7 +1,7 @@
-//! Appends records to the newest segment, syncs them, and goes on to the next segment.
+//! Appends records to the newest segment, syncs them, and rotates segments.
 //!
-//! Never reads the log (`records` and `replay` do), never decides when to sync (the log
-//! thread does), never retries: after one failed write or sync the file's content is unknown, so `Wal` is poisoned.
+//! The caller (the `log` thread) decides when to sync. After a failed write or sync the file's content is unknown, so
+//! `Wal` is poisoned and never retries.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -19,16 +19,16 @@ use crate::overwritten::Overwritten;
 use crate::segment::{PrepareJob, Prepared, prepare_sparse, tmp_path, write_zeros};
 use crate::{Options, WalError};
 
-/// How far ahead of the records a segment that was not filled by a [`PrepareJob`] is filled: few syncs then have
-/// metadata to write, and none has much to fill.
+/// How far to zero-fill ahead of the records in a segment that no [`PrepareJob`] has filled. Few syncs then have
+/// metadata to write, and none has many zeros to flush.
 const FILL_BYTES: u64 = 256 << 10;
 /// Zero-filling writes every byte twice, and saves each sync a journal commit of three blocks or more. It pays while
 /// the average sync is smaller than this.
 const SMALL_SYNC_BYTES: u64 = 8 << 10;
-/// About how many syncs that average covers.
+/// The approximate window of that moving average, in syncs.
 const AVERAGED_SYNCS: u64 = 64;
 
-/// What raft wants kept: entries first, then the hard state. An empty hard state is not written.
+/// The Raft state to persist. The entries are written first, then the hard state unless it is empty.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WalBatch<'b> {
     pub entries: &'b [Entry],
@@ -41,17 +41,17 @@ pub(crate) struct Segment {
     pub(crate) file: Box<dyn DiskFile>,
 }
 
-/// Where the next segment stands.
+/// The state of the next segment's preallocation.
 enum Next {
-    /// Not asked for yet.
+    /// No job has been issued yet.
     Idle,
     Running,
     Ready(Prepared),
-    /// Not to be asked for again before the next cut.
+    /// No new job is issued until the next `cut`.
     Failed,
 }
 
-/// A log open for appending. Holds the locks of its segments.
+/// A WAL that is open for appending. It holds the locks on its segments.
 pub struct Wal {
     disk: DynDisk,
     dir: PathBuf,
@@ -59,12 +59,12 @@ pub struct Wal {
     metadata: Bytes,
     /// Oldest first; the last is written to.
     segments: VecDeque<Segment>,
-    /// The last one saved.
+    /// The last hard state appended.
     hard_state: HardState,
     last_index: u64,
     overwritten: Overwritten,
     encoder: Encoder,
-    /// In the newest segment: the end of the records, the end of the synced ones, the end of what exists on the disk.
+    /// Offsets in the newest segment: the ends of the written records, the synced records, and the zero-filled space.
     written_to: u64,
     synced_to: u64,
     filled_to: u64,
@@ -77,7 +77,7 @@ pub struct Wal {
     poisoned: bool,
 }
 
-/// Where appending goes on, as creating or opening found it.
+/// The state from which appending continues after a WAL is created or opened.
 pub(crate) struct Tail {
     pub(crate) hard_state: HardState,
     pub(crate) last_index: u64,
@@ -88,7 +88,7 @@ pub(crate) struct Tail {
 }
 
 impl Wal {
-    /// All that the segments hold has been synced.
+    /// The content of `segments` must already be synced.
     pub(crate) fn assemble(
         disk: &DynDisk,
         dir: &Path,
@@ -121,11 +121,11 @@ impl Wal {
         }
     }
 
-    /// Writes a batch behind what is there; begins the next segment when this one is full. Not durable before
+    /// Appends a batch, and starts a new segment if the current one is full. The batch is not durable until
     /// [`Wal::sync`].
     ///
     /// # Errors
-    /// `Poisoned` after any earlier failure; else what the disk says, and the log is poisoned.
+    /// `Poisoned` after any earlier failure, or an I/O error, which poisons the WAL.
     pub fn append(&mut self, batch: &WalBatch<'_>) -> Result<(), WalError> {
         self.alive()?;
         self.encoder.clear();
@@ -138,7 +138,7 @@ impl Wal {
             self.needs_sync = true;
         }
         if let Some(state) = batch.hard_state.filter(|state| !is_empty(state)) {
-            // A commit index alone can be found again; a term or a vote forgotten would be a second vote.
+            // Raft can relearn a commit index, but losing a term or vote could let the member vote twice.
             let before = &self.hard_state;
             self.needs_sync |= state.term.unwrap_or(0) != before.term.unwrap_or(0)
                 || state.vote.unwrap_or(0) != before.vote.unwrap_or(0);
@@ -152,13 +152,12 @@ impl Wal {
         Ok(())
     }
 
-    /// Whether something was appended since the last sync that nobody may be told of before a sync: entries, a term, a
-    /// vote.
+    /// Whether there are unsynced entries, or an unsynced term or vote. They must not be acknowledged before a sync.
     pub fn needs_sync(&self) -> bool {
         self.needs_sync
     }
 
-    /// Syncs all that `append` wrote. After `Ok` it survives a power cut.
+    /// Syncs everything that `append` wrote. After `Ok`, it survives a power loss.
     ///
     /// # Errors
     /// As [`Wal::append`].
@@ -172,10 +171,10 @@ impl Wal {
         self.guarded(Wal::sync_tail)
     }
 
-    /// Records that there is a disk snapshot, and syncs. Its `.snap` file and the database must be durable before.
+    /// Appends and syncs a snapshot record. The `.snap` file and the database must already be durable.
     ///
     /// # Errors
-    /// As [`Wal::append`]; also if the ConfState is missing (only index 0 goes without).
+    /// As [`Wal::append`], or `SnapshotWithoutConfState` if a snapshot above index 0 has no `ConfState`.
     pub fn save_snapshot(&mut self, snapshot: &walpb::Snapshot) -> Result<(), WalError> {
         self.alive()?;
         let index = snapshot.index.unwrap_or(0);
@@ -213,14 +212,15 @@ impl Wal {
         Ok(())
     }
 
-    /// Lets go of the locks of segments not needed to read from this index on, so that they may be purged.
+    /// Unlocks the segments that a replay from `index` does not need, so that they can be purged.
     pub fn release_locks_to(&mut self, index: u64) {
         let first_above = self.segments.iter().position(|segment| segment.name.index >= index);
         let keep_from = first_above.unwrap_or(self.segments.len()).saturating_sub(1);
         self.segments.drain(..keep_from);
     }
 
-    /// A job for another thread, once half of the newest segment is used and no next one is there or being made.
+    /// Returns a job that preallocates the next segment, once the current one is half full. The caller runs it on
+    /// another thread, and passes the result to [`Wal::prepared`]. At most one job is outstanding.
     pub fn segment_to_prepare(&mut self) -> Option<PrepareJob> {
         if self.poisoned || !matches!(self.next, Next::Idle) || self.written_to < self.options.segment_bytes / 2 {
             return None;
@@ -233,12 +233,12 @@ impl Wal {
         })
     }
 
-    /// Takes what became of the job. A failure is not the log's: it makes its next segment itself then.
+    /// Accepts the result of a [`PrepareJob`]. After a failure, the WAL creates the next segment itself.
     pub fn prepared(&mut self, segment: Result<Prepared, WalError>) {
         self.next = segment.map_or(Next::Failed, Next::Ready);
     }
 
-    /// A clean stop: syncs, and removes the segment prepared.
+    /// Syncs the WAL, and removes an unused preallocated segment.
     ///
     /// # Errors
     /// As [`Wal::append`].
@@ -277,7 +277,6 @@ impl Wal {
         Ok(())
     }
 
-    /// Poisons the log if the step fails.
     fn guarded(&mut self, step: impl FnOnce(&mut Wal) -> Result<(), WalError>) -> Result<(), WalError> {
         let result = step(self);
         self.poisoned |= result.is_err();
@@ -359,13 +358,13 @@ impl Wal {
         Ok(())
     }
 
-    /// Goes on to the next segment. The full one is cut to its records and synced first, the new one is complete and
-    /// synced before it gets its name, and its name is durable before anything more is written: so only the last
-    /// segment ever ends torn.
+    /// Starts a new segment. The old one is truncated to its records and synced first. The new one is synced before its
+    /// rename, and the rename is durable before any further write. Only the last segment can therefore end in a torn
+    /// write.
     fn cut(&mut self, index: u64, repeated: Option<&Entry>) -> Result<(), WalError> {
         let tail = self.tail();
         tail.file.set_len(self.written_to).at("cut", &self.path_of(tail))?;
-        self.synced_to = 0; // the new length too is to be synced, even if no record is
+        self.synced_to = 0; // Forces a sync of the new length, even without new records.
         self.sync_tail()?;
 
         let name = SegmentName {
@@ -403,8 +402,8 @@ impl Wal {
     fn take_prepared(&mut self) -> Result<Prepared, WalError> {
         let path = match std::mem::replace(&mut self.next, Next::Idle) {
             Next::Ready(prepared) => return Ok(prepared),
-            // Still being made, for a later cut. However many come before, they take the other number, which each of
-            // them leaves free.
+            // The job's segment will serve a later cut. Until then, every cut uses the other temporary name, which its
+            // rename frees again.
             Next::Running => {
                 self.next = Next::Running;
                 tmp_path(&self.dir, self.tmp_count % 2)
@@ -415,7 +414,7 @@ impl Wal {
         prepare_sparse(&self.disk, path, self.options.segment_bytes)
     }
 
-    /// `0.tmp` and `1.tmp` in turn: one may be in the making while the log makes the other.
+    /// Alternates between `0.tmp` and `1.tmp`, because a job may be writing one while the WAL creates the other.
     fn next_tmp_path(&mut self) -> PathBuf {
         let path = tmp_path(&self.dir, self.tmp_count % 2);
         self.tmp_count += 1;
@@ -423,7 +422,7 @@ impl Wal {
     }
 }
 
-/// raft's "nothing saved yet".
+/// The equivalent of `raft.IsEmptyHardState`.
 fn is_empty(state: &HardState) -> bool {
     state.term.unwrap_or(0) == 0 && state.vote.unwrap_or(0) == 0 && state.commit.unwrap_or(0) == 0
 }

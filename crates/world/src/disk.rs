@@ -1,4 +1,4 @@
-//! The door to the disk: what a storage crate may do to files, and what each call promises about a power cut.
+//! The file system interface of the storage crates, with each call's durability guarantee.
 
 use std::io;
 use std::ops::Range;
@@ -19,7 +19,7 @@ pub enum OpenMode {
     CreateNew(u32),
 }
 
-/// One name in a folder.
+/// An entry of a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DirEntry {
     /// The last path element.
@@ -27,15 +27,15 @@ pub struct DirEntry {
     pub is_dir: bool,
 }
 
-/// A file system. Names (create, rename, remove) survive a power cut only after `sync_dir` of their folder.
+/// A file system. A create, rename or remove is durable only after `sync_dir` of the parent directory.
 pub trait Disk: Send + Sync + 'static {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>>;
-    /// Makes one folder with these permission bits; fails if it exists or the parent is missing.
+    /// Creates one directory with these permission bits. Fails if it exists, or its parent is missing.
     fn create_dir(&self, path: &Path, mode: u32) -> io::Result<()>;
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
-    /// Makes the name of a file or folder durable. Where we may not look into the folder that it stands in, others have
-    /// made it.
+    /// Makes the directory entry of `path` durable. An unreadable parent is skipped, on the assumption that another
+    /// user created the entry.
     fn sync_name(&self, path: &Path) -> io::Result<()> {
         let folder = match path.parent() {
             Some(parent) if parent != Path::new("") => parent,
@@ -46,15 +46,15 @@ pub trait Disk: Send + Sync + 'static {
             synced => synced,
         }
     }
-    /// The names in a folder, sorted.
+    /// The entries of a directory, sorted by name.
     fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
     fn exists(&self, path: &Path) -> io::Result<bool>;
-    /// The size of a page of memory here: what a new database takes as its page size.
+    /// The memory page size, which a new database uses as its page size.
     fn page_size(&self) -> usize;
 
-    /// Makes a folder and its missing parents, all with these permission bits.
+    /// Creates a directory and its missing parents, all with these permission bits.
     fn create_dir_all(&self, path: &Path, mode: u32) -> io::Result<()> {
         if self.exists(path)? {
             return Ok(());
@@ -66,7 +66,7 @@ pub trait Disk: Send + Sync + 'static {
     }
 }
 
-/// An open file. All positions are bytes from its start. Not one of the writing calls is durable before a sync.
+/// An open file. Offsets are in bytes from its start. No write is durable before a sync.
 pub trait DiskFile: Send + Sync + 'static {
     /// Reads at most `buf.len()` bytes; 0 means end of file.
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
@@ -76,16 +76,15 @@ pub trait DiskFile: Send + Sync + 'static {
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
-    /// Cuts or extends (with zeros) the file.
+    /// Truncates the file, or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
     /// Makes content and length durable (`fdatasync`).
     fn sync_data(&self) -> io::Result<()>;
-    /// Syncs what earlier processes wrote, and has reads and maps find what the disk holds. Without it they may find
-    /// what no power cut leaves: of a sync that failed, a system goes on showing from memory what was to be written,
-    /// and later syncs succeed without it. For whoever opens a file that others may have written, before the first
-    /// read.
+    /// Syncs the writes of earlier processes and evicts the file from the page cache, so that reads and maps see the
+    /// data on disk. After a failed fsync, Linux keeps serving the unwritten pages, and later syncs succeed without
+    /// them. Call this before the first read of a file that another process may have written.
     fn settle(&self) -> io::Result<()>;
-    /// Asks the system to begin writing a range out, so that a sync to come has less to do. Promises nothing.
+    /// Starts writeback of a range, so that a later sync has less to do. Guarantees nothing.
     fn begin_sync(&self, _offset: u64, _len: u64) {}
     /// Asks the file system to allocate blocks for a range inside the file, without writing them. Only advice: a lack
     /// of space is reported by the write.
@@ -95,23 +94,22 @@ pub trait DiskFile: Send + Sync + 'static {
     fn stamp(&self) -> io::Result<Option<String>> {
         Ok(None)
     }
-    /// Copies a range of another file to the same place in this one; a file system that can share blocks copies
-    /// nothing.
+    /// Copies a range of another file to the same offset in this one. A file system with reflinks can share the blocks
+    /// instead.
     fn copy_from(&self, from: &dyn DiskFile, offset: u64, len: u64) -> io::Result<()> {
         copy_through_memory(from, self, offset, len)
     }
-    /// The system's handle of the file, if it has one.
+    /// The file descriptor, if this is a real file.
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         None
     }
-    /// Takes the whole-file write lock that Go etcd takes on WAL segments (open file description lock); false if
-    /// another holds it.
+    /// Takes the whole-file open file description (OFD) write lock that etcd takes on WAL segments. Returns false if it
+    /// is held elsewhere.
     fn try_lock_ofd(&self) -> io::Result<bool>;
-    /// Takes the whole-file lock that bbolt takes (`flock`), shared or exclusive; false if another holds it.
+    /// Takes the whole-file `flock` that bbolt takes, shared or exclusive. Returns false on a conflict.
     fn try_flock(&self, exclusive: bool) -> io::Result<bool>;
-    /// Maps `len` bytes from the start of the file for reading. `len` may reach beyond the end of the file: those bytes
-    /// become readable once the file has grown over them, and touching them before is a bug of the caller (on a real
-    /// disk: SIGBUS). What is written to the file later shows in the map.
+    /// Maps the first `len` bytes read-only. `len` may exceed the file's size, but the caller must not access those
+    /// bytes until the file has grown to cover them: a real disk raises SIGBUS. Later writes are visible in the map.
     fn map(&self, len: usize) -> io::Result<Arc<dyn Map>>;
     /// The path it was opened under, for messages.
     fn path(&self) -> &Path;
@@ -149,9 +147,9 @@ pub(crate) fn copy_through_memory(
     Ok(())
 }
 
-/// A read-only view of a file's bytes that stays where it is until dropped.
+/// A read-only memory map of a file. Its address is stable until it is dropped.
 pub trait Map: Send + Sync + 'static {
-    /// The mapped length in bytes, as asked for in [`DiskFile::map`].
+    /// The mapped length in bytes, as passed to [`DiskFile::map`].
     fn len(&self) -> usize;
     fn is_empty(&self) -> bool {
         self.len() == 0
@@ -159,14 +157,14 @@ pub trait Map: Send + Sync + 'static {
     /// `len` bytes from `offset`.
     ///
     /// # Safety
-    /// The file is at least that long, and nobody writes to this range while the slice lives. Copy-on-write stores
+    /// The file must cover the range, and nothing may write to the range while the slice lives. Copy-on-write stores
     /// never write to pages that a reader can reach.
     ///
     /// # Panics
     /// If the range lies beyond the map.
-    #[allow(unsafe_code)] // what a file holds is not the map's to promise
+    #[allow(unsafe_code)] // the map cannot guarantee the file's size or content
     unsafe fn slice(&self, offset: usize, len: usize) -> &[u8];
-    /// Has the system begin to fetch bytes that will be read soon. Else it fetches single pages when they are touched,
-    /// which is right for who looks here and there.
+    /// Asks the kernel to prefetch a range that will be read soon. By default it faults in single pages, which suits
+    /// random access.
     fn read_ahead(&self, bytes: Range<usize>);
 }

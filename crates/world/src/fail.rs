@@ -1,7 +1,7 @@
-//! Failpoints: named places where a test makes the product sleep, fail or die, with gofail's names and terms.
+//! Failpoints: named points at which a test makes the process sleep, fail or panic, with gofail's names and terms.
 //!
-//! `fail::point("walBeforeSync")` does nothing and costs nothing unless the feature `failpoints` is on. The terms come
-//! from `GOFAIL_FAILPOINTS` or over HTTP (`GOFAIL_HTTP`, in `compat`). Not for the product's own decisions, ever.
+//! `fail::point("walBeforeSync")` compiles to nothing unless the `failpoints` feature is on. Terms come from
+//! `GOFAIL_FAILPOINTS`, or over HTTP (`GOFAIL_HTTP`, in `compat`). Production logic must never depend on a failpoint.
 
 #[cfg(any(test, feature = "failpoints"))]
 mod registry;
@@ -11,10 +11,9 @@ mod terms;
 #[cfg(any(test, feature = "failpoints"))]
 pub use registry::{Error, Point, arm_from_env, arm_list, list, point, register, remove, set, set_and_then, status};
 
-/// The failpoints of etcd 3.7.4 (`tests/data/contract/failpoints.tsv`) that the product passes, each where the same is
-/// about to happen or has just happened. Only these are listed to whoever asks, so that nobody waits for one that can't
-/// fire. Without a like here are the copy that Go's defragmentation makes, the end of its raft loop's round, and two
-/// that only its own unit tests use.
+/// The failpoints of etcd 3.7.4 (`tests/data/contract/failpoints.tsv`) that Quorate has, each at the equivalent step.
+/// The others are not listed, so that no test waits for one that cannot fire: those for the copy in etcd's
+/// defragmentation, the end of its Raft loop iteration, and two that only its unit tests use.
 pub const NAMES: &[&str] = &[
     "afterCommit",
     "afterStartDBTxn",
@@ -60,7 +59,7 @@ pub const NAMES: &[&str] = &[
 
 #[cfg(not(any(test, feature = "failpoints")))]
 #[inline(always)]
-/// Passes a failpoint. What comes back is the text of a `return("...")` term, if one is armed here.
+/// Does nothing, because the `failpoints` feature is off.
 pub fn point(_name: &'static str) -> Option<String> {
     None
 }

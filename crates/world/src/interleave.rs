@@ -1,5 +1,5 @@
-//! Points between the steps of an operation that other threads can observe halfway. The simulator has one thread, so it
-//! runs their work at these points. In the product a point is nothing.
+//! Interleaving points: where other threads can observe an operation between its steps. The simulator has one thread,
+//! so it runs their work at these points. In production, a point compiles to nothing.
 
 #[cfg(not(any(test, feature = "sim")))]
 #[inline(always)]

@@ -1,9 +1,8 @@
-//! What the core may ask of the outside: a disk, a clock, chance; and how tests look into it: failpoints, and marks on
-//! ways of recovery.
+//! The environment of the core crates: disk, clock and RNG interfaces, plus failpoints and recovery path markers.
 //!
-//! The only door to the operating system for `wal`, `bolt`, `backend`, `mvcc` and `member`. `os` is the real one and
-//! the only place where memory is mapped; `sim` is a disk in memory that loses, tears and rots what was not synced.
-//! Never knows what the bytes mean.
+//! `wal`, `bolt`, `backend`, `mvcc` and `member` reach the operating system only through this crate. `os` is the real
+//! implementation, and the only code that maps files. `sim` is an in-memory disk that can lose or tear unsynced writes,
+//! and corrupt data. Neither interprets file contents.
 
 mod disk;
 pub mod fail;
@@ -17,22 +16,22 @@ pub use disk::{DirEntry, Disk, DiskFile, Map, OpenMode};
 
 use std::sync::Arc;
 
-/// The disk as the core passes it around: one handle, shared.
+/// The shared disk handle that the core crates take.
 pub type DynDisk = Arc<dyn Disk>;
 
-/// Time since an arbitrary start, never going back. Only the shell and the simulator hold a clock; the core is told the
-/// time.
+/// A monotonic clock with an arbitrary start. Only the service and the simulator hold one; the core crates take the
+/// time as an argument.
 pub trait Clock: Send + Sync + 'static {
     /// Time since this clock's start.
     fn now(&self) -> std::time::Duration;
 }
 
-/// Chance, seeded by whoever owns the run.
+/// A random number generator. The service or the simulator supplies its seed.
 pub trait Rng: Send + 'static {
     /// The next 64 random bits.
     fn next_u64(&mut self) -> u64;
 
-    /// A number below `bound`, which is not 0.
+    /// A number below `bound`, which must not be 0.
     fn below(&mut self, bound: u64) -> u64 {
         self.next_u64() % bound
     }

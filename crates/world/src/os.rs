@@ -1,5 +1,5 @@
-//! The real disk, clock and chance, by way of the operating system. Linux semantics (OFD locks, fdatasync).
-#![allow(unsafe_code)] // memory maps; each use says why it holds
+//! The real disk, clock and RNG. Relies on Linux semantics (OFD locks, fdatasync).
+#![allow(unsafe_code)] // memory maps and libc calls; each use has a SAFETY comment
 
 mod lost;
 
@@ -25,7 +25,7 @@ pub struct OsDisk {
 }
 
 impl OsDisk {
-    /// A disk whose syncs do nothing: `--unsafe-no-fsync`. What it "made durable" is lost with the power.
+    /// A disk whose syncs do nothing, for `--unsafe-no-fsync`. A power loss can lose any write.
     pub fn without_sync() -> OsDisk {
         OsDisk { no_sync: true }
     }
@@ -74,7 +74,7 @@ impl Disk for OsDisk {
         let mut entries = Vec::new();
         for entry in std::fs::read_dir(path)? {
             let entry = entry?;
-            // A name that is not UTF-8 is none of etcd's; it is shown as well as it can be and matches nothing.
+            // etcd creates only UTF-8 names, so a lossy conversion of others is harmless: they match nothing.
             entries.push(DirEntry {
                 name: entry.file_name().to_string_lossy().into_owned(),
                 is_dir: entry.file_type()?.is_dir(),
@@ -105,14 +105,14 @@ struct OsFile {
     file: File,
     path: PathBuf,
     no_sync: bool,
-    /// Reads are to find what the disk holds.
+    /// Set by `settle`. From then on, blocks that a failed sync left unallocated read as zeros instead of `EIO`.
     settled: AtomicBool,
 }
 
 impl OsFile {
     fn settle_once(&self) -> io::Result<()> {
         let synced = self.file.sync_data();
-        // Only advice: where there is no disk behind the memory (tmpfs), nothing is forgotten, and nothing needs to be.
+        // Only advice. Without a backing disk (tmpfs), no pages are evicted, and none need to be.
         let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
         synced
     }
@@ -156,8 +156,8 @@ impl DiskFile for OsFile {
         if self.no_sync {
             return Ok(());
         }
-        // Where earlier writes fail only now, they are forgotten, as those are that have failed before. The second time
-        // nothing is left of them: what fails then is the disk.
+        // The first attempt may report the failure of earlier writes, and evicts their pages. A second failure is
+        // therefore the disk's own.
         self.settle_once().or_else(|_| self.settle_once())?;
         self.settled.store(true, Ordering::Relaxed);
         Ok(())
@@ -168,8 +168,8 @@ impl DiskFile for OsFile {
             return;
         };
         if !self.no_sync {
-            // SAFETY: the descriptor is open for the length of the call, which touches no memory of ours. What fails
-            // here fails again, and is told, at the sync.
+            // SAFETY: the descriptor is open for the call, which accesses no process memory. The result is ignored,
+            // because the next sync reports any error.
             unsafe { libc::sync_file_range(self.file.as_raw_fd(), offset, len, libc::SYNC_FILE_RANGE_WRITE) };
         }
     }
@@ -192,10 +192,10 @@ impl DiskFile for OsFile {
         {
             let left = usize::try_from(end - written).unwrap_or(usize::MAX);
             match rustix::fs::copy_file_range(source, Some(&mut read), &self.file, Some(&mut written), left) {
-                // At the end; some file systems also say so when they can't.
+                // End of file. Some file systems also return 0 if they cannot copy.
                 Ok(0) => break,
                 Ok(_) | Err(Errno::INTR) => {}
-                // Not within this system, or not between these two.
+                // Not supported by this kernel, or between these two files.
                 Err(Errno::NOSYS | Errno::XDEV | Errno::OPNOTSUPP | Errno::INVAL | Errno::PERM) => break,
                 Err(error) => return Err(error.into()),
             }
@@ -208,7 +208,7 @@ impl DiskFile for OsFile {
     }
 
     fn try_lock_ofd(&self) -> io::Result<bool> {
-        // rustix has only the process-wide kind of fcntl lock; Go etcd takes the per-description one, and so must we.
+        // rustix has only process-wide fcntl locks, but etcd takes OFD locks.
         let lock = libc::flock {
             l_type: libc::F_WRLCK as _,
             l_whence: libc::SEEK_SET as _,
@@ -216,8 +216,7 @@ impl DiskFile for OsFile {
             l_len: 0,
             l_pid: 0,
         };
-        // SAFETY: the descriptor is open for the length of the call and `lock` is a valid `struct flock` that fcntl
-        // only reads.
+        // SAFETY: the descriptor is open for the call, and `lock` is a valid `struct flock` that fcntl only reads.
         let result = unsafe { libc::fcntl(self.file.as_raw_fd(), libc::F_OFD_SETLK, &lock) };
         if result == 0 {
             return Ok(true);
@@ -246,9 +245,9 @@ impl DiskFile for OsFile {
     fn map(&self, len: usize) -> io::Result<Arc<dyn Map>> {
         use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap};
         assert!(len > 0, "an empty map");
-        // SAFETY: a new shared read-only mapping at an address of the kernel's choice touches no memory of ours.
+        // SAFETY: a new read-only mapping at an address of the kernel's choice cannot overlap existing memory.
         let address = unsafe { mmap(std::ptr::null_mut(), len, ProtFlags::READ, MapFlags::SHARED, &self.file, 0)? };
-        // SAFETY: exactly the range just mapped. Advice changes no content; bbolt gives the same one.
+        // SAFETY: exactly the range just mapped. The advice changes no content, and is the same as bbolt's.
         unsafe { madvise(address, len, Advice::Random)? };
         Ok(Arc::new(OsMap {
             address: address.cast(),
@@ -282,18 +281,18 @@ impl Map for OsMap {
             "range {offset}+{len} beyond the map of {}",
             self.len
         );
-        // SAFETY: inside the mapping (asserted). That the file reaches this far and nobody writes there is the caller's
-        // promise.
+        // SAFETY: the range is inside the mapping (asserted). The caller guarantees that the file covers it, and that
+        // nothing writes to it.
         unsafe { std::slice::from_raw_parts(self.address.add(offset), len) }
     }
 
     fn read_ahead(&self, bytes: Range<usize>) {
         use rustix::mm::{Advice, madvise};
-        // Of one call Linux takes only as much as it reads ahead by itself, which is this much by default.
+        // Linux limits each call to its readahead size, and this is the default.
         const PIECE: usize = 128 << 10;
         let (start, end) = (bytes.start - bytes.start % rustix::param::page_size(), bytes.end.min(self.len));
         for at in (start..end).step_by(PIECE) {
-            // SAFETY: inside our mapping; advice changes no content. A refusal costs speed only.
+            // SAFETY: the range is inside the mapping, and the advice changes no content. A failure only costs speed.
             let _ = unsafe { madvise(self.address.add(at).cast_mut().cast(), PIECE.min(end - at), Advice::WillNeed) };
         }
     }
@@ -323,7 +322,7 @@ impl Clock for OsClock {
     }
 }
 
-/// SplitMix64 from a seed: chance for timeouts and ids, not for secrets.
+/// The SplitMix64 generator. Suitable for timeouts and IDs, but not for secrets.
 #[derive(Clone, Debug)]
 pub struct SplitMix(pub u64);
 
@@ -345,8 +344,8 @@ impl Rng for SplitMix {
     }
 }
 
-/// Gives memory that was freed back to the system. The allocator keeps it by itself, for a process that may want it
-/// again; to give it back takes a walk through all that is free.
+/// Returns freed heap memory to the kernel (`malloc_trim`). The allocator otherwise keeps it for reuse. This walks all
+/// free blocks, so it can be slow.
 pub fn give_memory_back() {
     #[cfg(target_env = "gnu")]
     // SAFETY: it takes no pointer, and any thread may call it at any time.
@@ -355,7 +354,7 @@ pub fn give_memory_back() {
     }
 }
 
-/// Bytes of memory that this process alone has, without pages of files; 0 where the system does not say.
+/// The process's resident memory in bytes, without file-backed and shared pages. Returns 0 if it is unavailable.
 pub fn own_memory() -> usize {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let mut pages = text.split(' ').skip(1).map_while(|number| number.parse::<usize>().ok());
@@ -363,7 +362,7 @@ pub fn own_memory() -> usize {
     resident.saturating_sub(shared) * rustix::param::page_size()
 }
 
-/// Who holds bbolt's lock on a file, from the system's list of locks.
+/// Describes the process that holds an `flock` on the file (bbolt's lock), according to `/proc/locks`.
 pub fn holder(path: &Path) -> Option<String> {
     let inode = std::fs::metadata(path).ok()?.ino().to_string();
     let locks = std::fs::read_to_string("/proc/locks").ok()?;
@@ -377,7 +376,7 @@ pub fn holder(path: &Path) -> Option<String> {
     Some(format!("process {process} ({})", name.trim()))
 }
 
-/// Seconds that the wall clock of this machine's time zone is ahead of UTC at a moment, given in seconds since 1970.
+/// The local time zone's offset east of UTC at the given Unix time, in seconds.
 pub fn local_offset_seconds(unix_seconds: i64) -> i32 {
     let time = unix_seconds as libc::time_t;
     let mut parts = std::mem::MaybeUninit::<libc::tm>::zeroed();

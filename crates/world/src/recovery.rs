@@ -1,6 +1,5 @@
-//! Ways of recovery: what a member does only because something went wrong before. Each is marked where it is taken, and
-//! simulated clusters count the marks, so that none is there that nothing ever came by. In the product a mark is
-//! nothing.
+//! Markers for recovery paths ([`Way`]): code that runs only after an earlier failure. The simulator counts them, to
+//! check that every path is exercised. In production, a marker compiles to nothing.
 
 macro_rules! ways {
     ($($name:ident: $home:literal, $what:literal;)*) => {
@@ -10,7 +9,7 @@ macro_rules! ways {
         }
 
         impl Way {
-            /// All of them, with the crate that takes each, and what is done there.
+            /// Every recovery path, with its crate and a description.
             pub const ALL: &[(Way, &str, &str)] = &[$((Way::$name, $home, $what),)*];
         }
     };
@@ -50,7 +49,7 @@ ways! {
     LeadershipGivenAway: "member", "a leader that was removed, or whose disk stands still, has another one elected";
 }
 
-/// Marks a way at its beginning.
+/// Marks the start of a recovery path.
 #[cfg(not(any(test, feature = "sim")))]
 #[inline(always)]
 pub fn takes(_way: Way) {}
@@ -69,17 +68,17 @@ mod counted {
         static TAKEN: RefCell<BTreeMap<Way, u64>> = const { RefCell::new(BTreeMap::new()) };
     }
 
-    /// Marks a way at its beginning.
+    /// Marks the start of a recovery path.
     pub fn takes(way: Way) {
         TAKEN.with_borrow_mut(|taken| *taken.entry(way).or_default() += 1);
     }
 
-    /// How often this thread has taken each way since it was last asked.
+    /// Returns and resets this thread's count of each recovery path.
     pub fn take_counts() -> BTreeMap<Way, u64> {
         TAKEN.take()
     }
 
-    /// Looks at something whose recovery is nobody's, such as that of a copy.
+    /// Runs `operation` without counting its recovery paths, for example to inspect a copy of a member's disk.
     pub fn uncounted<T>(look: impl FnOnce() -> T) -> T {
         let before = TAKEN.take();
         let found = look();

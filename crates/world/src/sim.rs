@@ -1,14 +1,13 @@
-//! A disk in memory that keeps exactly the promises of [`Disk`] and no more: names are durable after `sync_dir`, bytes
-//! after `sync_data`, and a power cut may keep, lose or tear anything else.
+//! An in-memory disk that gives only the guarantees of [`Disk`]: directory entries are durable after `sync_dir`, and
+//! data after `sync_data`. A power loss may keep, lose or tear any other change.
 //!
-//! Every change since the last sync is remembered. [`SimDisk::crash`] gives the disk as it may look after a power cut
-//! at this moment: any subset of the unsynced changes has happened, writes torn at 512-byte sectors. The disk crashed
-//! is left as it was, so that one moment can be crashed in many ways. [`SimDisk::fault_at`] makes the Nth changing call
-//! fail, or cuts the power in the middle of it. All chance comes from the seed given; the same calls give the same
-//! disk.
+//! Every unsynced change is recorded. [`SimDisk::crash`] returns a possible state after a power loss: any subset of
+//! those changes, with writes torn at 512-byte sectors. The original is unchanged, so one moment can be crashed in many
+//! ways. [`SimDisk::fault_at`] makes the Nth mutating call fail, or cuts the power during it. The result depends only
+//! on the seed and the sequence of calls.
 //!
-//! Never knows what the bytes mean. Stricter than most real file systems: what holds here holds on ext4 and on XFS.
-//! Not in the product: only tests and the simulator turn the feature `sim` on.
+//! The model is stricter than most real file systems, so code that is correct here is also correct on ext4 and XFS.
+//! Only tests and the simulator enable the `sim` feature.
 
 mod crash;
 mod file;
@@ -33,23 +32,25 @@ use names::{Dir, Node};
 /// The unit in which a write is torn.
 pub const SECTOR: u64 = 512;
 
-/// What goes wrong at a chosen call.
+/// A fault to inject at a chosen call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The call fails with this `errno`. A failed write has written its first half, in whole sectors; a failed sync has
-    /// made nothing durable. Later syncs of that file succeed without making anything durable, and reads go on showing
-    /// all that was written, as Linux does after a write-back error; a power cut or [`DiskFile::settle`] shows what is
-    /// left. Later syncs of a folder fail as well: after such an error a file system with a journal takes no changes
-    /// before it is mounted anew.
+    /// The call fails with this `errno`. A failed write has written its first half, in whole sectors. A failed sync has
+    /// made nothing durable.
+    ///
+    /// As on Linux after a writeback error, later syncs of that file succeed but make nothing durable, and reads still
+    /// return all written data. A power loss or [`DiskFile::settle`] reveals the durable state. Later syncs of a
+    /// directory keep failing, because a journaling file system accepts no changes after such an error until it is
+    /// remounted.
     Errno(i32),
-    /// The power goes: the call's change may or may not have happened, a sync has not, and every later call fails.
+    /// A power loss. The call's change is left unsynced, a sync has no effect, and every later call fails.
     PowerCut,
-    /// The process is killed: the call's change has happened, a sync has not, and every later call through this handle
-    /// fails. [`SimDisk::kill`] gives the handle for the next process.
+    /// The process is killed. The call's change is applied, a sync has no effect, and every later call through this
+    /// handle fails. [`SimDisk::kill`] returns the handle for the next process.
     Kill,
 }
 
-/// What a power cut looks like to the process.
+/// Input/output error.
 pub const EIO: i32 = 5;
 /// No space left on device.
 pub const ENOSPC: i32 = 28;
@@ -58,7 +59,7 @@ pub const ENOSPC: i32 = 28;
 #[derive(Clone)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
-    /// Which life of the machine's process this handle belongs to; see [`SimDisk::kill`].
+    /// The process incarnation that owns this handle; see [`SimDisk::kill`].
     life: u64,
 }
 
@@ -83,18 +84,18 @@ impl State {
     }
 }
 
-/// How a changing call is to go on.
+/// The outcome that fault injection assigns to a mutating call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     Go,
-    /// Do the half of it and report this error.
+    /// Fails with this `errno`. A write is applied in part.
     Fail(i32),
-    /// Do it, but nobody is left to be told.
+    /// The change is applied, but the power or the process is lost before the call returns.
     Cut,
 }
 
 impl Verdict {
-    /// For calls whose change is one step: with an error it has not happened.
+    /// The result that the call returns.
     fn error(self) -> io::Result<()> {
         match self {
             Verdict::Go => Ok(()),
@@ -136,23 +137,23 @@ impl SimDisk {
         }
     }
 
-    /// The disk as the core takes it.
+    /// The handle that the core crates take.
     pub fn dyn_disk(&self) -> DynDisk {
         Arc::new(self.clone())
     }
 
-    /// How many changing calls there have been: creating opens, `create_dir`, `rename`, `remove_*`, `sync_*`, `settle`,
-    /// `write_at`, `set_len`. The first is number 1.
+    /// The number of mutating calls so far: creating opens, `create_dir`, `rename`, `remove_*`, `sync_*`, `settle`,
+    /// `write_at` and `set_len`.
     pub fn calls(&self) -> u64 {
         self.state.lock().calls
     }
 
-    /// How many calls of `read_at` there have been.
+    /// The number of `read_at` calls so far.
     pub fn reads(&self) -> u64 {
         self.state.lock().reads
     }
 
-    /// Plans a fault for the changing call of this number ([`SimDisk::calls`] counts them from 1).
+    /// Schedules a fault for the mutating call with this number. [`SimDisk::calls`] counts them from 1.
     pub fn fault_at(&self, call: u64, fault: Fault) {
         self.state.lock().faults.insert(call, fault);
     }
@@ -162,31 +163,32 @@ impl SimDisk {
         self.state.lock().read_faults.insert(read, errno);
     }
 
-    /// Drops all planned faults.
+    /// Cancels all scheduled faults.
     pub fn clear_faults(&self) {
         let mut state = self.state.lock();
         state.faults.clear();
         state.read_faults.clear();
     }
 
-    /// True once a planned power cut has happened (or [`SimDisk::power_off`]).
+    /// Whether the power was cut, by a scheduled fault or [`SimDisk::power_off`].
     pub fn is_off(&self) -> bool {
         self.state.lock().off
     }
 
-    /// Cuts the power now: every later call fails. [`SimDisk::crash`] then gives the disk after the restart.
+    /// Cuts the power, so that every later call fails. [`SimDisk::crash`] then returns the disk after the restart.
     pub fn power_off(&self) {
         self.state.lock().off = true;
     }
 
-    /// Files may grow by this many bytes in sum, then calls fail with `ENOSPC`, a write after a part of it. `None`: no
-    /// limit.
+    /// Lets files grow by this many bytes in total. Calls then fail with `ENOSPC`, possibly after a partial write.
+    /// `None` removes the limit.
     pub fn set_free_bytes(&self, free: Option<u64>) {
         let mut state = self.state.lock();
         state.capacity = free.map(|free| state.used + free);
     }
 
-    /// Kills the process but not the machine: nothing is lost, locks go, handles of before fail. Maps stay readable.
+    /// Simulates a process crash, and returns the next process's handle. No data is lost, locks are released, and old
+    /// handles fail. Maps stay readable.
     #[must_use]
     pub fn kill(&self) -> SimDisk {
         let mut state = self.state.lock();
@@ -198,31 +200,30 @@ impl SimDisk {
         }
     }
 
-    /// Flips bits of a byte where it rests, as a failing medium does. No sync undoes it.
+    /// Flips the `mask` bits of a stored byte, as a failing medium does. No sync repairs it.
     ///
     /// # Panics
-    /// If there is no such file or it is not that long.
+    /// If the file does not exist, or `offset` is beyond its end.
     pub fn rot(&self, path: &Path, offset: u64, mask: u8) {
         let state = self.state.lock();
         names::file(&state.root, path).expect("a file to damage").rot(offset, mask);
     }
 
-    /// The whole content of a file as the process sees it.
+    /// The entire content of a file, including unsynced writes.
     pub fn read_file(&self, path: &Path) -> io::Result<Vec<u8>> {
         let state = self.state.lock();
         let file = names::file(&state.root, path)?;
         Ok(file.content(file.len()))
     }
 
-    /// The same without the pages at its end that hold only zeros.
+    /// Like [`SimDisk::read_file`], without the trailing pages that have only ever held zeros.
     pub fn read_used(&self, path: &Path) -> io::Result<Vec<u8>> {
         let state = self.state.lock();
         let file = names::file(&state.root, path)?;
         Ok(file.content(file.used()))
     }
 
-    /// Puts a file in place, content, name and parent folders durable at once, without counting as a call: for
-    /// preparing a test.
+    /// For test setup: creates a file and its parent directories, all durable at once. It does not count as a call.
     pub fn install_file(&self, path: &Path, content: &[u8]) -> io::Result<()> {
         let mut state = self.state.lock();
         let mut dir = state.root.clone();
@@ -239,7 +240,7 @@ impl SimDisk {
         Ok(())
     }
 
-    /// Locks the state for a call that changes nothing.
+    /// Locks the state, or fails if the power is off or this handle's process was killed.
     fn look(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.state.lock();
         if state.off {
@@ -251,7 +252,7 @@ impl SimDisk {
         Ok(state)
     }
 
-    /// Locks the state for a changing call, counts it and says how it goes on.
+    /// Locks the state for a mutating call, counts the call, and triggers any fault that is scheduled for it.
     fn change(&self) -> io::Result<(MutexGuard<'_, State>, Verdict)> {
         let mut state = self.look()?;
         state.calls += 1;

@@ -1,5 +1,4 @@
-//! Power cuts and disk errors at every call: what is found afterwards is the last commit or the one that was on its
-//! way.
+//! A power loss or disk error at every disk call. Recovery must find the last commit or the one in flight.
 
 use crate::common;
 
@@ -11,7 +10,7 @@ use world::os::SplitMix;
 use world::sim::{EIO, ENOSPC, Fault, SimDisk};
 use world::{Disk, Rng};
 
-/// A run of transactions and reclaim steps that depends on the seed alone.
+/// A sequence of transactions and reclaim steps, determined by a seed.
 struct Script {
     page_size: usize,
     freelist_sync: bool,
@@ -68,12 +67,13 @@ impl Script {
         Db::open(&disk.dyn_disk(), Path::new(PATH), options)
     }
 
-    /// Runs until an error. Gives what was committed for certain, and what a commit that failed would have made of it.
+    /// Runs until an error. Returns the last acknowledged state, the state if the failed commit took effect, and
+    /// whether the script completed.
     fn run(&self, disk: &SimDisk) -> (Model, Model, bool) {
         self.run_noting(disk, &mut Vec::new())
     }
 
-    /// The same, and notes each state that a commit replaces.
+    /// Like `run`, but records in `replaced` each state that a commit replaces.
     fn run_noting(&self, disk: &SimDisk, replaced: &mut Vec<Model>) -> (Model, Model, bool) {
         let mut committed = Model::default();
         let Ok(db) = self.open(disk) else {
@@ -102,7 +102,7 @@ impl Script {
         (committed.clone(), committed, true)
     }
 
-    /// Opens what a crash left: it must be one of the two, sound, and take more commits.
+    /// Opens the file after a crash. It must be consistent, hold one of the two states, and accept another commit.
     fn recover(&self, disk: &SimDisk, committed: &Model, on_its_way: &Model, what: &str) {
         let db = self.open(disk).unwrap_or_else(|error| panic!("{what}: {error}"));
         let report = db.begin_read().check();
@@ -122,7 +122,7 @@ impl Script {
         assert!(db.begin_read().check().is_clean(), "{what}");
     }
 
-    /// What [`Script::recover`] committed is there after a power cut, too.
+    /// Checks that the commit of [`Script::recover`] survived a power loss.
     fn check_kept(&self, disk: &SimDisk, what: &str) {
         let db = self.open(disk).unwrap_or_else(|error| panic!("{what}, then a power cut: {error}"));
         let report = db.begin_read().check();
@@ -135,7 +135,7 @@ impl Script {
     }
 }
 
-/// After an error no commit is taken, and readers still see the last one.
+/// After an error, commits are rejected, and readers still see the last one.
 fn assert_poisoned(db: &Db, committed: &Model) {
     assert!(read_all(&db.begin_read()) == *committed);
     let error = db.begin_write().commit().unwrap_err();
@@ -168,8 +168,8 @@ fn power_cut_at_every_call() {
     }
 }
 
-/// A commit leaves what the one before it reaches, until a third is durable: so either meta page may rot, also where a
-/// commit was broken off since.
+/// A commit's pages stay intact until two later commits are durable. So the older meta page is a valid fallback, even
+/// after an interrupted commit.
 #[test]
 fn the_newest_meta_rots_after_a_power_cut() {
     for seed in 0..4 {
@@ -182,7 +182,7 @@ fn the_newest_meta_rots_after_a_power_cut() {
             states.extend([committed, on_its_way]);
             disk = disk.crash(call);
             let what = format!("script {seed}, call {call}");
-            // A second commit is broken off after a start, which has to find out anew what the older meta reaches.
+            // Also interrupt a commit after a restart, which must rediscover the pages of the older meta page.
             for cut_again in [false, true] {
                 if cut_again {
                     disk.fault_at(disk.calls() + 8 + call % 8, Fault::PowerCut);
@@ -206,7 +206,7 @@ fn the_newest_meta_rots_after_a_power_cut() {
     }
 }
 
-/// What the disk holds, with a bit flipped in the newest meta. `None` if there is no file with two of them yet.
+/// A copy of the disk with a bit flipped in the newer meta page, or `None` if the file is not yet initialized.
 fn without_newest_meta(disk: &SimDisk, page_size: usize) -> Option<SimDisk> {
     const TXID_AT: usize = 64;
     let found = disk.read_file(Path::new(PATH)).ok();
@@ -234,7 +234,7 @@ fn disk_error_at_every_call() {
                 );
                 let what = format!("script {seed}, error at call {call}");
                 let next = disk.kill();
-                // Nothing is written to a folder that cannot be synced.
+                // A database cannot be opened for writing in a directory that cannot be synced.
                 if next.sync_dir(Path::new("/")).is_ok() {
                     script.recover(&next, &committed, &on_its_way, &what);
                     script.check_kept(&next.crash_losing_all(), &what);
@@ -260,7 +260,6 @@ fn a_full_disk_is_an_error_and_nothing_is_lost() {
     }
 }
 
-/// One process at a time; readers share.
 #[test]
 fn locked() {
     let disk = SimDisk::new();

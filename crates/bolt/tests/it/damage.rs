@@ -1,4 +1,4 @@
-//! Damaged and foreign files: each is refused, reported or read, and nothing panics or runs for ever.
+//! Corrupt files, and files of other formats, must never cause a panic or an endless loop.
 
 use crate::common;
 
@@ -21,7 +21,7 @@ fn fixture(name: &str) -> Vec<u8> {
     bytes
 }
 
-/// Reads all that can be reached, up to a limit that no sound file comes near.
+/// Reads everything reachable, up to a limit far above the size of any intact fixture.
 fn scan(bucket: &Bucket<'_>, left: &mut u32, depth: u32) -> Result<(), PageError> {
     let mut cursor = bucket.cursor();
     let mut element = cursor.first()?;
@@ -49,7 +49,7 @@ fn scan(bucket: &Bucket<'_>, left: &mut u32, depth: u32) -> Result<(), PageError
     bucket.cursor().seek(b"key-00100").map(|_| ())
 }
 
-/// Writes where the file may be damaged.
+/// Writes to a possibly corrupt database, and ignores errors.
 fn write(db: &Db) {
     for round in 0..3u8 {
         let mut tx = db.begin_write();
@@ -77,7 +77,7 @@ fn write(db: &Db) {
     }
 }
 
-/// Does everything with a file.
+/// Opens, checks, scans and writes a file. Errors must name it, and the check must detect whatever makes a scan fail.
 fn try_all(bytes: &[u8]) {
     let disk = SimDisk::new();
     disk.install_file(Path::new(PATH), bytes).unwrap();
@@ -114,7 +114,7 @@ fn try_all(bytes: &[u8]) {
     }
 }
 
-/// Makes a damaged meta valid again, so that what it says is believed.
+/// Recomputes both meta checksums, so that corrupt fields pass validation.
 fn seal(bytes: &mut [u8], page_size: usize) {
     for page in [0, page_size] {
         let body = &bytes[page + 16..page + 72];
@@ -142,7 +142,7 @@ fn flipped_bits() {
             let mut bytes = sound.clone();
             for _ in 0..1 + random.next_u64() % 4 {
                 let page = random.next_u64() as usize % (bytes.len() / page_size);
-                // Headers and elements are at a page's beginning; damage there is the kind that leads astray.
+                // Favor the start of a page, where corrupt headers and elements misdirect a traversal.
                 let span = if random.next_u64().is_multiple_of(4) { page_size } else { 160 };
                 let at = page * page_size + random.next_u64() as usize % span;
                 bytes[at] ^= 1 << (random.next_u64() % 8);
@@ -184,7 +184,7 @@ fn truncated_at_any_length() {
     }
 }
 
-/// Pages in each other's places, several times, or pointing at themselves: circles and shared children.
+/// Copying pages over others creates cycles and shared children.
 #[test]
 fn pages_astray() {
     let mut random = SplitMix(9);
@@ -197,7 +197,7 @@ fn pages_astray() {
                 let (from, to) = (random.next_u64() % pages, 2 + random.next_u64() % (pages - 2));
                 let (from_at, to_at) = (from as usize * page_size, to as usize * page_size);
                 bytes.copy_within(from_at..from_at + page_size, to_at);
-                // With the right number on it, nothing tells that the page is not its own.
+                // Fix the page ID, so that the header check passes.
                 bytes[to_at..to_at + 8].copy_from_slice(&to.to_le_bytes());
             }
             try_all(&bytes);
@@ -205,8 +205,8 @@ fn pages_astray() {
     }
 }
 
-/// A stored free list that names all pages in use: a write gives up pages of which some are left over from the run that
-/// it takes its new ones from. It has to notice, or a page has two owners.
+/// The stored freelist lists every page in use. A write then frees pages that remain in the run that it allocates from.
+/// It must detect that, or a page would have two owners.
 #[test]
 fn a_free_list_that_lies() {
     let disk = SimDisk::new();
@@ -236,7 +236,7 @@ fn a_free_list_that_lies() {
     }
 }
 
-/// Every branch points at itself with all its children.
+/// Redirects all children of each branch: to the branch itself, to its first child, or to arbitrary pages.
 #[test]
 fn circles() {
     for (name, page_size) in SOURCES.into_iter().chain([("deep-1024", 1024)]) {

@@ -15,7 +15,7 @@ fn open(disk: &SimDisk, verify: Verify) -> Result<Db, OpenError> {
     Db::open(&disk.dyn_disk(), Path::new("/db"), options)
 }
 
-/// Every third key of two buckets is left.
+/// A database with two buckets, in which only every third key remains.
 fn filled() -> SimDisk {
     let disk = SimDisk::new();
     let db = open(&disk, Verify::AsNeeded).unwrap();

@@ -1,7 +1,6 @@
-//! Files made by bbolt 1.5.0 are read as bbolt reads them: content, page counts, free pages, the check's words, or the
-//! error.
+//! Files made by bbolt 1.5.0 must give bbolt's results: content, page counts, free pages, check messages and errors.
 //!
-//! `tests/data/fixtures/bolt/<name>.db.gz` with `<name>.expect.json.gz`.
+//! Each fixture is `tests/data/fixtures/bolt/<name>.db.gz`, with its expected results in `<name>.expect.json.gz`.
 
 use crate::common;
 
@@ -27,7 +26,7 @@ fn unpack(path: &Path) -> Vec<u8> {
     bytes
 }
 
-/// Every fixture: name, file, what is expected.
+/// Every fixture's name, file and expected results.
 fn all() -> Vec<(String, Vec<u8>, Value)> {
     let mut fixtures = Vec::new();
     for entry in std::fs::read_dir(folder()).unwrap() {
@@ -80,7 +79,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A key as the expectation writes it.
+/// Whether `text` encodes `key`, either in base64 or as its length and SHA-256.
 fn is_key(text: &Value, key: &[u8]) -> bool {
     let text = text.as_str().unwrap();
     match text.strip_prefix("#sha256:") {
@@ -156,7 +155,7 @@ fn compare_bucket(name: &str, bucket: &Bucket<'_>, expect: &Value) {
     compare_buckets(name, bucket, expect.get("buckets"));
 }
 
-/// Where Go panics, its text follows this.
+/// Strips the prefix of a bbolt assertion failure.
 fn without_panic(text: &str) -> &str {
     text.strip_prefix("panic: assertion failed: ").unwrap_or(text)
 }
@@ -200,7 +199,7 @@ fn compare_check(name: &str, report: &bolt::CheckReport, expect: &Value) {
         .iter()
         .map(|text| text.as_str().unwrap())
         .collect();
-    // Go's check dies of some faults; what it says of the others, in order, must be said here too.
+    // bbolt's check panics on some faults. Its other messages must appear here too, in order.
     let dies = expected.iter().any(|text| text.contains("panic") || text.contains("runtime error"));
     for (index, text) in expected.iter().filter(|text| !text.contains("runtime error")).enumerate() {
         assert!(
@@ -227,7 +226,7 @@ fn compare_check(name: &str, report: &bolt::CheckReport, expect: &Value) {
     }
 }
 
-/// Every sound fixture can be written to, with and without a stored list, and keeps its content.
+/// Every intact fixture accepts writes, with and without a stored freelist, and keeps its content.
 #[test]
 fn written_to_and_still_sound() {
     for (name, bytes, expect) in all() {
@@ -266,7 +265,7 @@ fn written_to_and_still_sound() {
     }
 }
 
-/// Compaction keeps the content and leaves no free pages worth a word. Either meta may rot after it.
+/// The copy is not much larger than the source, and stays complete if either meta page is corrupted.
 #[test]
 fn compacted() {
     for (name, bytes, expect) in all() {
@@ -303,7 +302,6 @@ fn compacted() {
     }
 }
 
-/// The image of a file opens as a file and holds the same.
 #[test]
 fn images() {
     for (name, bytes, expect) in all() {

@@ -1,5 +1,4 @@
-//! Random operations against nested maps: what was committed is there, in order, and every file is sound after every
-//! commit.
+//! Compares random operations with a model of nested maps, and checks the file's consistency after every commit.
 
 use crate::common;
 
@@ -13,7 +12,7 @@ enum Step {
     Commit,
     Rollback,
     Reopen,
-    /// Opens the file again with the list of free pages stored, or not.
+    /// Reopens the file with `freelist_sync` inverted.
     Switch,
     Reclaim(usize),
 }

@@ -1,4 +1,4 @@
-//! Readers keep what they saw, byte for byte, through commits, growth of the map, and reclaim.
+//! Reader isolation during commits, remapping and reclaim, and the space that reclaim recovers.
 
 use crate::common;
 
@@ -58,8 +58,7 @@ fn says_what_readers_hold_back() {
     assert!(db.size() * 2 < before, "{} of {before} bytes are left", db.size());
 }
 
-/// A file of a few pages gives its space back as a large one does: after an alarm, a quota of some kilobytes has to
-/// have room again.
+/// A file of a few pages must shrink too, so that a quota of a few kilobytes can recover from a NOSPACE alarm.
 #[test]
 fn tiny_files_shrink() {
     let disk = SimDisk::new().dyn_disk();
@@ -126,7 +125,7 @@ fn held_through_commits_and_reclaim() {
     }
 }
 
-/// Pages that no open reader can see are used again even while an old reader is open.
+/// Pages that no open reader can reach are reused, even while an old reader is open.
 #[test]
 fn an_old_reader_does_not_make_the_file_grow_for_ever() {
     let disk = SimDisk::new().dyn_disk();
@@ -149,8 +148,7 @@ fn an_old_reader_does_not_make_the_file_grow_for_ever() {
     assert_eq!(bucket.get(&append_key(7)).unwrap(), Some(&[0; 100][..]));
 }
 
-/// A write transaction in the making and the disk's work hold no reader up, and readers on other threads see whole
-/// commits only.
+/// An open write transaction does not block readers, and readers on other threads see only complete commits.
 #[test]
 fn readers_on_other_threads() {
     let disk = SimDisk::new().dyn_disk();
@@ -202,7 +200,7 @@ fn readers_on_other_threads() {
     assert_eq!(failures.iter().count(), 0);
 }
 
-/// A file that outgrows its map is mapped anew; who holds the old map keeps it.
+/// A file that outgrows its memory map is remapped, and existing readers keep the old map.
 #[test]
 fn the_map_grows() {
     let disk = SimDisk::new().dyn_disk();
@@ -223,7 +221,7 @@ fn the_map_grows() {
     held.iter().for_each(Held::verify);
 }
 
-/// Big values move down too, although small ones lie scattered where they have to go.
+/// Large values are relocated too, even if small ones are scattered across their destination.
 #[test]
 fn big_values_are_reclaimed() {
     for freelist_sync in [false, true] {
@@ -240,7 +238,7 @@ fn big_values_are_reclaimed() {
             apply(&mut tx, &mut model, &Op::Put(path.clone(), vec![b'z', big], vec![big; 100_000]));
             tx.commit().unwrap();
         }
-        // One of five pages stays: no free run is longer than a few pages.
+        // One page in five stays live, so no free run is longer than a few pages.
         let mut tx = db.begin_write();
         for n in (0..4000).step_by(30) {
             apply(&mut tx, &mut model, &Op::Trim(path.clone(), n, 24));
@@ -254,7 +252,7 @@ fn big_values_are_reclaimed() {
     }
 }
 
-/// Half of the keys are gone, here and there: the file becomes about as small as a copy of it, and stays as it is then.
+/// After scattered deletes, the file shrinks to about the size of a compacted copy, and a second pass moves little.
 #[test]
 fn half_empty_pages_are_joined() {
     for (len, part) in [(100, 2), (700, 3), (20, 2)] {

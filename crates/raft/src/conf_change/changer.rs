@@ -1,11 +1,11 @@
-//! Applies changes to a copy of the configuration and checks that the result may stand.
+//! Applies changes to a copy of the configuration, and validates the result.
 
 use api::pb::raftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2};
 
 use super::{ChangeError, Plan, plan};
 use crate::progress::{Config, Progress, ProgressMap, Tracker};
 
-/// Where changes start from.
+/// Computes new configurations from the active one, which it never modifies.
 #[derive(Debug, Clone, Copy)]
 pub struct Changer<'a> {
     pub tracker: &'a Tracker,
@@ -13,14 +13,14 @@ pub struct Changer<'a> {
     pub last_index: u64,
 }
 
-/// A configuration that may be put into effect.
+/// A validated configuration, with the progress of its members.
 pub type Changed = (Config, ProgressMap);
 
 impl Changer<'_> {
-    /// Does what the entry's change asks for.
+    /// Applies `change` as a simple change, or by entering or leaving a joint configuration. See [`plan`].
     ///
     /// # Errors
-    /// Any `ChangeError`; nothing has changed then.
+    /// The change is invalid for the active configuration.
     pub fn apply(&self, change: &ConfChangeV2) -> Result<Changed, ChangeError> {
         match plan(change)? {
             Plan::Simple => self.simple(&change.changes),
@@ -35,7 +35,7 @@ impl Changer<'_> {
         if draft.config.voters.is_joint() {
             return Err(ChangeError::AlreadyJoint);
         }
-        // An empty configuration may be filled one by one (a bootstrap does), never jointly.
+        // Bootstrap fills an empty configuration by simple changes. It cannot become joint.
         if draft.config.voters.incoming.is_empty() {
             return Err(ChangeError::NoVotersToJoin);
         }
@@ -45,7 +45,7 @@ impl Changer<'_> {
         draft.finish()
     }
 
-    /// Drops the outgoing half and everyone who was in it alone; voters that were to become learners do.
+    /// Drops the outgoing half and the members that were only in it. Members of `learners_next` become learners.
     pub fn leave_joint(&self) -> Result<Changed, ChangeError> {
         let mut draft = self.draft()?;
         if !draft.config.voters.is_joint() {
@@ -64,7 +64,7 @@ impl Changer<'_> {
         draft.finish()
     }
 
-    /// Changes that together move at most one voter: any two majorities of before and after overlap.
+    /// Applies changes that add or remove at most one voter in total, so every old majority overlaps every new one.
     pub fn simple(&self, changes: &[ConfChangeSingle]) -> Result<Changed, ChangeError> {
         let mut draft = self.draft()?;
         if draft.config.voters.is_joint() {
@@ -88,7 +88,7 @@ impl Changer<'_> {
     }
 }
 
-/// The copy that is changed.
+/// A working copy, so that a rejected change has no effect.
 struct Draft<'a> {
     changer: &'a Changer<'a>,
     config: Config,
@@ -104,7 +104,7 @@ impl Draft<'_> {
     fn change_all(&mut self, changes: &[ConfChangeSingle]) -> Result<(), ChangeError> {
         for change in changes {
             let id = change.node_id.unwrap_or_default();
-            // The application writes a zero over the id of a change that it has refused.
+            // The application zeroes the node ID of a change that it has rejected.
             if id == 0 {
                 continue;
             }
@@ -113,7 +113,7 @@ impl Draft<'_> {
                 ConfChangeType::ConfChangeAddNode => self.make_voter(id),
                 ConfChangeType::ConfChangeAddLearnerNode => self.make_learner(id),
                 ConfChangeType::ConfChangeRemoveNode => self.remove(id),
-                // Carries the application's data alone.
+                // Only carries application data.
                 ConfChangeType::ConfChangeUpdateNode => {}
             }
         }
@@ -133,7 +133,7 @@ impl Draft<'_> {
         self.config.voters.incoming.insert(id);
     }
 
-    /// A voter of the outgoing half is only noted to become a learner: it votes until the joint configuration is left.
+    /// A voter of the outgoing half goes to `learners_next`: it votes until the joint configuration is left.
     fn make_learner(&mut self, id: u64) {
         let Some(progress) = self.progress.get_mut(&id) else {
             self.start_progress(id, true);
@@ -156,24 +156,24 @@ impl Draft<'_> {
         self.config.voters.incoming.remove(id);
         self.config.learners.remove(id);
         self.config.learners_next.remove(id);
-        // A voter of the outgoing half still counts there.
+        // A voter of the outgoing half still votes, so it keeps its progress.
         if !self.config.voters.outgoing.contains(id) {
             self.progress.remove(&id);
         }
     }
 
     fn start_progress(&mut self, id: u64, is_learner: bool) {
-        // Probing starts at the leader's end, although the new member is most likely empty: its refusal tells where it
-        // stands.
+        // Probe from the leader's last index, although the new member's log is probably empty. Its rejection carries a
+        // hint.
         let next = self.changer.last_index.max(1);
         let mut progress = Progress::new(next, self.changer.tracker.inflights(), is_learner);
-        // It had no chance to be heard of yet, and must not cost the leader its quorum for that.
+        // Otherwise CheckQuorum could depose the leader before the new member has had time to respond.
         progress.recent_active = true;
         self.progress.insert(id, progress);
     }
 }
 
-/// What every configuration obeys, before a change and after.
+/// Checks the invariants that hold before and after every change.
 fn check(config: &Config, progress: &ProgressMap) -> Result<(), ChangeError> {
     let learns = |id| progress.get(&id).is_some_and(|progress| progress.is_learner);
     let (voters, learners, next) = (&config.voters, &config.learners, &config.learners_next);

@@ -1,8 +1,7 @@
-//! Changes of the configuration: who votes, who learns, and the way from one configuration to the next.
+//! Configuration changes: adding and removing voters and learners.
 //!
-//! Works on copies and hands back a new configuration or a refusal; the core alone puts it into effect, when the entry
-//! that holds the change is applied. Never proposes, never looks into the log. Simple changes move one voter at a time,
-//! joint ones any number (thesis section 4.3).
+//! This module only computes the new configuration or an error. The node switches to it when the entry is applied. A
+//! simple change affects one voter at a time, and joint consensus any number (Raft thesis, section 4.3).
 
 mod changer;
 mod restore;
@@ -14,7 +13,7 @@ pub use changer::Changer;
 pub use restore::{equivalent, restore};
 pub use text::{ParseChangesError, describe_changes, parse_changes, show_changes};
 
-/// Why a change is refused. The texts are Go's: its scripts print them.
+/// Why a change is rejected. The messages match Go raft's, because its test scripts print them.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     #[error("config is already joint")]
@@ -37,6 +36,7 @@ pub enum ChangeError {
     NoProgress(u64),
     #[error("{0} is in LearnersNext, but not Voters[1]")]
     NextLearnerNotOutgoing(u64),
+    /// A member of `learners_next` is already marked as a learner.
     #[error("{0} is in LearnersNext, but is already marked as learner")]
     NextLearnerLearns(u64),
     #[error("{0} is in Learners and Voters[1]")]
@@ -51,20 +51,20 @@ pub enum ChangeError {
     AutoLeaveOutsideJoint,
 }
 
-/// What a change asks for.
+/// How a change is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Plan {
-    /// One voter at most, at once.
+    /// Changes at most one voter, without joint consensus.
     Simple,
-    /// Into a joint configuration; with `auto_leave` the leader leaves it by itself.
+    /// Enters a joint configuration. With `auto_leave`, the leader then proposes to leave it.
     EnterJoint {
         auto_leave: bool,
     },
     LeaveJoint,
 }
 
-/// Reads from `change` what it asks for: an automatic change of more than one member goes through a joint
-/// configuration, an empty one leaves it.
+/// Classifies `change`. With the `Auto` transition, an empty change leaves the joint configuration, and more than one
+/// change enters it.
 ///
 /// # Errors
 /// `ChangeError::UnknownTransition` for a transition that this version does not know.
@@ -79,7 +79,7 @@ pub fn plan(change: &ConfChangeV2) -> Result<Plan, ChangeError> {
     })
 }
 
-/// The older form of a change in the newer one.
+/// Converts a `ConfChange` to the equivalent `ConfChangeV2`.
 pub fn to_v2(change: &ConfChange) -> ConfChangeV2 {
     ConfChangeV2 {
         transition: None,

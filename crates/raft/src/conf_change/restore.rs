@@ -1,4 +1,4 @@
-//! From a stored `ConfState` back to a configuration.
+//! Rebuilds a configuration from a stored `ConfState`.
 
 use api::pb::raftpb::{ConfChangeSingle, ConfChangeType, ConfState};
 
@@ -6,14 +6,14 @@ use super::changer::Changed;
 use super::{ChangeError, Changer, single};
 use crate::progress::Tracker;
 
-/// Builds the configuration that `state` describes. Of `tracker` only the limits are used; its members are not kept.
+/// Builds the configuration that `state` describes. `tracker` supplies only the in-flight limits.
 ///
 /// # Errors
-/// The refusal of the change that `state` would have needed: no configuration comes to look like that.
+/// No sequence of valid changes produces `state`.
 pub fn restore(tracker: &Tracker, last_index: u64, state: &ConfState) -> Result<Changed, ChangeError> {
     let mut tracker = tracker.emptied();
     let (outgoing, incoming) = changes_towards(state);
-    // The outgoing half is built first, as if it were alone; entering the joint configuration then turns it outgoing.
+    // Build the outgoing half first, as a simple configuration. `enter_joint` then makes it the outgoing half.
     let one_by_one = if outgoing.is_empty() { &incoming } else { &outgoing };
     for change in one_by_one {
         (tracker.config, tracker.progress) = Changer {
@@ -32,10 +32,10 @@ pub fn restore(tracker: &Tracker, last_index: u64, state: &ConfState) -> Result<
     Ok((tracker.config, tracker.progress))
 }
 
-/// The changes that make the outgoing half out of nothing, and those that make the whole out of it.
+/// Returns the changes that build the outgoing half from an empty configuration, and those that turn it into `state`.
 ///
-/// For voters (1 2 3), learners (5), outgoing (1 2 4 6), learners_next (4): add 1 2 4 6; then remove 1 2 4 6, add 1 2
-/// 3, learners 5 and 4. Whether 5 learned before the joint configuration is not known, and does not matter.
+/// For voters (1 2 3), learners (5), outgoing (1 2 4 6) and learners_next (4): add 1 2 4 6; then remove 1 2 4 6, add 1
+/// 2 3, and add learners 5 and 4. Whether 5 was a learner before the joint configuration is unknown and irrelevant.
 fn changes_towards(state: &ConfState) -> (Vec<ConfChangeSingle>, Vec<ConfChangeSingle>) {
     let each = |kind: ConfChangeType, ids: &[u64]| ids.iter().map(|&id| single(kind, id)).collect::<Vec<_>>();
     let outgoing = each(ConfChangeType::ConfChangeAddNode, &state.voters_outgoing);
@@ -43,13 +43,13 @@ fn changes_towards(state: &ConfState) -> (Vec<ConfChangeSingle>, Vec<ConfChangeS
         each(ConfChangeType::ConfChangeRemoveNode, &state.voters_outgoing),
         each(ConfChangeType::ConfChangeAddNode, &state.voters),
         each(ConfChangeType::ConfChangeAddLearnerNode, &state.learners),
-        // These still vote in the outgoing half, so the changer notes them for later.
+        // These still vote in the outgoing half, so the changer puts them in `learners_next`.
         each(ConfChangeType::ConfChangeAddLearnerNode, &state.learners_next),
     ];
     (outgoing, incoming.concat())
 }
 
-/// Whether the two describe the same configuration: order does not count, and an absent `auto_leave` is false.
+/// Whether both describe the same configuration. Order is ignored, and an absent `auto_leave` is false.
 pub fn equivalent(one: &ConfState, other: &ConfState) -> bool {
     let sorted = |state: &ConfState| {
         let mut lists =

@@ -1,4 +1,4 @@
-//! Changes from random starting points: what may stand obeys the rules, stored and restored it is the same.
+//! Random sequences of configuration changes keep the invariants, and round-trip through `ConfState`.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +36,7 @@ fn moves() -> impl Strategy<Value = Vec<Move>> {
     proptest::collection::vec(one, 1..20)
 }
 
-/// Makes the moves that are allowed; gives back every configuration on the way.
+/// Applies the valid transitions, and returns every configuration reached.
 fn walk(moves: &[Move]) -> Vec<Tracker> {
     let mut tracker = Tracker::new(10, 0);
     (tracker.config, tracker.progress) = Changer {
@@ -91,7 +91,7 @@ proptest! {
         }
     }
 
-    /// Two configurations in a row have overlapping quorums: one voter moved, or both halves decide.
+    /// Consecutive configurations have overlapping quorums: at most one voter changed, or one of them is joint.
     #[test]
     fn steps_keep_the_quorums_overlapping(moves in moves()) {
         for pair in walk(&moves).windows(2) {

@@ -1,4 +1,4 @@
-//! Changes as text: `v1 l2 r3 u4` in scripts, `ConfChangeAddNode(1)` in messages for people.
+//! Text forms of changes: `v1 l2 r3 u4` in test scripts, and `ConfChangeAddNode(1)` for diagnostics.
 
 use std::fmt::Write;
 
@@ -6,7 +6,7 @@ use api::pb::raftpb::{ConfChangeSingle, ConfChangeType};
 
 use super::single;
 
-/// What is wrong with a list of changes.
+/// An invalid token in a list of changes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseChangesError {
     #[error("unknown token {0}")]
@@ -17,10 +17,10 @@ pub enum ParseChangesError {
     Number(String),
 }
 
-/// Reads `v1 l2 r3 u4`: voter, learner, remove, update.
+/// Parses `v1 l2 r3 u4`: add voter, add learner, remove, update.
 ///
 /// # Errors
-/// With the word that is not of that form.
+/// A token is not one of those letters followed by a node ID.
 pub fn parse_changes(text: &str) -> Result<Vec<ConfChangeSingle>, ParseChangesError> {
     text.split_whitespace()
         .map(|word| {
@@ -42,7 +42,7 @@ pub fn parse_changes(text: &str) -> Result<Vec<ConfChangeSingle>, ParseChangesEr
         .collect()
 }
 
-/// Writes what [`parse_changes`] reads.
+/// Formats changes in the syntax of [`parse_changes`].
 pub fn show_changes(changes: &[ConfChangeSingle]) -> String {
     let mut text = String::new();
     for change in changes {

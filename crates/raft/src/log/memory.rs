@@ -1,4 +1,4 @@
-//! A [`Storage`] in memory. The member keeps its log's tail in one; the write-ahead log holds the same on disk.
+//! An in-memory [`Storage`]. A member keeps the tail of its Raft log in one; the WAL holds the durable copy.
 
 use std::collections::VecDeque;
 
@@ -8,12 +8,12 @@ use bytes::Bytes;
 use super::size::limit_len;
 use super::storage::{Storage, StorageError};
 
-/// A log in memory: hard state, newest snapshot, and the entries behind a compaction point.
+/// The hard state, the latest snapshot, and the entries after the compaction point.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryStorage {
     hard_state: HardState,
     snapshot: Snapshot,
-    /// The position before the first entry.
+    /// The index before the first entry.
     offset: u64,
     offset_term: u64,
     entries: VecDeque<Entry>,
@@ -40,10 +40,10 @@ impl MemoryStorage {
         self.hard_state = hard_state;
     }
 
-    /// Replaces everything with the snapshot. One at index 0 holds just the configuration with which a log begins.
+    /// Replaces all entries with the snapshot. A snapshot at index 0 only sets the initial configuration.
     ///
     /// # Errors
-    /// `SnapOutOfDate` if the stored one is as new.
+    /// `SnapOutOfDate` if the stored snapshot is at least as recent.
     pub fn apply_snapshot(&mut self, snapshot: Snapshot) -> Result<(), StorageError> {
         let (index, term) = position(&snapshot);
         let stored = position(&self.snapshot).0;
@@ -57,10 +57,11 @@ impl MemoryStorage {
         Ok(())
     }
 
-    /// Makes a snapshot at `index` of what the application hands over, and keeps it as the newest.
+    /// Stores `data` as the latest snapshot, at `index`. Without `conf_state`, it keeps the previous configuration.
     ///
     /// # Errors
-    /// `SnapOutOfDate` if the stored one is as new, `Unavailable` if the log does not reach `index`.
+    /// `SnapOutOfDate` if the stored snapshot is at least as recent, `Compacted` or `Unavailable` if the term of
+    /// `index` is unknown.
     pub fn create_snapshot(
         &mut self,
         index: u64,
@@ -81,7 +82,7 @@ impl MemoryStorage {
         Ok(&self.snapshot)
     }
 
-    /// The position behind which the entries up to `index` hold at most `bytes`.
+    /// The lowest index such that the entries after it, up to `index`, hold at most `bytes` of payload.
     pub fn back_from(&self, index: u64, bytes: u64) -> u64 {
         let held = index.saturating_sub(self.offset).min(self.entries.len() as u64) as usize;
         let mut room = bytes;
@@ -93,10 +94,10 @@ impl MemoryStorage {
         self.offset + (held - fitting.count()) as u64
     }
 
-    /// Drops the entries up to and with `index`, which must have been applied.
+    /// Drops the entries up to and including `index`, which must have been applied.
     ///
     /// # Errors
-    /// `Compacted` if that is done already, `Unavailable` if the log does not reach `index`.
+    /// `Compacted` if they are already dropped, `Unavailable` if `index` is beyond the last entry.
     pub fn compact(&mut self, index: u64) -> Result<(), StorageError> {
         if index <= self.offset {
             return Err(StorageError::Compacted);
@@ -108,7 +109,7 @@ impl MemoryStorage {
         Ok(())
     }
 
-    /// Appends entries; those that the log holds at the same or later positions give way.
+    /// Appends entries, after truncating stored entries at the same or later indexes.
     ///
     /// # Errors
     /// `Unavailable` if there would be a gap.
@@ -119,7 +120,7 @@ impl MemoryStorage {
         if first > self.last() + 1 {
             return Err(StorageError::Unavailable);
         }
-        // What lies before the compaction point is known and gone.
+        // Skip entries that are already compacted.
         let gone = (self.offset + 1).saturating_sub(first).min(entries.len() as u64) as usize;
         let Some(start) = entries[gone..].first().map(Entry::index) else {
             return Ok(());

@@ -1,8 +1,7 @@
-//! The log: what is stored, what is not stored yet, what is committed and applied.
+//! The Raft log: stable entries in the storage, unstable entries in memory, and the commit and apply indexes.
 //!
-//! Three marks walk through it: `applied <= applying <= committed`. Where our own log turns out to have lost what it
-//! must hold, the process ends ([`fatal!`]): going on could lose acknowledged writes. What a peer sends is checked
-//! before it comes here.
+//! Invariant: `applied <= applying <= committed`. If the local Raft log lacks entries that it must have, the node
+//! panics ([`fatal!`]), because continuing could lose acknowledged writes. Callers validate peer input first.
 
 mod memory;
 pub(crate) mod size;
@@ -23,7 +22,7 @@ use unstable::Unstable;
 
 use crate::logger::{Logger, fatal, info};
 
-/// A position in the log and the term of the entry there: by the log matching property it names the whole log up to it.
+/// The term and index of an entry. By the Log Matching Property, they identify all entries up to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EntryId {
     pub term: u64,
@@ -44,20 +43,20 @@ pub(crate) struct RaftLog<S> {
     pub unstable: Unstable,
     /// The last index known to be stored on a quorum.
     pub committed: u64,
-    /// The last index handed out to be applied.
+    /// The last index given to the application to apply.
     pub applying: u64,
-    /// The last index that is applied.
+    /// The last index that the application has reported as applied.
     pub applied: u64,
-    /// The most encoded bytes of entries that may be handed out and not applied yet.
+    /// Maximum encoded bytes of entries between `applied` and `applying`.
     max_applying_size: u64,
     applying_size: u64,
-    /// Nothing more is handed out until something is applied.
+    /// While set, `next_committed` returns nothing. `applied_to` clears it.
     applying_paused: bool,
     logger: Arc<dyn Logger>,
 }
 
 impl<S: Storage> RaftLog<S> {
-    /// The log as it stands in the storage. What is compacted counts as committed and applied.
+    /// Compacted entries count as committed and applied.
     pub fn new(storage: S, logger: Arc<dyn Logger>, max_applying_size: u64) -> Result<RaftLog<S>, StorageError> {
         let compacted = storage.first_index()? - 1;
         let last = storage.last_index()?;
@@ -74,9 +73,9 @@ impl<S: Storage> RaftLog<S> {
         })
     }
 
-    /// Follower's side of an append: takes `entries` behind `prev` if the log matches there, and moves the commit
-    /// index as far as both know. Returns the last index that now equals the leader's, or none if the log does not
-    /// match at `prev`. What is committed has been compared before ([`RaftLog::contradiction`]).
+    /// Handles a follower's append: if the Raft log matches at `prev`, appends `entries` and advances the commit index,
+    /// at most to the last of them. Returns the last index known to match the leader, or `None` if `prev` does not
+    /// match. The caller has already checked [`RaftLog::find_committed_conflict`].
     pub fn try_append(&mut self, prev: EntryId, mut entries: Vec<Entry>, committed: u64) -> Option<u64> {
         if !self.match_term(prev) {
             return None;
@@ -94,9 +93,9 @@ impl<S: Storage> RaftLog<S> {
         Some(last_new)
     }
 
-    /// Where a leader's entries, which follow `prev`, differ from committed ones. They never do while disks keep what
-    /// they have stored: every leader holds all that is committed (thesis 3.6.3). What is compacted here can't be
-    /// compared, and what is on disk only is compared by its term.
+    /// The first index at which the leader's `prev` or `entries` differ from a committed entry. By Leader Completeness
+    /// (Raft thesis, section 3.6.3), there is none unless a disk lost data. Compacted entries are not compared, and
+    /// entries that are only on disk are compared by term.
     pub fn contradiction(&self, prev: EntryId, entries: &[Entry]) -> Option<u64> {
         if prev.index > self.committed {
             return None;
@@ -110,7 +109,7 @@ impl<S: Storage> RaftLog<S> {
             return None;
         }
         let theirs = &entries[(lo - prev.index - 1) as usize..];
-        // By their content too: of two leaders with forgotten votes between them, both may have been of the same term.
+        // Compare the content too: if votes were lost with a disk, two leaders can have had the same term.
         let same = |a: &Entry, b: &Entry| {
             (a.term(), a.r#type.unwrap_or_default(), a.data()) == (b.term(), b.r#type.unwrap_or_default(), b.data())
         };
@@ -121,7 +120,8 @@ impl<S: Storage> RaftLog<S> {
         (lo..hi).zip(theirs).find(differs).map(|(index, _)| index)
     }
 
-    /// Appends behind what is committed; uncommitted entries at the same positions give way. Returns the last index.
+    /// Appends after the commit index, replacing uncommitted entries from the first new index on. Returns the last
+    /// index.
     pub fn append(&mut self, entries: Vec<Entry>) -> u64 {
         let Some(first) = entries.first().map(Entry::index) else {
             return self.last_index();
@@ -133,7 +133,7 @@ impl<S: Storage> RaftLog<S> {
         self.last_index()
     }
 
-    /// The first of `entries` that the log does not hold: another stands in its place, or the log ends before it.
+    /// The index of the first of `entries` that has a different term here, or is beyond the last index.
     fn find_conflict(&self, entries: &[Entry]) -> Option<u64> {
         let entry = entries.iter().find(|entry| {
             !self.match_term(EntryId {
@@ -153,8 +153,8 @@ impl<S: Storage> RaftLog<S> {
         Some(index)
     }
 
-    /// A guess where this log ends matching another one, of which only an entry `(index, term)` is known: the greatest
-    /// position up to `index` with a term of at most `term`, or of which the term is not known (0 is returned for it).
+    /// Estimates where this Raft log last matches one that has an entry `(index, term)`. Returns the greatest index up
+    /// to `index` whose term is at most `term` or unknown, and that term (0 if unknown).
     pub fn find_conflict_by_term(&self, index: u64, term: u64) -> (u64, u64) {
         let mut index = index;
         while index > 0 {
@@ -167,7 +167,7 @@ impl<S: Storage> RaftLog<S> {
         (0, 0)
     }
 
-    /// The committed entries to be applied next. With `allow_unstable` also such as the own storage does not hold yet.
+    /// The committed entries to apply next. `allow_unstable` includes those that are not yet in the local storage.
     pub fn next_committed(&self, allow_unstable: bool) -> Vec<Entry> {
         if !self.has_next_committed(allow_unstable) {
             return Vec::new();
@@ -181,7 +181,7 @@ impl<S: Storage> RaftLog<S> {
     }
 
     pub fn has_next_committed(&self, allow_unstable: bool) -> bool {
-        // A snapshot comes first: nothing may be applied beside it.
+        // A pending snapshot must be applied before any entry.
         !self.applying_paused
             && self.unstable.snapshot().is_none()
             && self.applying < self.max_appliable(allow_unstable)
@@ -199,7 +199,7 @@ impl<S: Storage> RaftLog<S> {
         self.unstable.snapshot().is_some()
     }
 
-    /// The newest snapshot, for a follower.
+    /// The latest snapshot, to send to a follower.
     pub fn snapshot(&self) -> Result<Snapshot, StorageError> {
         match self.unstable.snapshot() {
             Some(snapshot) => Ok(snapshot.clone()),
@@ -217,7 +217,7 @@ impl<S: Storage> RaftLog<S> {
         self.unstable.last_index().unwrap_or_else(|| self.stored(self.storage.last_index()))
     }
 
-    /// The storage's first and last index are always known; a storage that does not know them is lost.
+    /// Unwraps the storage's first or last index. A storage that cannot return them is broken.
     fn stored(&self, index: Result<u64, StorageError>) -> u64 {
         match index {
             Ok(index) => index,
@@ -225,14 +225,14 @@ impl<S: Storage> RaftLog<S> {
         }
     }
 
-    /// Moves the commit index forward.
+    /// Advances the commit index. It never decreases.
     pub fn commit_to(&mut self, commit: u64) {
         if self.committed >= commit {
             return;
         }
         let last = self.last_index();
         if last < commit {
-            // A leader tells a follower to commit only what that follower has confirmed to hold.
+            // A leader never sends a commit index beyond what the follower has acknowledged.
             fatal!(
                 self.logger,
                 "tocommit({commit}) is out of range [lastIndex({last})]. Was the raft log corrupted, truncated, or \
@@ -242,7 +242,7 @@ impl<S: Storage> RaftLog<S> {
         self.committed = commit;
     }
 
-    /// Entries up to `index`, of `size` encoded bytes since the last call, are applied.
+    /// Records that entries up to `index` are applied. `size` is the encoded size of the newly applied entries.
     pub fn applied_to(&mut self, index: u64, size: u64) {
         if self.committed < index || index < self.applied {
             fatal!(
@@ -258,7 +258,7 @@ impl<S: Storage> RaftLog<S> {
         self.applying_paused = self.applying_size >= self.max_applying_size;
     }
 
-    /// Entries up to `index` have been handed out to be applied.
+    /// Records that entries up to `index` were given to the application.
     pub fn accept_applying(&mut self, index: u64, size: u64, allow_unstable: bool) {
         if self.committed < index {
             fatal!(
@@ -270,13 +270,11 @@ impl<S: Storage> RaftLog<S> {
         }
         self.applying = index;
         self.applying_size = self.applying_size.saturating_add(size);
-        // Either the limit is reached, or the next entry would have gone beyond it: else it would have been handed out
-        // too.
+        // Pause if the limit is reached, or if the batch was cut short because the next entry would exceed it.
         self.applying_paused =
             self.applying_size >= self.max_applying_size || index < self.max_appliable(allow_unstable);
     }
 
-    /// The last entry's position.
     pub fn last_id(&self) -> EntryId {
         let index = self.last_index();
         match self.term(index) {
@@ -288,7 +286,7 @@ impl<S: Storage> RaftLog<S> {
     /// The term of `index`, from `first_index - 1` to `last_index`.
     ///
     /// # Errors
-    /// `Compacted` or `Unavailable`, nothing else.
+    /// `Compacted` or `Unavailable`.
     pub fn term(&self, index: u64) -> Result<u64, StorageError> {
         if let Some(term) = self.unstable.term(index) {
             return Ok(term);
@@ -315,16 +313,16 @@ impl<S: Storage> RaftLog<S> {
         self.term(id.index) == Ok(id.term)
     }
 
-    /// Whether a log that ends at `id` holds at least what this one does (thesis 3.6.1).
+    /// Whether a Raft log that ends at `id` is at least as up-to-date as this one (Raft thesis, section 3.6.1).
     pub fn is_up_to_date(&self, id: EntryId) -> bool {
         let ours = self.last_id();
         id.term > ours.term || (id.term == ours.term && id.index >= ours.index)
     }
 
-    /// Leader's side of a commit: moves the commit index to `id` if the entry there is of that term, which is the
-    /// leader's own. Entries of earlier terms are committed only along with it (thesis 3.6.2).
+    /// Advances a leader's commit index to `id.index` if that entry has the term `id.term`, the leader's own. Entries
+    /// of earlier terms commit only indirectly (Raft thesis, section 3.6.2).
     pub fn try_commit(&mut self, id: EntryId) -> bool {
-        // Term 0 is no leader's, and would match an entry whose term is not known.
+        // No leader has term 0, and it would match an entry whose term is unknown.
         if id.index > self.committed && id.term != 0 && self.term_or_zero(id.index) == id.term {
             self.commit_to(id.index);
             return true;
@@ -332,7 +330,7 @@ impl<S: Storage> RaftLog<S> {
         false
     }
 
-    /// The snapshot replaces the log.
+    /// Replaces the Raft log with the snapshot.
     pub fn restore(&mut self, snapshot: Snapshot) {
         let id = EntryId::of_snapshot(&snapshot);
         info!(
@@ -352,7 +350,7 @@ impl<S: Storage> RaftLog<S> {
         self.slice(from, end, max_size)
     }
 
-    /// Whether one of the entries of `[lo, hi)` is what `wanted` looks for. Reads them in pages.
+    /// Whether any entry in `[lo, hi)` satisfies `predicate`. Reads in pages, to bound memory use.
     pub fn any(&self, lo: u64, hi: u64, wanted: impl Fn(&Entry) -> bool) -> Result<bool, StorageError> {
         let mut lo = lo;
         while lo < hi {
@@ -404,7 +402,7 @@ impl<S: Storage> RaftLog<S> {
         };
         let unstable = self.unstable.range(offset, hi);
         let count = limit_len(unstable.clone(), budget);
-        // The first one counts as fitting in any case; here it must do so really, since there are others before it.
+        // `limit_len` always allows one entry. The result is already nonempty, so that entry must really fit.
         if count == 1
             && unstable
                 .clone()

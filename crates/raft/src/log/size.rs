@@ -1,4 +1,4 @@
-//! The two sizes of entries: encoded (what a message or a batch weighs) and payload (what an application put in).
+//! The two measures of entry size: encoded bytes, and payload bytes (the `data` field only).
 
 use api::pb::raftpb::Entry;
 use prost::Message;
@@ -19,13 +19,12 @@ pub(crate) fn limit_len<'a>(entries: impl ExactSizeIterator<Item = &'a Entry>, m
     all
 }
 
-/// What the entries weigh in a message.
+/// The total protobuf size of the entries.
 pub(crate) fn encoded_size(entries: &[Entry]) -> u64 {
     entries.iter().map(|entry| entry.encoded_len() as u64).sum()
 }
 
-/// What applications put into the entries. Empty entries (a new leader's, the end of a joint configuration) weigh
-/// nothing.
+/// The total size of the entries' data. A new leader's empty entry and an automatic leave-joint entry count as 0.
 pub(crate) fn payload_size(entries: &[Entry]) -> u64 {
     entries.iter().map(|entry| entry.data().len() as u64).sum()
 }

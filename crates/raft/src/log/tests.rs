@@ -1,3 +1,5 @@
+//! Tests of `RaftLog`, its unstable tail, and `MemoryStorage`.
+
 use std::sync::Arc;
 
 use api::pb::raftpb::{ConfState, Entry, Snapshot, SnapshotMetadata};
@@ -36,7 +38,7 @@ fn snapshot(index: u64, term: u64) -> Snapshot {
     }
 }
 
-/// Compacted at 3, entries 4 to 6 stored, 7 to 9 not.
+/// A Raft log compacted at 3, with stable entries 4 to 6 and unstable entries 7 to 9.
 fn log(max_applying_size: u64) -> RaftLog<MemoryStorage> {
     let mut storage = MemoryStorage::new();
     storage.apply_snapshot(snapshot(3, 1)).expect("an empty storage takes any");
@@ -46,7 +48,7 @@ fn log(max_applying_size: u64) -> RaftLog<MemoryStorage> {
     log
 }
 
-/// The log says that everything is being written, and then that it is.
+/// Writes the unstable entries to the storage, and marks them stable.
 fn store_all(log: &mut RaftLog<MemoryStorage>) {
     let next = log.unstable.next_entries();
     log.storage.append(&next).expect("follows");
@@ -94,7 +96,7 @@ fn nothing_is_given_out_twice_to_be_written() {
     assert!(!log.unstable.has_next_entries());
     log.append(entries(2, 10, 11));
     assert_eq!(indexes(&log.unstable.next_entries()), [10, 11]);
-    // Another leader's entries replace some that are being written: they have to be written again.
+    // Another leader's entry replaces entries in progress, so it needs a new write.
     log.append(entries(3, 8, 8));
     assert_eq!(indexes(&log.unstable.next_entries()), [8]);
     assert_eq!(log.last_id(), EntryId { term: 3, index: 8 });
@@ -166,7 +168,7 @@ fn a_snapshot_stands_for_all_before_it_until_it_is_stored() {
 #[test]
 fn a_guess_of_where_logs_match_skips_later_terms() {
     let log = log(NO_LIMIT);
-    // Our terms: 3 to 6 are of term 1, 7 to 9 of term 2.
+    // Indexes 3 to 6 have term 1, and 7 to 9 have term 2.
     let cases = [
         ((9, 2), (9, 2)),
         ((9, 1), (6, 1)),
@@ -205,7 +207,7 @@ fn memory_storage_drops_old_entries_and_replaces_newer_ones() {
     assert_eq!((storage.term(2), storage.term(3)), (Err(StorageError::Compacted), Ok(1)));
     assert_eq!(storage.entries(3, 5, NO_LIMIT), Err(StorageError::Compacted));
     assert_eq!(storage.entries(4, 7, NO_LIMIT), Err(StorageError::Unavailable));
-    // What overlaps the compacted part, what replaces, what leaves a gap, what is all gone.
+    // Appends that overlap the compacted prefix, replace entries, leave a gap, and are entirely compacted.
     storage.append(&entries(1, 2, 4)).expect("known");
     assert_eq!(storage.last_index(), Ok(4), "what was behind gave way");
     storage.append(&entries(2, 4, 6)).expect("replaces");

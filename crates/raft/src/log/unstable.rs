@@ -1,7 +1,6 @@
-//! The tail of the log that the storage does not hold yet, and a snapshot on its way into it.
+//! The entries and the snapshot that are not yet in the storage.
 //!
-//! What stands here may already have been handed out for writing; it stays until the storage says that it holds it, so
-//! that the log reads the same all the while.
+//! They stay here until the storage acknowledges the write, so that reads of the Raft log see them throughout.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,11 +11,11 @@ use super::EntryId;
 use crate::logger::{Logger, fatal, info};
 
 pub(crate) struct Unstable {
-    /// A leader's snapshot that is to replace the whole log.
+    /// A snapshot from the leader that replaces the entire Raft log.
     snapshot: Option<Snapshot>,
     snapshot_in_progress: bool,
     entries: VecDeque<Entry>,
-    /// The index of `entries[0]`. It may lie below the storage's last index: then the next write truncates.
+    /// The index of `entries[0]`. If the storage already has that index, the next write truncates the storage.
     offset: u64,
     /// Entries before this index are being written. Never below `offset`.
     offset_in_progress: u64,
@@ -55,12 +54,12 @@ impl Unstable {
         self.snapshot.as_ref().map(EntryId::of_snapshot)
     }
 
-    /// The first index, if a snapshot decides it.
+    /// The first index of the Raft log, if there is an unstable snapshot.
     pub fn first_index(&self) -> Option<u64> {
         self.snapshot_id().map(|id| id.index + 1)
     }
 
-    /// The last index, if anything here decides it.
+    /// The last index of the Raft log, if there is an unstable entry or snapshot.
     pub fn last_index(&self) -> Option<u64> {
         if self.entries.is_empty() {
             self.snapshot_id().map(|id| id.index)
@@ -99,13 +98,14 @@ impl Unstable {
         self.snapshot.as_ref().filter(|_| !self.snapshot_in_progress)
     }
 
-    /// Everything here has been handed out for writing.
+    /// Marks all entries and the snapshot as being written.
     pub fn accept_in_progress(&mut self) {
         self.offset_in_progress = self.end().max(self.offset_in_progress);
         self.snapshot_in_progress = self.snapshot.is_some();
     }
 
-    /// The storage holds the entries up to `id`. The caller attests that no write under way can overwrite them.
+    /// Drops the entries up to `id`, which are now stored. The caller guarantees that no write in flight can overwrite
+    /// them.
     pub fn stable_to(&mut self, id: EntryId) {
         let Some(term) = self.term(id.index) else {
             info!(self.logger, "entry at index {} missing from unstable log; ignoring", id.index);
@@ -116,7 +116,7 @@ impl Unstable {
             return;
         }
         if term != id.term {
-            // Replaced between the beginning and the end of the write.
+            // The entry was replaced while the write was in flight.
             info!(
                 self.logger,
                 "entry at (index,term)=({},{}) mismatched with entry at ({},{term}) in unstable log; ignoring",
@@ -131,7 +131,7 @@ impl Unstable {
         self.offset_in_progress = self.offset_in_progress.max(self.offset);
     }
 
-    /// The storage holds the snapshot at `index`.
+    /// Drops the snapshot at `index`, which is now stored.
     pub fn stable_snapshot_to(&mut self, index: u64) {
         if self.snapshot_id().is_some_and(|id| id.index == index) {
             self.snapshot = None;
@@ -139,7 +139,7 @@ impl Unstable {
         }
     }
 
-    /// The snapshot replaces the log.
+    /// Replaces the Raft log with the snapshot.
     pub fn restore(&mut self, snapshot: Snapshot) {
         self.offset = EntryId::of_snapshot(&snapshot).index + 1;
         self.offset_in_progress = self.offset;
@@ -148,7 +148,7 @@ impl Unstable {
         self.snapshot_in_progress = false;
     }
 
-    /// Appends `entries`, which begin at `from`; what stands there gives way.
+    /// Truncates the entries from index `from` on, and appends `entries` there.
     pub fn truncate_and_append(&mut self, from: u64, entries: impl Iterator<Item = Entry>) {
         if from == self.end() {
             self.entries.extend(entries);

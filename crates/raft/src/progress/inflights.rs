@@ -1,8 +1,8 @@
-//! The window of appends that a member has not answered yet, limited by their number and by their bytes.
+//! Flow control: the unacknowledged `MsgApp` messages to one follower, limited by count and by bytes.
 
 use std::collections::VecDeque;
 
-/// Appends in flight, oldest first, each by the index of its last entry.
+/// A sliding window of appends in flight, oldest first. Each is identified by the index of its last entry.
 #[derive(Debug, Clone)]
 pub struct Inflights {
     appends: VecDeque<Append>,
@@ -19,7 +19,7 @@ struct Append {
 }
 
 impl Inflights {
-    /// Nothing in flight. Memory is taken as the window fills: a follower that keeps up never needs the whole of it.
+    /// The window allocates on demand, because a follower that keeps up never fills it.
     pub fn new(max_count: usize, max_bytes: u64) -> Self {
         Inflights {
             appends: VecDeque::new(),
@@ -29,10 +29,10 @@ impl Inflights {
         }
     }
 
-    /// Notes an append whose last entry is `last_index`. Indexes ascend.
+    /// Records an append whose last entry is `last_index`.
     ///
     /// # Panics
-    /// When full: the caller has asked before.
+    /// If the window is full, or `last_index` is lower than in the previous call.
     pub fn add(&mut self, last_index: u64, bytes: u64) {
         assert!(!self.is_full(), "cannot add into a Full inflights");
         assert!(
@@ -43,7 +43,7 @@ impl Inflights {
         self.bytes += bytes;
     }
 
-    /// Everything up to `index` was answered.
+    /// Frees the appends that end at or before `index`.
     pub fn free_to(&mut self, index: u64) {
         while let Some(oldest) = self.appends.front().filter(|append| append.last_index <= index) {
             self.bytes -= oldest.bytes;
@@ -51,7 +51,7 @@ impl Inflights {
         }
     }
 
-    /// Whether nothing more may be sent. One append may go over the limit of bytes: the one after it may not start.
+    /// Whether no further append may be sent. The byte limit is soft: the last append may exceed it.
     pub fn is_full(&self) -> bool {
         self.appends.len() == self.max_count || (self.max_bytes != 0 && self.bytes >= self.max_bytes)
     }
@@ -60,7 +60,7 @@ impl Inflights {
         self.appends.len()
     }
 
-    /// Forgets all that is in flight, keeps the memory.
+    /// Frees all appends, and keeps the allocation.
     pub fn clear(&mut self) {
         self.appends.clear();
         self.bytes = 0;

@@ -1,8 +1,7 @@
-//! What the leader knows of each member: how far its log matches, what is in flight to it, and whether it was heard of
-//! lately.
+//! The leader's view of each member: its match index, its appends in flight, and whether it is active.
 //!
-//! Holds the flow control: which entries may go to whom. Never sends anything and never sees a message: the replication
-//! part of the core asks and reports. Followers keep a [`Tracker`] too, for its configuration and votes alone.
+//! This is the state for flow control. The replication code queries and updates it, and sends the messages. Followers
+//! keep a [`Tracker`] too, but use only its configuration and votes.
 
 mod inflights;
 mod tracker;
@@ -13,19 +12,19 @@ use std::fmt;
 pub use inflights::Inflights;
 pub use tracker::{Config, Tally, Tracker};
 
-/// Progress of every voter and learner, by id. The order is visible in scripts and decides in which order messages are
-/// made.
+/// The progress of every voter and learner, by ID. It is ordered because the order of messages follows it, and test
+/// scripts compare that.
 pub type ProgressMap = BTreeMap<u64, Progress>;
 
-/// How the leader treats a member.
+/// How the leader replicates to a member.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub enum ProgressState {
-    /// Where its log ends is unknown: one append at a time, until one is accepted.
+    /// The member's last matching index is unknown. The leader sends one append at a time, until one is accepted.
     #[default]
     Probe,
-    /// Entries stream, as far as the limits of what may be in flight allow.
+    /// The leader pipelines appends, up to the in-flight limits.
     Replicate,
-    /// It needs entries that the log no longer holds: a snapshot is on its way and nothing else is sent.
+    /// The member needs compacted entries. A snapshot is in flight, and the leader sends no appends.
     Snapshot,
 }
 
@@ -39,33 +38,33 @@ impl fmt::Display for ProgressState {
     }
 }
 
-/// One member in the eyes of the leader.
+/// A member's replication progress, as the leader knows it.
 ///
 /// `matched < next` always; entries strictly between them are in flight.
 #[derive(Debug, Clone)]
 pub struct Progress {
-    /// Up to here its log is known to equal the leader's.
+    /// The highest index at which the member's Raft log is known to match the leader's.
     pub matched: u64,
     /// The next entry to send.
     pub next: u64,
     pub state: ProgressState,
-    /// The index of the snapshot on its way, in state [`ProgressState::Snapshot`]; 0 otherwise. Whatever snapshot
-    /// arrives in the end, an append response that meets the leader's log ends the wait; a report of the transport does
-    /// too, in case that response was lost.
+    /// The index of the snapshot in flight in [`ProgressState::Snapshot`], otherwise 0. That state ends when the member
+    /// acknowledges an index from which the leader's Raft log continues, whichever snapshot it applied. The transport's
+    /// report also ends it, in case that response was lost.
     pub pending_snapshot: u64,
-    /// Whether any message came from it since the last check of the quorum.
+    /// Whether the member has responded to an append or a heartbeat since the last quorum check.
     pub recent_active: bool,
-    /// Nothing may be sent until it answers: a probe is out, or what may be in flight is used up.
+    /// Appends are paused until the member responds, because a probe is in flight or `inflights` is full.
     pub flow_paused: bool,
     pub inflights: Inflights,
     pub is_learner: bool,
-    /// The highest commit index it was told of. Follows `next` down when appends were lost, or it would not be told
+    /// The highest commit index sent to the member. It decreases with `next` when appends are lost, so that it is sent
     /// again.
     sent_commit: u64,
 }
 
 impl Progress {
-    /// A member to be probed from `next` on, of which nothing was heard yet.
+    /// An inactive member, to be probed from `next`.
     pub fn new(next: u64, inflights: Inflights, is_learner: bool) -> Self {
         assert!(next > 0, "next must be above matched");
         Progress {
@@ -88,7 +87,7 @@ impl Progress {
         self.inflights.clear();
     }
 
-    /// Probe from `matched + 1`, or from behind the snapshot that has just reached the member.
+    /// Probes from `matched + 1`, or from the entry after a snapshot that was just delivered.
     pub fn become_probe(&mut self) {
         let delivered = if self.state == ProgressState::Snapshot {
             self.pending_snapshot
@@ -105,7 +104,7 @@ impl Progress {
         self.next = self.matched + 1;
     }
 
-    /// Wait for the snapshot at `index` to arrive.
+    /// Pauses appends while the snapshot at `index` is in flight.
     pub fn become_snapshot(&mut self, index: u64) {
         self.enter(ProgressState::Snapshot);
         self.pending_snapshot = index;
@@ -113,7 +112,7 @@ impl Progress {
         self.sent_commit = index;
     }
 
-    /// Notes an append of `entries` entries from `next` on, `bytes` in all, as sent.
+    /// Records a sent append of `entries` entries from `next` on, with `bytes` of payload.
     ///
     /// # Panics
     /// In state [`ProgressState::Snapshot`], where no append may be sent.
@@ -124,19 +123,18 @@ impl Progress {
                     self.next += entries as u64;
                     self.inflights.add(self.next - 1, bytes);
                 }
-                // At the limit only empty appends go out, and those only on a heartbeat response.
+                // With a full window, the leader sends only an empty append for each heartbeat response.
                 self.flow_paused = self.inflights.is_full();
             }
-            // An empty probe carries a commit index, but tells nothing of where the log ends: it may be followed by
-            // another.
+            // An empty append may only be carrying the commit index, so it does not pause probing.
             ProgressState::Probe => self.flow_paused |= entries > 0,
             ProgressState::Snapshot => panic!("sending append in unhandled state {}", self.state),
         }
     }
 
-    /// Whether telling it of commit index `index` can move its own.
+    /// Whether sending the commit index `index` can advance the member's own.
     pub fn can_bump_commit(&self, index: u64) -> bool {
-        // Beyond next - 1 it could not commit anything even if it were told.
+        // The member cannot commit beyond `next - 1`, the last entry sent to it.
         index > self.sent_commit && self.sent_commit < self.next - 1
     }
 
@@ -144,7 +142,7 @@ impl Progress {
         self.sent_commit = commit;
     }
 
-    /// Its log reaches up to `index`. False when that was known: the response is a late one.
+    /// Records that the member acknowledged `index`. Returns false if the response is stale.
     pub fn maybe_update(&mut self, index: u64) -> bool {
         if index <= self.matched {
             return false;
@@ -155,24 +153,24 @@ impl Progress {
         true
     }
 
-    /// It refused the append that followed entry `rejected` and hints that its log may match at `match_hint`. False
-    /// when the refusal is a late one and tells nothing; otherwise `next` is lower and the member may be sent to.
+    /// Handles the rejection of an append whose previous index was `rejected`. `match_hint` is where the member's Raft
+    /// log may match. Returns false if the rejection is ignored; otherwise lowers `next`, and the caller sends again.
     pub fn maybe_decr_to(&mut self, rejected: u64, match_hint: u64) -> bool {
         if self.state == ProgressState::Replicate {
             if rejected <= self.matched {
                 return false;
             }
-            // Many appends may be in flight here, so the hint belongs to any of them; matched is the one certain place.
+            // The hint may belong to any of the appends in flight, so only `matched` is reliable.
             self.next = self.matched + 1;
             self.sent_commit = self.sent_commit.min(self.next - 1);
             return true;
         }
-        // One probe at a time: a refusal of anything but the last probe is a late one.
+        // Only one probe is in flight, so a rejection of any other index is stale.
         if self.next - 1 != rejected {
             return false;
         }
-        // It denies what it has acknowledged, and would refuse the same append again, as fast as the two can talk. The
-        // next heartbeat tells it what that means.
+        // The member has lost entries that it acknowledged. Sending again would loop on the same rejection without a
+        // pause. The member detects the loss from the next heartbeat's commit index.
         if rejected > 0 && rejected <= self.matched {
             return false;
         }

@@ -1,4 +1,4 @@
-//! Progress as a machine, and the window of appends against a plain list.
+//! Tests of `Progress` transitions, and a model test of `Inflights`.
 
 use proptest::prelude::*;
 
@@ -38,7 +38,7 @@ fn a_probe_starts_behind_what_is_known_to_be_there() {
             },
             11,
         ),
-        // The transport said that the snapshot failed: the core has cleared pending_snapshot.
+        // The transport reported a failed snapshot, so the leader has cleared `pending_snapshot`.
         (at(ProgressState::Snapshot, 1, 11), 2),
     ] {
         progress.become_probe();
@@ -68,13 +68,13 @@ fn refusals_lower_next_unless_they_are_late() {
         (Probe, 0, 10, 9, 9, true, 9),
         (Probe, 0, 2, 1, 1, true, 1),
         (Probe, 0, 1, 0, 0, true, 1),
-        // The hint skips what can't match.
+        // The hint skips indexes that cannot match.
         (Probe, 0, 10, 9, 2, true, 3),
         (Probe, 0, 10, 9, 0, true, 1),
-        // Never below what is known to match, whatever the hint says.
+        // `next` stays above `matched`, whatever the hint.
         (Probe, 6, 10, 9, 2, true, 7),
         (Probe, 0, 10, 9, u64::MAX, true, 9),
-        // It denies what it has acknowledged: its disk was put back.
+        // The member rejects an index that it acknowledged: its disk was rolled back.
         (Probe, 6, 7, 6, 2, false, 7),
     ] {
         let mut progress = at(state, matched, next);
@@ -118,7 +118,7 @@ fn a_commit_index_is_told_once_and_again_after_loss() {
     assert!(progress.can_bump_commit(8));
     progress.sent_commit(12);
     assert!(!progress.can_bump_commit(13), "it has nothing sent beyond 9 to commit");
-    // The appends that told it were lost.
+    // The appends that carried the commit index were lost.
     assert!(progress.maybe_decr_to(9, 5));
     progress.become_probe();
     assert!(!progress.can_bump_commit(12), "up to 5 it was told");
@@ -136,9 +136,9 @@ fn adding_beyond_the_limit_is_a_fault_of_the_caller() {
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// Send with this gap to the index before, and these bytes.
+    /// Sends an append: its distance from the previous index, and its bytes.
     Send(u64, u64),
-    /// Answer up to this far behind the newest index.
+    /// Acknowledges the index this far below the newest.
     Answer(u64),
     Clear,
 }

@@ -1,4 +1,4 @@
-//! The active configuration, the progress of its members and the votes of the running election.
+//! The active configuration, the progress of its members, and the votes of the current election.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,15 +8,15 @@ use api::pb::raftpb::ConfState;
 use super::{Inflights, Progress, ProgressMap};
 use crate::quorum::{Joint, Majority, VoteResult};
 
-/// Who votes and who learns. Voters and learners never overlap; `conf_change` keeps it so.
+/// The voters and learners. `conf_change` keeps the two sets disjoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Config {
     pub voters: Joint,
-    /// Whether the leader leaves the joint configuration by itself once it is committed. False outside of one.
+    /// Whether the leader proposes to leave the joint configuration once it is applied. False if not joint.
     pub auto_leave: bool,
     pub learners: Majority,
-    /// Voters of the outgoing half that become learners when the joint configuration is left. They can't be learners at
-    /// once: they still vote.
+    /// Voters of the outgoing half that become learners when the joint configuration is left. Until then they still
+    /// vote.
     pub learners_next: Majority,
 }
 
@@ -36,7 +36,7 @@ impl fmt::Display for Config {
     }
 }
 
-/// How an election stands.
+/// The vote counts and the result of an election so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tally {
     pub granted: usize,
@@ -55,7 +55,7 @@ pub struct Tracker {
 }
 
 impl Tracker {
-    /// No members. The limits are those of [`Inflights::new`].
+    /// Creates a tracker without members. The limits are those of [`Inflights::new`].
     pub fn new(max_inflight: usize, max_inflight_bytes: u64) -> Self {
         Tracker {
             config: Config::default(),
@@ -76,7 +76,7 @@ impl Tracker {
         Inflights::new(self.max_inflight, self.max_inflight_bytes)
     }
 
-    /// Forgets what is known of every member: each will be probed from `next` on.
+    /// Resets every member's progress, to be probed from `next`.
     pub fn reset_progress(&mut self, next: u64) {
         let (max_count, max_bytes) = (self.max_inflight, self.max_inflight_bytes);
         for progress in self.progress.values_mut() {
@@ -95,19 +95,19 @@ impl Tracker {
         }
     }
 
-    /// Whether one voter alone decides.
+    /// Whether there is exactly one voter, and the configuration is not joint.
     pub fn is_singleton(&self) -> bool {
         self.config.voters.incoming.len() == 1 && !self.config.voters.is_joint()
     }
 
-    /// The highest index that a quorum holds.
+    /// The highest index that a quorum has acknowledged.
     pub fn committed(&self) -> u64 {
         self.config
             .voters
             .committed_index(|id| self.progress.get(&id).map(|progress| progress.matched))
     }
 
-    /// Whether a quorum was heard of since `recent_active` was last cleared.
+    /// Whether a quorum has responded since `recent_active` was last cleared.
     pub fn quorum_active(&self) -> bool {
         let active = |id| {
             self.progress
@@ -131,12 +131,12 @@ impl Tracker {
         self.votes.clear();
     }
 
-    /// The first word counts: a member does not change its vote within an election.
+    /// Only a member's first vote in an election counts.
     pub fn record_vote(&mut self, id: u64, granted: bool) {
         self.votes.entry(id).or_insert(granted);
     }
 
-    /// Counts the votes. Those of members that have left or never vote are not in the counts.
+    /// Counts the votes, except those of learners and removed members.
     pub fn tally_votes(&self) -> Tally {
         let cast = |wanted: bool| {
             let counts =

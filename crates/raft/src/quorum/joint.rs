@@ -1,10 +1,10 @@
-//! Two majorities, possibly overlapping, that must both agree (thesis section 4.3).
+//! Joint consensus: two majorities, possibly overlapping, that must both agree (Raft thesis, section 4.3).
 
 use std::fmt;
 
 use super::{Majority, VoteResult};
 
-/// `incoming` decides alone outside of a joint configuration; `outgoing` is then empty.
+/// The voters of a configuration. Unless it is joint, `outgoing` is empty and `incoming` decides alone.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Joint {
     pub incoming: Majority,
@@ -21,17 +21,17 @@ impl Joint {
         self.incoming.contains(id) || self.outgoing.contains(id)
     }
 
-    /// Whether a change of configuration is half done.
+    /// Whether a joint configuration has been entered and not yet left.
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// An index is committed when it is in both halves.
+    /// The highest index that is committed in both halves.
     pub fn committed_index(&self, acked: impl Fn(u64) -> Option<u64>) -> u64 {
         self.incoming.committed_index(&acked).min(self.outgoing.committed_index(&acked))
     }
 
-    /// Won when both halves are won, lost as soon as one of them is.
+    /// A vote is won if both halves are won, and lost if either is lost.
     pub fn vote_result(&self, vote: impl Fn(u64) -> Option<bool>) -> VoteResult {
         match (self.incoming.vote_result(&vote), self.outgoing.vote_result(&vote)) {
             (VoteResult::Lost, _) | (_, VoteResult::Lost) => VoteResult::Lost,

@@ -6,10 +6,11 @@ use std::fmt;
 
 use super::{ShownIndex, UNBOUNDED, VoteResult};
 
-/// More voters than this are rare; up to here a decision allocates nothing.
+/// Up to this many voters, `committed_index` does not allocate. Larger clusters are rare.
 const ON_STACK: usize = 7;
 
-/// Ids of which more than half must agree. Ordered, because their order is visible in logs and in `ConfState`.
+/// A set of IDs, more than half of which form a quorum. It is ordered because log lines and `ConfState` expose the
+/// order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Majority(BTreeSet<u64>);
 
@@ -47,7 +48,7 @@ impl Majority {
         &self.0
     }
 
-    /// How many ids are in one of the two sets only.
+    /// The size of the symmetric difference.
     pub fn differing(&self, other: &Majority) -> usize {
         self.0.symmetric_difference(&other.0).count()
     }
@@ -57,8 +58,8 @@ impl Majority {
         self.0.len() / 2 + 1
     }
 
-    /// The highest index that a majority has acknowledged; [`UNBOUNDED`] for the empty set. `acked` gives `None` for a
-    /// voter not heard of.
+    /// The highest index that a majority has acknowledged, or [`UNBOUNDED`] for the empty set. `acked` returns `None`
+    /// for a voter whose index is unknown.
     pub fn committed_index(&self, acked: impl Fn(u64) -> Option<u64>) -> u64 {
         let count = self.0.len();
         if count == 0 {
@@ -72,7 +73,6 @@ impl Majority {
             heap.resize(count, 0);
             heap.as_mut_slice()
         };
-        // A voter not heard of counts as one that has nothing.
         for (slot, id) in indexes.iter_mut().zip(self.iter()) {
             *slot = acked(id).unwrap_or(0);
         }
@@ -80,8 +80,8 @@ impl Majority {
         indexes[count - self.quorum()]
     }
 
-    /// Where the vote stands. The empty set has won, so that a joint quorum with one empty half behaves like the other
-    /// half.
+    /// The result of a vote so far. The empty set always wins, so that a joint quorum with an empty half behaves like
+    /// the other half.
     pub fn vote_result(&self, vote: impl Fn(u64) -> Option<bool>) -> VoteResult {
         if self.0.is_empty() {
             return VoteResult::Won;
@@ -103,8 +103,8 @@ impl Majority {
         }
     }
 
-    /// A table of what each voter has acknowledged, with a bar that is the longer the more voters are behind; `?` marks
-    /// one not heard of.
+    /// A table of each voter's acknowledged index. A voter's bar has one `x` per voter that is behind it; `?` marks an
+    /// unknown index.
     pub fn describe(&self, acked: impl Fn(u64) -> Option<u64>) -> String {
         use fmt::Write;
         if self.0.is_empty() {

@@ -1,7 +1,6 @@
-//! Who must agree: majorities, joint majorities, and what a set of acknowledgements or votes amounts to under them.
+//! Majority and joint quorums: the commit index from acknowledgements, and the election result from votes.
 //!
-//! Pure set arithmetic. Never knows a member's state, term or log; `progress` supplies what each voter acknowledged. It
-//! decides the moment at which a Put is committed: when the leader's entry is on the disks of a majority.
+//! This is pure set arithmetic, without terms or Raft logs. `progress` supplies each voter's acknowledged index.
 
 mod joint;
 mod majority;
@@ -11,17 +10,17 @@ use std::fmt;
 pub use joint::Joint;
 pub use majority::Majority;
 
-/// What an empty majority commits: everything. Joining it with another majority must not hold the other one back.
+/// The commit index of an empty majority, so that it never limits the other half of a joint quorum.
 pub const UNBOUNDED: u64 = u64::MAX;
 
-/// Where a vote stands.
+/// The result of a vote so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum VoteResult {
-    /// Neither "yes" nor "no" has a quorum yet; votes still missing decide.
+    /// The result depends on votes that are still missing.
     Pending,
-    /// A quorum said "no", or "yes" can no longer reach one.
+    /// Too many voters rejected for a quorum to grant.
     Lost,
-    /// A quorum said "yes".
+    /// A quorum granted.
     Won,
 }
 
@@ -35,7 +34,7 @@ impl fmt::Display for VoteResult {
     }
 }
 
-/// Prints a log index as the tables of `describe` and the logs do: `UNBOUNDED` is the sign for infinity.
+/// Displays a Raft log index, with `UNBOUNDED` as `∞`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShownIndex(pub u64);
 

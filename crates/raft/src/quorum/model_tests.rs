@@ -1,4 +1,4 @@
-//! Quorums against their definitions, word for word and by trying everything.
+//! Compares quorum decisions with brute-force implementations of their definitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ fn committed_by_definition(voters: &BTreeSet<u64>, acked: &BTreeMap<u64, u64>) -
     acked.values().copied().filter(|&index| holds(index)).max().unwrap_or(0)
 }
 
-/// The definition: try every way in which the missing votes may still fall.
+/// The definition: enumerate every outcome of the missing votes.
 fn vote_by_definition(halves: [&BTreeSet<u64>; 2], votes: &BTreeMap<u64, bool>) -> VoteResult {
     let everyone: BTreeSet<u64> = halves.iter().flat_map(|half| half.iter().copied()).collect();
     let missing: Vec<u64> = everyone.iter().copied().filter(|id| !votes.contains_key(id)).collect();
@@ -42,7 +42,7 @@ fn majority(ids: &BTreeSet<u64>) -> Majority {
     ids.iter().copied().collect()
 }
 
-/// Sets of up to nine voters (more than fit the array on the stack), overlapping often.
+/// Sets of up to nine voters (more than `MAX_VOTERS_ON_STACK`), which often overlap.
 fn voters() -> impl Strategy<Value = BTreeSet<u64>> {
     proptest::collection::btree_set(1..12u64, 0..10)
 }

@@ -1,4 +1,4 @@
-//! Putting configurations into effect (thesis 4).
+//! Switching to a new configuration (Raft thesis, chapter 4).
 
 use api::pb::raftpb::{ConfChangeV2, ConfState};
 
@@ -10,10 +10,10 @@ use crate::progress::{Config, ProgressMap};
 use crate::{NONE, Role};
 
 impl<S: Storage> Raft<S> {
-    /// A change of the configuration has been applied.
+    /// Switches to the configuration that `change` produces. Called when its entry is applied.
     ///
     /// # Errors
-    /// The change does not fit the configuration. Nothing has changed then.
+    /// The change is invalid for the active configuration, which stays in effect.
     pub fn apply_conf_change(&mut self, change: &ConfChangeV2) -> Result<ConfState, ChangeError> {
         let changer = Changer {
             tracker: &self.tracker,
@@ -23,7 +23,7 @@ impl<S: Storage> Raft<S> {
         Ok(self.switch_to(config, progress))
     }
 
-    /// Uses the given configuration from here on, with all that follows for this node.
+    /// Activates a configuration. A leader may then step down, commit more entries, or abort a transfer.
     pub(super) fn switch_to(&mut self, config: Config, progress: ProgressMap) -> ConfState {
         self.tracker.config = config;
         self.tracker.progress = progress;
@@ -32,8 +32,7 @@ impl<S: Storage> Raft<S> {
         let own = self.tracker.progress.get(&self.id);
         self.is_learner = own.is_some_and(|own| own.is_learner);
         if own.is_none() || self.is_learner {
-            // A leader that is not a voter any more may go on until the others have elected another: it counts itself
-            // in no quorum.
+            // A leader that is no longer a voter may keep leading until another is elected. It counts toward no quorum.
             if self.role == Role::Leader && self.config.step_down_on_removal {
                 self.become_follower(self.term, NONE);
             }
@@ -43,7 +42,7 @@ impl<S: Storage> Raft<S> {
             return state;
         }
         if self.try_commit() {
-            // The new quorum holds more than the old one did.
+            // The new quorum has acknowledged more entries than the old one.
             self.broadcast_append();
         } else {
             // New members should not have to wait for a heartbeat.

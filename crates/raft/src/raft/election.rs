@@ -1,4 +1,4 @@
-//! Elections: timeouts, campaigns, votes, and becoming something.
+//! Leader election: timeouts, campaigns, votes and role transitions.
 
 use api::pb::raftpb::{Entry, EntryType, Message, MessageType};
 use bytes::Bytes;
@@ -10,21 +10,21 @@ use crate::message::message;
 use crate::quorum::VoteResult;
 use crate::{NONE, Role};
 
-/// The context of a vote that the leader itself has asked for: it overrides the lease.
+/// Marks a vote request of a leadership transfer, which overrides the leader's lease.
 pub(super) const TRANSFER_CONTEXT: &[u8] = b"CampaignTransfer";
 
-/// Why a campaign begins, and with which step.
+/// The kind of campaign.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Campaign {
-    /// Ask whether the election could be won, without raising the term (thesis 9.6).
+    /// Checks whether the election could be won, without incrementing the term (Raft thesis, section 9.6).
     PreElection,
     Election,
-    /// An election by order of the leader (thesis 3.10).
+    /// An election that the leader requested with `MsgTimeoutNow` (Raft thesis, section 3.10).
     Transfer,
 }
 
 impl<S: Storage> Raft<S> {
-    /// Followers and candidates: campaign when the leader has been silent for too long.
+    /// The tick of followers and candidates: campaigns when the election timeout expires.
     pub(super) fn tick_election(&mut self) {
         self.election_elapsed += 1;
         if self.election_elapsed >= self.randomized_election_ticks && self.promotable() {
@@ -38,7 +38,7 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// Whether this node may lead: a voter with its state in order.
+    /// Whether this node may become leader: it is a voter, and has no snapshot pending.
     pub(super) fn promotable(&self) -> bool {
         self.tracker.progress.get(&self.id).is_some_and(|own| !own.is_learner) && !self.log.has_snapshot()
     }
@@ -58,7 +58,7 @@ impl<S: Storage> Raft<S> {
         info!(self.logger, "{:x} became candidate at term {}", self.id, self.term);
     }
 
-    /// Neither term nor vote changes: nothing is promised yet.
+    /// Unlike a candidate, a pre-candidate changes neither its term nor its vote.
     pub(super) fn become_pre_candidate(&mut self) {
         assert!(self.role != Role::Leader, "invalid transition [leader -> pre-candidate]");
         self.tracker.reset_votes();
@@ -77,17 +77,16 @@ impl<S: Storage> Raft<S> {
             own.become_replicate();
             own.recent_active = true;
         }
-        // There may be a configuration change in the tail of the log. Looking for it could mean reading much; waiting
-        // for the whole tail is safe.
+        // The tail of the Raft log may contain a configuration change. Assuming so is safe, and avoids a long scan.
         self.pending_conf_index = self.log.last_index();
-        // Only an entry of its own term commits those before it. An empty one weighs nothing, so it can not be refused.
+        // Earlier entries commit only with an entry of this term. An empty entry is exempt from the size limit.
         if !self.append_entries(vec![Entry::default()]) {
             fatal!(self.logger, "empty entry was dropped");
         }
         info!(self.logger, "{:x} became leader at term {}", self.id, self.term);
     }
 
-    /// Begins a campaign, if this node may.
+    /// Starts a campaign, unless this node is the leader, is not promotable, or has configuration changes to apply.
     pub(super) fn hup(&mut self, campaign: Campaign) {
         if self.role == Role::Leader {
             debug!(self.logger, "{:x} ignoring MsgHup because already leader", self.id);
@@ -134,7 +133,7 @@ impl<S: Storage> Raft<S> {
         let last = self.log.last_id();
         for id in self.tracker.voter_nodes() {
             if id == self.id {
-                // The own vote, too, counts only when it is on the disk: it comes back from there.
+                // The node's own vote counts only once it is durable, so it is delivered after the write.
                 self.send(Message {
                     term: Some(term),
                     ..message(answer, id)
@@ -160,8 +159,7 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// Somebody asks for a vote, or whether it would get one. Learners answer too: they may have been made voters
-    /// without knowing it yet.
+    /// Handles `MsgVote` and `MsgPreVote`. Learners respond too, because they may not know yet that they were promoted.
     pub(super) fn handle_vote(&mut self, request: &Message, kind: MessageType) {
         let candidate = request.from();
         let theirs = EntryId {
@@ -193,7 +191,7 @@ impl<S: Storage> Raft<S> {
             MessageType::MsgPreVoteResp
         };
         if grant {
-            // With the request's term: a pre-candidate would take ours for an old one.
+            // Use the request's term: a pre-candidate could discard a response with the local term as stale.
             self.send(Message {
                 term: Some(request.term()),
                 ..message(answer, candidate)
@@ -211,7 +209,7 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// A vote for or against this candidate.
+    /// Records a vote or pre-vote, and acts on the result once it is decided.
     pub(super) fn handle_vote_response(&mut self, vote: &Message, kind: MessageType) {
         let (from, name) = (vote.from(), kind.as_str_name());
         let rejection = if vote.reject() { " rejection" } else { "" };
@@ -231,7 +229,7 @@ impl<S: Storage> Raft<S> {
                 self.become_leader();
                 self.broadcast_append();
             }
-            // The own term, also after pre-votes, which are about the next one.
+            // Keep the current term: pre-vote responses carry the next one.
             VoteResult::Lost => self.become_follower(self.term, NONE),
             VoteResult::Pending => {}
         }

@@ -1,4 +1,4 @@
-//! Heartbeats: that the leader is there, and who answers it (paper 5.2, thesis 6.2 for the check of the quorum).
+//! Heartbeats (Raft paper, section 5.2) and CheckQuorum (Raft thesis, section 6.2).
 
 use api::pb::raftpb::{Message, MessageType};
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use crate::progress::ProgressState;
 use crate::{NONE, Role, StepError};
 
 impl<S: Storage> Raft<S> {
-    /// Leaders: heartbeats in their interval, the quorum and a transfer's time once an election timeout.
+    /// The leader's tick. It sends heartbeats, and once per election timeout checks the quorum and expires a transfer.
     pub(super) fn tick_heartbeat(&mut self) {
         self.heartbeat_elapsed += 1;
         self.election_elapsed += 1;
@@ -20,7 +20,7 @@ impl<S: Storage> Raft<S> {
             if self.config.check_quorum {
                 self.local(MessageType::MsgCheckQuorum);
             }
-            // Who has not taken over by now will not.
+            // A leadership transfer times out after one election timeout.
             if self.role == Role::Leader {
                 self.abort_leader_transfer();
             }
@@ -40,8 +40,8 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// A leader that a quorum does not answer steps down: its clients must not wait for what it can not do, and another
-    /// may lead already.
+    /// Steps down if no quorum has responded. Another leader may exist, and clients must not wait on one that cannot
+    /// commit.
     pub(super) fn check_quorum(&mut self) {
         if !self.tracker.quorum_active() {
             warning!(self.logger, "{:x} stepped down to follower since quorum is not active", self.id);
@@ -54,7 +54,7 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// Heartbeats to all, asking them along the way to confirm the reads that wait.
+    /// Sends heartbeats to all peers. Their responses also confirm the pending read index requests.
     pub(super) fn broadcast_heartbeat(&mut self) {
         let context = self.read_only.heartbeat_context();
         self.for_each_peer(|raft, id| raft.send_heartbeat(id, context.clone()));
@@ -64,7 +64,7 @@ impl<S: Storage> Raft<S> {
         let Some(progress) = self.tracker.progress.get_mut(&to) else {
             return;
         };
-        // The peer may not hold what is committed: it must not be told to commit what it has not confirmed to hold.
+        // Cap the commit index at the peer's match index, because the peer may lack committed entries.
         let commit = progress.matched.min(self.log.committed);
         progress.sent_commit(commit);
         self.send(Message {
@@ -74,10 +74,11 @@ impl<S: Storage> Raft<S> {
         });
     }
 
-    /// The leader is there.
+    /// Advances a follower's commit index, and echoes the heartbeat's context.
     ///
     /// # Errors
-    /// `Lost`: a leader tells a follower to commit only what that follower has confirmed to hold.
+    /// `Lost` if the commit index is beyond the Raft log. The leader sends only an index that this node has
+    /// acknowledged.
     pub(super) fn handle_heartbeat(&mut self, heartbeat: Message) -> Result<(), StepError> {
         let (commit, last) = (heartbeat.commit(), self.log.last_index());
         if commit > last {
@@ -93,7 +94,7 @@ impl<S: Storage> Raft<S> {
         Ok(())
     }
 
-    /// The peer is there.
+    /// Marks the peer as active, resumes its appends, and confirms read index requests.
     pub(super) fn handle_heartbeat_response(&mut self, response: &Message) {
         let from = response.from();
         let Some(progress) = self.tracker.progress.get_mut(&from) else {
@@ -101,8 +102,8 @@ impl<S: Storage> Raft<S> {
         };
         progress.recent_active = true;
         progress.flow_paused = false;
-        // It lacks something, or whatever filled its window was lost, or it was unreachable and has to be probed: an
-        // append finds out.
+        // The peer lags, its appends in flight may be lost, or it was unreachable and needs a probe. The response to an
+        // append, even an empty one, resolves each case.
         if progress.matched < self.log.last_index() || progress.state == ProgressState::Probe {
             self.send_append(from);
         }

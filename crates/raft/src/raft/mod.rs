@@ -1,7 +1,7 @@
-//! One node's state and its rules, split by what they are about: `step` sends each message to its rule, by role.
+//! The Raft state machine of one node. `step` dispatches each message by term and role to the other submodules.
 //!
-//! Nothing here writes or sends: messages gather in two lists, which `RawNode` hands out. What votes or acknowledges an
-//! append waits in the second one until what it promises is on the disk.
+//! Outgoing messages collect in two queues, which `RawNode` drains. Vote and append responses wait in
+//! `messages_after_append` until the state that they promise is durable.
 
 mod conf;
 mod election;
@@ -38,17 +38,18 @@ pub(crate) struct Raft<S> {
     pub role: Role,
     is_learner: bool,
     pub lead: u64,
-    /// Whom a leader hands its leadership to, 0 if nobody.
+    /// The target of the leadership transfer in progress, or 0.
     pub lead_transferee: u64,
-    /// To be sent at once.
+    /// Messages that may be sent immediately.
     pub messages: Vec<Message>,
-    /// To be sent when everything that is now unstable is on the disk. They may be to this node itself.
+    /// Messages to send once all currently unstable state is durable. Some are addressed to this node.
     pub after_append: Vec<Message>,
     pub read_states: Vec<ReadState>,
     read_only: ReadOnly,
-    /// Reads that came before the leader's first commit in its term.
+    /// Read index requests that arrived before the leader's first commit in its term.
     pending_reads: Vec<Message>,
-    /// At or behind the last configuration change in the log that may not be applied yet; only one may be.
+    /// An upper bound on the index of the latest configuration change. Another is allowed only once this index is
+    /// applied.
     pending_conf_index: u64,
     /// Payload bytes in the uncommitted tail of a leader's log; may be too low, never too high.
     uncommitted_size: u64,
@@ -61,7 +62,7 @@ pub(crate) struct Raft<S> {
 }
 
 impl<S: Storage> Raft<S> {
-    /// A follower with the state in the storage.
+    /// Creates a follower from the stored state.
     pub fn new(config: Config, storage: S) -> Result<Raft<S>, ConfigError> {
         let config = config.validate()?;
         let logger = Arc::clone(&config.logger);
@@ -162,7 +163,7 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// One tick of the caller's clock.
+    /// Advances the logical clock by one tick.
     pub fn tick(&mut self) {
         match self.role {
             Role::Leader => self.tick_heartbeat(),
@@ -170,10 +171,10 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// Queues a message. The term is put in here: votes bring their own, what is passed on to a leader has none.
+    /// Queues a message, and sets its term. Vote messages already have a term, and forwarded requests have none.
     ///
-    /// Answers to votes and appends are promises about what this node has stored, refusals too may rest on it: they
-    /// wait for the disk.
+    /// Vote and append responses wait until the unstable state is durable, because they make promises about it.
+    /// Rejections may depend on that state too.
     fn send(&mut self, mut message: Message) {
         use MessageType::*;
         let kind = kind_of(&message).expect("own messages have a type");
@@ -184,7 +185,7 @@ impl<S: Storage> Raft<S> {
             MsgVote | MsgVoteResp | MsgPreVote | MsgPreVoteResp => {
                 assert!(message.term() != 0, "term should be set when sending {}", kind.as_str_name());
             }
-            // Passed on to the leader, these count as local there.
+            // Without a term, the leader treats forwarded requests as local ones.
             MsgProp | MsgReadIndex => message.term = None,
             _ => message.term = Some(self.term),
         }
@@ -200,7 +201,7 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// Begins a term, or begins anew in the same one.
+    /// Resets the state for a role transition. The vote is cleared only if the term changes.
     fn reset(&mut self, term: u64) {
         if self.term != term {
             self.term = term;
@@ -227,7 +228,7 @@ impl<S: Storage> Raft<S> {
         self.randomized_election_ticks = ticks + self.random.below(ticks);
     }
 
-    /// The next of the other members, in the order of their ids. (A walk that holds no borrow and allocates nothing.)
+    /// The peer with the next higher ID. This allows iteration without holding a borrow or allocating.
     fn peer_after(&self, id: Option<u64>) -> Option<u64> {
         let from = id.map_or(Bound::Unbounded, Bound::Excluded);
         self.tracker

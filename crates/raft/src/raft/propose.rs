@@ -1,4 +1,4 @@
-//! Proposals at the leader: they become entries, if there is room and no reason against them.
+//! Proposals on the leader: validation, the limit on uncommitted bytes, and the append to its own Raft log.
 
 use api::pb::raftpb::{ConfChange, ConfChangeV2, Entry, EntryType, Message, MessageType};
 use prost::Message as _;
@@ -12,7 +12,7 @@ use crate::logger::{debug, info, warning};
 use crate::message::message;
 use crate::{NONE, Role, StepError};
 
-/// The change that an entry holds, the older form as the newer one.
+/// The entry's configuration change as a `ConfChangeV2`, or `None` for a normal entry.
 fn decode_change(entry: &Entry) -> Result<Option<ConfChangeV2>, StepError> {
     let data = entry.data.clone().unwrap_or_default();
     let change = match EntryType::try_from(entry.r#type.unwrap_or_default()) {
@@ -25,13 +25,13 @@ fn decode_change(entry: &Entry) -> Result<Option<ConfChangeV2>, StepError> {
 }
 
 impl<S: Storage> Raft<S> {
-    /// Entries, of this node's application or passed on by a follower.
+    /// Appends and broadcasts proposed entries, whether local or forwarded by a follower.
     pub(super) fn handle_proposal(&mut self, mut entries: Vec<Entry>) -> Result<(), StepError> {
         if entries.is_empty() {
             return Err(StepError::Malformed);
         }
         if !self.tracker.progress.contains_key(&self.id) {
-            // Removed while leading.
+            // This leader has been removed from the configuration.
             return Err(StepError::ProposalDropped);
         }
         if self.lead_transferee != NONE {
@@ -54,8 +54,8 @@ impl<S: Storage> Raft<S> {
         Ok(())
     }
 
-    /// Of changes to the configuration only one may be under way. One that may not be now becomes an empty entry: its
-    /// proposer just waits.
+    /// Allows one configuration change at a time. A rejected change becomes an empty entry, and its proposer gets no
+    /// error.
     fn check_changes(&mut self, entries: &mut [Entry]) -> Result<(), StepError> {
         let changes = entries.iter().map(decode_change).collect::<Result<Vec<_>, _>>()?;
         let first = self.log.last_index() + 1;
@@ -96,7 +96,7 @@ impl<S: Storage> Raft<S> {
         Ok(())
     }
 
-    /// Appends to the leader's log. False if too much is uncommitted already.
+    /// Appends to the leader's Raft log. Returns false if that would exceed the limit on uncommitted bytes.
     pub(super) fn append_entries(&mut self, mut entries: Vec<Entry>) -> bool {
         let first = self.log.last_index() + 1;
         for (entry, index) in entries.iter_mut().zip(first..) {
@@ -112,7 +112,7 @@ impl<S: Storage> Raft<S> {
             return false;
         }
         let last = self.log.append(entries);
-        // The leader's own acknowledgement, which comes back when the entries are on its disk.
+        // The leader acknowledges its own entries like a follower, once they are durable.
         self.send(Message {
             index: Some(last),
             ..message(MessageType::MsgAppResp, self.id)
@@ -120,7 +120,7 @@ impl<S: Storage> Raft<S> {
         true
     }
 
-    /// Any size fits when nothing is uncommitted, and an empty entry always.
+    /// Returns false at the limit. Any size fits if nothing is uncommitted, and empty entries always fit.
     fn grow_uncommitted(&mut self, size: u64) -> bool {
         let grown = self.uncommitted_size.saturating_add(size);
         if self.uncommitted_size > 0 && size > 0 && grown > self.config.max_uncommitted_entries_size {
@@ -134,14 +134,14 @@ impl<S: Storage> Raft<S> {
         self.uncommitted_size = self.uncommitted_size.saturating_sub(size);
     }
 
-    /// Leaves a joint configuration that is to be left by itself, once the entry that entered it is applied.
+    /// With `auto_leave`, proposes to leave the joint configuration once the entry that entered it is applied.
     pub(super) fn leave_joint_if_due(&mut self) {
         if !(self.tracker.config.auto_leave && self.log.applied >= self.pending_conf_index && self.role == Role::Leader)
         {
             return;
         }
-        // Without data it weighs nothing, so it can not be refused for its size. If leadership is being handed over it
-        // is, and is tried again with the next entry applied, here or at the next leader.
+        // An empty entry is exempt from the size limit. During a leadership transfer it is dropped, and this leader or
+        // the next retries after its next apply.
         let leave = Entry {
             r#type: Some(EntryType::EntryConfChangeV2 as i32),
             ..Entry::default()

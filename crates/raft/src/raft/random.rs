@@ -1,10 +1,10 @@
-//! The jitter of election timeouts: a small generator, so that a seed repeats a run.
+//! A small seeded RNG for election timeouts, so that runs are reproducible.
 
 /// SplitMix64.
 pub(super) struct Random(u64);
 
 impl Random {
-    /// Members with the same seed must not choose the same timeouts: they would split every vote.
+    /// Mixes in the node ID: members with the same seed would otherwise choose the same timeouts and split every vote.
     pub fn new(seed: u64, id: u64) -> Random {
         Random(seed ^ id.wrapping_mul(0xd1b5_4a32_d192_ed03))
     }

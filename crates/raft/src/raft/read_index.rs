@@ -1,9 +1,9 @@
-//! Linearizable reads without a log entry (thesis 6.4): the commit index of now, given out once it is certain that this
-//! leader still led then.
+//! ReadIndex: linearizable reads without a Raft log entry (Raft thesis, section 6.4). The leader records its commit
+//! index, and returns it once a quorum has confirmed its leadership.
 //!
-//! To be certain, the leader counts the reads it takes and sends the count along with its heartbeats; a peer that
-//! echoes `n` has confirmed the first `n` reads. The count is the leader's own and never repeats within a term: a
-//! caller may use the same context twice, and an echo of the first time must not confirm the second (etcd-io/raft#397).
+//! The leader counts read requests, and sends the count as the heartbeat context. A peer that echoes `n` confirms the
+//! first `n` requests. The caller's context is not used for this, because it may repeat, and the echo of an earlier
+//! request must not confirm a later one (etcd-io/raft#397).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,20 +17,20 @@ use crate::message::message;
 use crate::quorum::Joint;
 use crate::{NONE, ReadOnlyOption, ReadState};
 
-/// A read that waits for its confirmation.
+/// A read index request that waits for a quorum.
 pub(super) struct Read {
     request: Message,
-    /// The commit index when the read came.
+    /// The commit index when the request arrived.
     index: u64,
 }
 
-/// The reads of a leader's term, in the order in which they came.
+/// The read index requests of one leader term, in order of arrival.
 #[derive(Default)]
 pub(super) struct ReadOnly {
     /// How many reads each member has confirmed.
     acks: BTreeMap<u64, u64>,
     waiting: VecDeque<Read>,
-    /// How many reads came before the first waiting one.
+    /// The number of confirmed requests, which all precede those in `waiting`.
     confirmed: u64,
 }
 
@@ -44,13 +44,12 @@ impl ReadOnly {
         self.confirmed + self.waiting.len() as u64
     }
 
-    /// What a heartbeat must carry so that its echo confirms all that wait; nothing if none do.
+    /// The heartbeat context whose echo confirms all waiting requests, or `None` if there are none.
     pub fn heartbeat_context(&self) -> Option<Bytes> {
         (!self.waiting.is_empty()).then(|| Bytes::copy_from_slice(&self.count().to_le_bytes()))
     }
 
-    /// Notes a member's echo. What is not one of our contexts confirms nothing: too short (Go panics), or a count not
-    /// reached yet.
+    /// Records a member's echo. Ignores a context that is too short (Go raft panics) or has a count not yet reached.
     fn acknowledge(&mut self, from: u64, context: &[u8]) {
         let Some(bytes) = context.first_chunk::<8>() else {
             return;
@@ -62,7 +61,7 @@ impl ReadOnly {
         }
     }
 
-    /// The reads that a quorum has confirmed by now.
+    /// Removes and returns the requests that a quorum has confirmed.
     fn advance(&mut self, voters: &Joint) -> impl Iterator<Item = Read> + use<> {
         let confirmed = voters
             .committed_index(|id| self.acks.get(&id).copied())
@@ -74,20 +73,20 @@ impl ReadOnly {
 }
 
 impl<S: Storage> Raft<S> {
-    /// A read, of this node's application or passed on by a follower.
+    /// Handles a read index request on the leader, whether local or forwarded by a follower.
     pub(super) fn handle_read_index(&mut self, request: Message) {
         if self.is_only_voter() {
             self.answer_read(request, self.log.committed);
         } else if !self.committed_in_term() {
-            // Until then the commit index may be behind what an earlier leader has answered.
+            // Until then, the commit index may lag writes that an earlier leader has acknowledged.
             self.pending_reads.push(request);
         } else {
             self.begin_read(request);
         }
     }
 
-    /// Whether this node is the whole quorum. (Go raft asks whether there is one voter, and takes for granted that
-    /// the leader is it: one who was removed would answer from the past.)
+    /// Whether this node alone is a quorum. Go raft only checks that there is one voter, so a removed leader would
+    /// serve stale reads.
     pub fn is_only_voter(&self) -> bool {
         self.tracker.is_singleton() && self.tracker.config.voters.contains(self.id)
     }
@@ -109,7 +108,7 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// The first commit of the term has come.
+    /// Starts the requests that waited for the first commit of this term.
     pub(super) fn release_pending_reads(&mut self) {
         if self.pending_reads.is_empty() {
             return;
@@ -126,7 +125,7 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// A peer has echoed a heartbeat's context.
+    /// Records a peer's echo of a heartbeat context, and responds to the requests that now have a quorum.
     pub(super) fn confirm_reads(&mut self, from: u64, context: &[u8]) {
         if self.config.read_only_option != ReadOnlyOption::Safe || context.is_empty() {
             return;
@@ -137,7 +136,7 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// Gives the index to who asked: the own application, or the follower that passed the read on.
+    /// Returns the read index to the local application, or to the follower that forwarded the request.
     fn answer_read(&mut self, mut request: Message, index: u64) {
         let from = request.from();
         if from == NONE || from == self.id {

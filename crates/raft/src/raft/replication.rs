@@ -1,4 +1,4 @@
-//! Replication: the leader's appends and what comes back, the follower's taking of them (paper 5.3).
+//! Log replication: `MsgApp` and `MsgAppResp` on the leader and the follower (Raft paper, section 5.3).
 
 use api::pb::raftpb::{Message, MessageType};
 
@@ -16,8 +16,8 @@ impl<S: Storage> Raft<S> {
         self.try_send_append(to, true);
     }
 
-    /// Sends an append if the peer may be sent one; an empty one, which carries just the commit index, only if
-    /// `if_empty`. True if something was sent.
+    /// Sends an append or a snapshot, unless the peer is paused. An empty append, which carries only the commit index,
+    /// requires `send_if_empty`. Returns whether a message was sent.
     pub(crate) fn try_send_append(&mut self, to: u64, if_empty: bool) -> bool {
         let Some(progress) = self.tracker.progress.get(&to) else {
             return false;
@@ -27,11 +27,11 @@ impl<S: Storage> Raft<S> {
         }
         let prev = progress.next - 1;
         let Ok(prev_term) = self.log.term(prev) else {
-            // Compacted: the log can not bring the peer up to date any more.
+            // The peer needs compacted entries.
             return self.try_send_snapshot(to);
         };
-        // With the window full, only empty appends go out (on heartbeats' answers): if all that fills it was lost, its
-        // answer says so.
+        // With a full window, send an empty append for each heartbeat response. If all appends in flight were lost, its
+        // rejection restarts replication.
         let throttled = progress.state == ProgressState::Replicate && progress.inflights.is_full();
         let entries = if throttled {
             Vec::new()
@@ -61,12 +61,12 @@ impl<S: Storage> Raft<S> {
         true
     }
 
-    /// Sends to every peer what it lacks, or else the commit index.
+    /// Sends each peer its missing entries, or only the commit index.
     pub(super) fn broadcast_append(&mut self) {
         self.for_each_peer(|raft, id| raft.send_append(id));
     }
 
-    /// Commits what a quorum holds, if it is of this term.
+    /// Commits the highest index that a quorum has acknowledged, if its entry is from this term.
     pub(super) fn try_commit(&mut self) -> bool {
         let id = EntryId {
             term: self.term,
@@ -75,10 +75,10 @@ impl<S: Storage> Raft<S> {
         self.log.try_commit(id)
     }
 
-    /// A peer has taken an append or refused it; or the own disk has taken one, which is answered in the same way.
+    /// Handles `MsgAppResp` from a peer, or from this leader once its own write is durable.
     pub(super) fn handle_append_response(&mut self, response: &Message) -> Result<(), StepError> {
         if !response.reject() && response.index() > self.log.last_index() {
-            // Nobody can hold more of this leader's log than the leader has.
+            // No peer can have received more entries than the leader has.
             return Err(StepError::BeyondLog);
         }
         if let Some(progress) = self.tracker.progress.get_mut(&response.from()) {
@@ -92,7 +92,7 @@ impl<S: Storage> Raft<S> {
         Ok(())
     }
 
-    /// The peer's log does not match where the append began: begin further down.
+    /// Retries from a lower index, because the peer's Raft log did not match at the append's previous entry.
     fn probe_lower(&mut self, response: &Message) {
         let (from, hint, hint_term) = (response.from(), response.reject_hint(), response.log_term());
         debug!(
@@ -101,9 +101,8 @@ impl<S: Storage> Raft<S> {
             self.id,
             response.index()
         );
-        // The peer's entry at `hint` is of `hint_term`, so none up to there is of a later one: where our terms are
-        // later the logs can not match. This skips a diverged tail in steps of terms, not of entries; the peer chose
-        // its hint in the same way.
+        // The peer's entries up to `hint` have terms of at most `hint_term`, so local entries with later terms cannot
+        // match. This skips a divergent tail term by term, not entry by entry. The peer chose its hint in the same way.
         let next_probe = if hint_term > 0 {
             self.log.find_conflict_by_term(hint, hint_term).0
         } else {
@@ -121,22 +120,22 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// `from` holds the log up to `index`.
+    /// Handles the acknowledgement that `from` matches up to `index`.
     fn advance(&mut self, from: u64, index: u64) {
         let first = self.log.first_index();
         let Some(progress) = self.tracker.progress.get_mut(&from) else {
             return;
         };
-        // An answer without news still ends a probe: an unreachable peer that has nothing to fetch would be probed for
-        // ever.
+        // A repeated acknowledgement also ends probing. Otherwise an up-to-date peer that was reported unreachable
+        // would be probed forever.
         let probed = progress.matched == index && progress.state == ProgressState::Probe;
         if !progress.maybe_update(index) && !probed {
             return;
         }
         match progress.state {
             ProgressState::Probe => progress.become_replicate(),
-            // Whichever snapshot it was: the log reaches the peer again. Through the probing state, which takes the
-            // snapshot into account.
+            // The Raft log can serve the peer again, whichever snapshot it applied. Go through the probe state, which
+            // accounts for the pending snapshot.
             ProgressState::Snapshot if progress.matched + 1 >= first => {
                 debug!(
                     self.logger,
@@ -155,7 +154,7 @@ impl<S: Storage> Raft<S> {
             self.release_pending_reads();
             self.broadcast_append();
         } else if news_of_commit {
-            // The next heartbeat would tell it too, but later.
+            // Do not make the peer wait for the next heartbeat.
             self.send_append(from);
         }
         if from == self.id {
@@ -166,7 +165,7 @@ impl<S: Storage> Raft<S> {
         self.finish_transfer(from);
     }
 
-    /// The transport could not reach the peer: what is under way is probably lost.
+    /// The transport could not reach the peer, so the appends in flight are probably lost.
     pub(super) fn handle_unreachable(&mut self, from: u64) {
         let Some(progress) = self.tracker.progress.get_mut(&from) else {
             return;
@@ -180,7 +179,7 @@ impl<S: Storage> Raft<S> {
         );
     }
 
-    /// The leader's entries, behind one that both should hold.
+    /// Handles `MsgApp` on a follower.
     pub(super) fn handle_append(&mut self, append: Message) -> Result<(), StepError> {
         let (leader, commit) = (append.from(), append.commit());
         let prev = EntryId {
@@ -197,8 +196,9 @@ impl<S: Storage> Raft<S> {
         }
         let mut answer = message(MessageType::MsgAppResp, leader);
         if prev.index < self.log.committed {
-            // An old one: what is committed matches for sure. But a leader whose disk was put back may lead the same
-            // term a second time: of its own term it is told only what was compared, so that it sends the rest.
+            // A stale append: committed entries normally match. But a leader whose disk was rolled back can lead the
+            // same term twice. If the last committed entry has its term, acknowledge only what was compared, so that it
+            // sends the rest for comparison.
             let compared = prev.index + append.entries.len() as u64;
             let committed = self.log.committed;
             let is_own_term = self.log.term_or_zero(committed) == append.term();
@@ -215,8 +215,8 @@ impl<S: Storage> Raft<S> {
                 prev.term,
                 prev.index
             );
-            // A guess where the logs match, for the leader to go on from: our last entry that is not of a later term
-            // than its own.
+            // Hint where the Raft logs may match: the last local entry up to `prev.index` whose term is at most
+            // `prev.term`.
             let (hint, hint_term) = self.log.find_conflict_by_term(prev.index.min(self.log.last_index()), prev.term);
             answer.index = Some(prev.index);
             answer.reject = Some(true);
@@ -227,7 +227,7 @@ impl<S: Storage> Raft<S> {
         Ok(())
     }
 
-    /// The peer that is to lead next holds everything: it may go ahead.
+    /// Sends `MsgTimeoutNow` if `from` is the transferee and has caught up.
     fn finish_transfer(&mut self, from: u64) {
         let Some(progress) = self.tracker.progress.get(&from) else {
             return;

@@ -1,4 +1,4 @@
-//! Snapshots: to a peer that the log can not bring up to date any more, and from the leader to such a node (thesis 5).
+//! Sending and restoring snapshots, for followers that need compacted entries (Raft thesis, chapter 5).
 
 use api::pb::raftpb::{ConfState, Message, MessageType, Snapshot};
 
@@ -11,7 +11,7 @@ use crate::message::message;
 use crate::{NONE, Role, StepError};
 
 impl<S: Storage> Raft<S> {
-    /// Sends the newest snapshot, unless the peer is silent or there is none at the moment. True if it was sent.
+    /// Sends the latest snapshot, unless the peer is inactive or no snapshot is available. Returns whether it was sent.
     pub(super) fn try_send_snapshot(&mut self, to: u64) -> bool {
         let Some(progress) = self.tracker.progress.get_mut(&to) else {
             return false;
@@ -36,7 +36,7 @@ impl<S: Storage> Raft<S> {
         };
         let id = EntryId::of_snapshot(&snapshot);
         if id.index == 0 {
-            // The storage has compacted what it has no snapshot of. Go panics; the peer can wait until there is one.
+            // The storage compacted entries without a snapshot. Go raft panics; here the peer waits until there is one.
             error!(
                 self.logger,
                 "{:x} failed to send snapshot to {to:x}: need non-empty snapshot", self.id
@@ -64,7 +64,7 @@ impl<S: Storage> Raft<S> {
         true
     }
 
-    /// The transport says what became of a snapshot.
+    /// Handles the transport's report on whether a snapshot was delivered.
     pub(super) fn handle_snapshot_status(&mut self, from: u64, failed: bool) {
         use crate::progress::ProgressState;
         let Some(progress) = self.tracker.progress.get_mut(&from) else {
@@ -74,7 +74,7 @@ impl<S: Storage> Raft<S> {
             return;
         }
         if failed {
-            // Before the probing begins: it would begin behind the snapshot that never arrived.
+            // Clear it first, or `become_probe` would continue after a snapshot that never arrived.
             progress.pending_snapshot = 0;
         }
         progress.become_probe();
@@ -84,11 +84,12 @@ impl<S: Storage> Raft<S> {
             self.id,
             if failed { "failed" } else { "succeeded" }
         );
-        // After success the peer's answer comes first, after failure the next try waits for a heartbeat.
+        // After success, wait for the peer's `MsgAppResp`. After failure, wait for a heartbeat response before
+        // retrying.
         progress.flow_paused = true;
     }
 
-    /// The leader's snapshot.
+    /// Handles `MsgSnap` on a follower.
     pub(super) fn handle_snapshot(&mut self, received: Message) -> Result<(), StepError> {
         let snapshot = received.snapshot.unwrap_or_default();
         let id = EntryId::of_snapshot(&snapshot);
@@ -109,17 +110,18 @@ impl<S: Storage> Raft<S> {
         Ok(())
     }
 
-    /// Replaces log and configuration by the snapshot's. False if there is nothing in it for this node.
+    /// Replaces the Raft log and the configuration with the snapshot's. Returns false if the snapshot is ignored, or
+    /// only advances the commit index.
     ///
     /// # Errors
-    /// `Malformed` if the snapshot's configuration can not be. Nothing has changed then.
+    /// `Malformed` if the snapshot's configuration is invalid. The node is then unchanged.
     fn restore(&mut self, snapshot: Snapshot) -> Result<bool, StepError> {
         let id = EntryId::of_snapshot(&snapshot);
         if id.index <= self.log.committed {
             return Ok(false);
         }
         if self.role != Role::Follower {
-            // Can not be: whoever takes a leader's message has become its follower.
+            // Unreachable: a node becomes a follower before it handles a leader's message.
             warning!(
                 self.logger,
                 "{:x} attempted to restore snapshot as leader; should never happen",
@@ -133,7 +135,7 @@ impl<S: Storage> Raft<S> {
             .as_ref()
             .and_then(|metadata| metadata.conf_state.clone())
             .unwrap_or_default();
-        // Learners-to-be are outgoing voters still.
+        // `learners_next` is a subset of the outgoing voters.
         let members = [&conf_state.voters, &conf_state.learners, &conf_state.voters_outgoing];
         if !members.iter().any(|ids| ids.contains(&self.id)) {
             warning!(

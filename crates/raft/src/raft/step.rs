@@ -1,4 +1,4 @@
-//! Each message to its rule: first what its term means, then what the role makes of it.
+//! Message dispatch: first by term, then by role.
 
 use api::pb::raftpb::{Message, MessageType};
 
@@ -10,10 +10,10 @@ use crate::message::{kind_of, message};
 use crate::{NONE, ReadOnlyOption, ReadState, Role, StepError};
 
 impl<S: Storage> Raft<S> {
-    /// Takes one message, of a peer, of the own storage or application.
+    /// Handles one message from a peer, the local storage or the application.
     pub fn step(&mut self, message: Message) -> Result<(), StepError> {
         let kind = kind_of(&message).ok_or(StepError::Malformed)?;
-        // Term 0: a local message, or one that was passed on.
+        // Local and forwarded messages have term 0.
         let term = message.term();
         if term > self.term {
             if !self.meet_higher_term(&message, kind) {
@@ -53,7 +53,7 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// Somebody is in a later term: normally this node follows into it. False if the message is to be dropped.
+    /// Becomes a follower in the message's term, except for pre-votes. Returns false if the message must be dropped.
     fn meet_higher_term(&mut self, message: &Message, kind: MessageType) -> bool {
         use MessageType::*;
         if matches!(kind, MsgVote | MsgPreVote) {
@@ -61,8 +61,8 @@ impl<S: Storage> Raft<S> {
             let in_lease =
                 self.config.check_quorum && self.lead != NONE && self.election_elapsed < self.config.election_ticks;
             if !forced && in_lease {
-                // Heard of a leader a short while ago: whoever calls an election is the one that is cut off (thesis
-                // 4.2.3).
+                // The leader was heard from recently, so the candidate is probably partitioned and must not disrupt it
+                // (Raft thesis, section 4.2.3).
                 let last = self.log.last_id();
                 info!(
                     self.logger,
@@ -82,8 +82,7 @@ impl<S: Storage> Raft<S> {
                 return false;
             }
         }
-        // A pre-vote names a term that nobody is in yet, and so does its grant. Its refusal names the refuser's own
-        // term.
+        // A pre-vote and its grant carry a future term. A rejection carries the sender's current term.
         if kind == MsgPreVote || (kind == MsgPreVoteResp && !message.reject()) {
             return true;
         }
@@ -104,18 +103,18 @@ impl<S: Storage> Raft<S> {
         true
     }
 
-    /// Somebody is in an earlier term. Mostly that is left to time; where it could last for ever, the sender learns of
-    /// this term.
+    /// Ignores most stale messages. Responds with the current term only where the sender might otherwise never learn
+    /// it.
     fn meet_lower_term(&mut self, old: Message, kind: MessageType) {
         use MessageType::*;
         match kind {
-            // With a lease or pre-votes, a leader at a lower term may never hear of ours by an election. This answer
-            // makes it step down.
+            // With CheckQuorum or PreVote, the leader of a lower term may never learn this term from an election. This
+            // response makes it step down.
             MsgHeartbeat | MsgApp if self.config.check_quorum || self.config.pre_vote => {
                 self.send(message(MsgAppResp, old.from()))
             }
-            // A candidate of before pre-votes were turned on may have a higher term and a shorter log: silence would be
-            // a deadlock.
+            // After PreVote is enabled on a running cluster, this node may have a higher term and a shorter Raft log
+            // than the pre-candidate. Dropping the request would deadlock the election.
             MsgPreVote => {
                 let last = self.log.last_id();
                 info!(
@@ -140,8 +139,7 @@ impl<S: Storage> Raft<S> {
             }
             MsgStorageAppendResp => {
                 if old.index() != 0 {
-                    // Another leader's entries may have taken their place, with their write still to come: see
-                    // storage.rs.
+                    // Another leader's entries may have replaced them, with that write still in flight. See storage.rs.
                     info!(
                         self.logger,
                         "{:x} [term: {}] ignored entry appends from a {} message with lower term [term: {}]",
@@ -151,7 +149,7 @@ impl<S: Storage> Raft<S> {
                         old.term()
                     );
                 }
-                // A snapshot holds what is committed, whatever the term.
+                // A snapshot holds only committed state, so it is valid in any term.
                 if let Some(snapshot) = &old.snapshot {
                     self.applied_snapshot(snapshot);
                 }
@@ -201,7 +199,7 @@ impl<S: Storage> Raft<S> {
         let my_response = if self.role == Role::PreCandidate {
             MsgPreVoteResp
         } else {
-            // A grant of the pre-vote that comes late must not count as a vote.
+            // A late pre-vote grant must not count as a vote.
             MsgVoteResp
         };
         match kind {
@@ -209,7 +207,7 @@ impl<S: Storage> Raft<S> {
                 info!(self.logger, "{:x} no leader at term {}; dropping proposal", self.id, self.term);
                 return Err(StepError::ProposalDropped);
             }
-            // Somebody leads in this very term.
+            // Another node has won this term.
             MsgApp | MsgHeartbeat | MsgSnap => {
                 self.become_follower(message.term(), message.from());
                 return self.obey(message, kind);
@@ -272,7 +270,7 @@ impl<S: Storage> Raft<S> {
                     self.term,
                     message.from()
                 );
-                // No pre-vote: the leader itself asks for it, so there is no partition to recover from.
+                // Skip the pre-vote: the leader requested this election, so the node is not returning from a partition.
                 self.hup(Campaign::Transfer);
             }
             MsgReadIndex => {
@@ -306,13 +304,12 @@ impl<S: Storage> Raft<S> {
         Ok(())
     }
 
-    /// Hands a request on to the leader.
     fn pass_on(&mut self, mut message: Message) {
         message.to = Some(self.lead);
         self.send(message);
     }
 
-    /// What the leader of the term orders.
+    /// Handles `MsgApp`, `MsgSnap` or `MsgHeartbeat` from the current leader.
     fn obey(&mut self, message: Message, kind: MessageType) -> Result<(), StepError> {
         match kind {
             MessageType::MsgApp => self.handle_append(message),
@@ -321,7 +318,7 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// A follower that knows the leader to be gone may vote before its lease runs out.
+    /// Clears the leader, so that this follower can grant votes before the lease expires.
     fn handle_forget_leader(&mut self) {
         if self.config.read_only_option == ReadOnlyOption::LeaseBased {
             error!(self.logger, "ignoring MsgForgetLeader due to ReadOnlyLeaseBased");

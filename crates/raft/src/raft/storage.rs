@@ -1,10 +1,10 @@
-//! What is asked of the storage, and its answers.
+//! The messages to and from the local append and apply threads.
 //!
-//! An append's answer carries the last position of the log and the term in which it was asked for, and counts only in
-//! that term. A write may be under way when another leader's entries take the place of what it writes, and a third
-//! leader's may then equal the first ones: position and entry's term match again while the second write is still to
-//! come, and would undo the first. No such thing happens within a term. Since each change of term is written too, an
-//! answer in the new term always follows, so nothing stays unstable for ever.
+//! A `MsgStorageAppendResp` carries the last entry's ID and the term in which the write was requested. It marks entries
+//! stable only in that term, to avoid an ABA problem: while a write is in flight, a second leader can replace its
+//! entries, and a third can restore them. Index and entry term then match again, but the second write is still in
+//! flight and will overwrite the first. This cannot happen within one term. Every term change causes a write, so a
+//! response in the new term always follows, and no entry stays unstable forever.
 
 use api::pb::raftpb::{Entry, Message, MessageType, Snapshot};
 
@@ -15,8 +15,8 @@ use crate::message::{last_index, message};
 use crate::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, Ready};
 
 impl<S: Storage> Raft<S> {
-    /// Asks for entries, hard state and snapshot of `ready` to be written; all that waits for the disk is sent on when
-    /// they are. None if there is nothing to write and nothing that waits.
+    /// Builds the `MsgStorageAppend` for the entries, hard state and snapshot of `ready`. Its `responses` are to be
+    /// delivered after the write. Returns `None` if there is nothing to write and no waiting response.
     pub fn storage_append(&mut self, ready: &Ready) -> Option<Message> {
         let wanted = !ready.entries.is_empty()
             || ready.hard_state.is_some()
@@ -26,8 +26,7 @@ impl<S: Storage> Raft<S> {
             return None;
         }
         let mut responses = std::mem::take(&mut self.after_append);
-        // Behind the acknowledgements to this node itself: those find the terms of the entries while they are still at
-        // hand.
+        // This follows the node's own `MsgAppResp`, so that handling it finds the entries' terms in the unstable log.
         responses.extend(self.storage_append_response(ready));
         let hard_state = ready.hard_state.unwrap_or_default();
         Some(Message {
@@ -42,7 +41,8 @@ impl<S: Storage> Raft<S> {
         })
     }
 
-    /// The answer to a write. Also a write without entries has one if entries are under way, for the reason above.
+    /// The response to a write. If any entries are unstable, even a write without entries has one: see the module
+    /// documentation.
     pub fn storage_append_response(&self, ready: &Ready) -> Option<Message> {
         let unstable = self.log.unstable.len() > 0;
         if !unstable && ready.snapshot.is_none() {
@@ -59,7 +59,7 @@ impl<S: Storage> Raft<S> {
         })
     }
 
-    /// Asks for committed entries to be applied.
+    /// Builds the `MsgStorageApply` for committed entries.
     pub fn storage_apply(&self, committed: &[Entry]) -> Option<Message> {
         (!committed.is_empty()).then(|| Message {
             from: Some(self.id),
@@ -69,7 +69,7 @@ impl<S: Storage> Raft<S> {
         })
     }
 
-    /// The answer when they are. It has no term: what is committed is so in all terms.
+    /// The response to `MsgStorageApply`. It has no term, because committed entries stay committed in every term.
     pub fn storage_apply_response(&self, committed: &[Entry]) -> Message {
         Message {
             from: Some(LOCAL_APPLY_THREAD),

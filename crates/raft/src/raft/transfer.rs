@@ -1,4 +1,4 @@
-//! Handing leadership over (thesis 3.10).
+//! Leadership transfer (Raft thesis, section 3.10).
 
 use api::pb::raftpb::MessageType;
 
@@ -9,8 +9,7 @@ use crate::logger::{debug, info};
 use crate::message::message;
 
 impl<S: Storage> Raft<S> {
-    /// The leader is asked to make way for `transferee`. Until that ends it takes no proposals, but never for longer
-    /// than an election timeout.
+    /// Starts a transfer to `transferee`. The leader drops proposals until it ends, for at most one election timeout.
     pub(super) fn handle_transfer_leader(&mut self, transferee: u64) {
         let Some(progress) = self.tracker.progress.get(&transferee) else {
             return;

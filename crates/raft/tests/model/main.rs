@@ -1,8 +1,8 @@
-//! Whole groups under bad luck: messages lost, repeated, held back and out of order, nodes that stop and lose what was
-//! not stored, snapshots, members that come and go. What raft promises is checked at every step; when the bad luck
-//! ends, everything must get done.
+//! Randomized simulation of Raft clusters with message loss, duplication, delay and reordering, crashes that lose
+//! unwritten state, snapshots and membership changes. Safety is checked at every step, and liveness after the faults
+//! stop.
 //!
-//! A failing seed prints itself; `RAFT_MODEL_SEED=n` runs that one alone, `RAFT_MODEL_RUNS=n` runs more of them.
+//! A failure prints its seed. `RAFT_MODEL_SEED=n` runs only that seed, and `RAFT_MODEL_RUNS=n` sets the number of runs.
 
 mod node;
 mod world;
@@ -40,7 +40,7 @@ fn promises_hold_under_bad_luck() {
         }
     }
     if seeds.end - seeds.start >= 80 {
-        // A model in which nothing happens proves nothing.
+        // Guard against runs that pass because nothing happened.
         assert!(done.all_happened(), "{done:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! One node with its disk, its application and the work that both have before them.
+//! A simulated node: its disk, its application, and their queues of work.
 
 use std::collections::VecDeque;
 
@@ -7,7 +7,7 @@ use prost::Message as _;
 use raft::conf_change::to_v2;
 use raft::{Config, MemoryStorage, RawNode, ReadState, Storage, StorageError};
 
-/// What survives a stop: the log, and the application with the configuration as of its last entry.
+/// The state that survives a crash: the Raft log, the applied index, and the configuration at that index.
 #[derive(Clone)]
 pub struct Disk {
     pub log: MemoryStorage,
@@ -31,7 +31,7 @@ impl Storage for Disk {
     fn first_index(&self) -> Result<u64, StorageError> {
         self.log.first_index()
     }
-    /// The application's state of now.
+    /// A snapshot of the current applied state.
     fn snapshot(&self) -> Result<Snapshot, StorageError> {
         Ok(Snapshot {
             data: None,
@@ -47,12 +47,12 @@ impl Storage for Disk {
 pub struct Node {
     pub raft: RawNode<Disk>,
     config: Config,
-    /// Writes and applications not done yet, each in its order.
+    /// Pending `MsgStorageAppend` and `MsgStorageApply` messages, each queue in order.
     appends: VecDeque<Message>,
     applies: VecDeque<Message>,
 }
 
-/// What came out of one piece of work.
+/// The output of one unit of work.
 #[derive(Default)]
 pub struct Outcome {
     pub messages: Vec<Message>,
@@ -71,10 +71,10 @@ impl Node {
         }
     }
 
-    /// Stops at once and starts again: what was not written is lost.
+    /// Crashes and restarts the node, losing unwritten state.
     pub fn restart(&mut self) {
         let mut disk = self.raft.storage().clone();
-        // The commit index need not be on the disk; what is applied was committed.
+        // The stored commit index may lag, but applied entries were committed.
         let mut state = *disk.log.hard_state();
         state.commit = Some(state.commit().max(disk.applied));
         disk.log.set_hard_state(state);
@@ -87,7 +87,7 @@ impl Node {
         self.raft.has_ready() || !self.appends.is_empty() || !self.applies.is_empty()
     }
 
-    /// Takes what raft wants done.
+    /// Takes the next `Ready`, and queues its storage messages.
     pub fn take(&mut self) -> Outcome {
         let mut outcome = Outcome::default();
         if !self.raft.has_ready() {
@@ -105,7 +105,7 @@ impl Node {
         outcome
     }
 
-    /// Does the next write.
+    /// Performs the next queued append.
     pub fn write(&mut self) -> Outcome {
         let mut outcome = Outcome::default();
         let Some(mut work) = self.appends.pop_front() else {
@@ -138,7 +138,7 @@ impl Node {
             return outcome;
         };
         for entry in work.entries {
-            // A snapshot may have overtaken it.
+            // A snapshot may already cover it.
             if entry.index() <= self.raft.storage().applied {
                 continue;
             }
@@ -149,7 +149,7 @@ impl Node {
             });
             let disk = self.raft.storage_mut();
             disk.applied = entry.index();
-            // A change that does not fit is refused by all alike.
+            // Every node rejects an invalid change in the same way.
             if let Some(Ok(members)) = members {
                 disk.members = members;
             }
@@ -159,18 +159,18 @@ impl Node {
         outcome
     }
 
-    /// Steps the own responses; the others' go onto the wire.
+    /// Steps the responses addressed to this node, and returns the others for the network.
     fn answer(&mut self, responses: Vec<Message>) -> Vec<Message> {
         let (own, others): (Vec<_>, Vec<_>) =
             responses.into_iter().partition(|response| response.to() == self.config.id);
         for response in own {
-            // An answer to itself of a node that has just removed itself is refused.
+            // A node that has just removed itself rejects its own response.
             let _ = self.raft.step(response);
         }
         others
     }
 
-    /// Forgets a part of what is applied.
+    /// Compacts all but the last `keep` applied entries.
     pub fn compact(&mut self, keep: u64) {
         let disk = self.raft.storage_mut();
         let to = disk.applied.saturating_sub(keep);

@@ -1,4 +1,4 @@
-//! Nodes, the wire between them, chance, and what must never be seen.
+//! The simulated cluster: its network, fault injection and invariant checks.
 
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
@@ -23,7 +23,7 @@ pub struct Options {
     max_size_per_msg: u64,
     max_committed_size: u64,
     max_inflight_msgs: usize,
-    /// How many of 100 messages are lost, and repeated.
+    /// The percentages of messages that are lost and duplicated.
     lost: u64,
     repeated: u64,
 }
@@ -47,7 +47,7 @@ impl Options {
     }
 }
 
-/// What has happened, so that a quiet model is noticed.
+/// Event counts, to detect a simulation that exercises nothing.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counts {
     leaders: u64,
@@ -82,18 +82,18 @@ pub struct World {
     chance: SplitMix,
     nodes: BTreeMap<u64, Node>,
     wire: Vec<Message>,
-    /// Cut off from all others.
+    /// The node that is partitioned from all others.
     alone: Option<u64>,
     /// The leader of each term that had one.
     leaders: BTreeMap<u64, u64>,
-    /// What stands at each index, for all time, once anybody has applied it.
+    /// The entry that was first applied at each index, on any node.
     history: BTreeMap<u64, Entry>,
-    /// The least index that a read may be answered with, by its context.
+    /// The minimum valid read index of each request, by its context.
     reads: BTreeMap<u64, u64>,
     pub counts: Counts,
 }
 
-/// The nodes that there are; not all belong to the group at first.
+/// The number of nodes. Not all are initial members.
 const NODES: u64 = 6;
 
 impl World {
@@ -123,7 +123,7 @@ impl World {
         self.nodes.get_mut(&id).expect("ids are 1 to NODES")
     }
 
-    /// One thing happens.
+    /// Performs one random action or fault, and checks election safety.
     pub fn mishap(&mut self) {
         let id = 1 + self.chance.below(NODES);
         match self.chance.below(100) {
@@ -147,7 +147,7 @@ impl World {
                 self.node(id).raft.transfer_leader(to);
             }
             98 => self.report(id),
-            // An election timeout at once: else elections are rare among so many steps.
+            // Jump by an election timeout, or elections would be rare.
             99 if self.chance.below(3) == 0 => (0..10).for_each(|_| self.node(id).raft.tick()),
             _ => {}
         }
@@ -162,7 +162,7 @@ impl World {
 
     fn read(&mut self, id: u64) {
         let context = self.reads.len() as u64;
-        // Whoever has applied anything has been told by somebody: a read that begins now must see it.
+        // An entry that any node has applied may have been acknowledged, so a new read must see it.
         let least = self.history.keys().next_back().copied().unwrap_or(0);
         self.reads.insert(context, least);
         self.node(id).raft.read_index(Bytes::copy_from_slice(&context.to_be_bytes()));
@@ -177,8 +177,8 @@ impl World {
         let kind = kinds[self.chance.below(3) as usize];
         let target = 1 + self.chance.below(NODES);
         let members = &self.nodes[&id].raft.status().config;
-        // An administrator leaves two voters at least (of two, a leader that is removed may be the only one to know
-        // of it), and makes no voter a learner.
+        // Keep at least two voters: with only two, a removed leader may be the only node that knows of its removal.
+        // Never demote a voter to a learner.
         if kind != ConfChangeType::ConfChangeAddNode && members.voters.contains(target) {
             let removal = kind == ConfChangeType::ConfChangeRemoveNode;
             if !removal || members.voters.ids().count() <= 2 {
@@ -193,7 +193,7 @@ impl World {
         let _ = self.node(id).raft.propose_conf_change(&change);
     }
 
-    /// The transport says something of a peer, true or not.
+    /// Makes a random transport report about a peer, which may be false.
     fn report(&mut self, id: u64) {
         let peer = 1 + self.chance.below(NODES);
         match self.chance.below(3) {
@@ -202,7 +202,7 @@ impl World {
         }
     }
 
-    /// Any message in flight arrives, or is lost, or arrives and stays in flight.
+    /// Delivers, drops or duplicates a random message in flight.
     fn deliver(&mut self) {
         if self.wire.is_empty() {
             return;
@@ -221,7 +221,7 @@ impl World {
         }
     }
 
-    /// The transport knows what became of a snapshot, and has to say so: its receiver gets nothing else until then.
+    /// Reports a snapshot's outcome, as the transport must: the leader pauses appends to its recipient until then.
     fn sent(&mut self, message: &Message, ok: bool) {
         if message.r#type() == MessageType::MsgSnap {
             self.node(message.from()).raft.report_snapshot(message.to(), ok);
@@ -230,8 +230,8 @@ impl World {
 
     fn arrive(&mut self, message: Message) {
         let to = message.to();
-        // Refusals are part of the game: answers of nodes that were removed, proposals without a leader. But these
-        // disks forget nothing.
+        // Some errors are expected: responses from removed nodes, and proposals without a leader. A contradiction is
+        // not, because these disks lose nothing.
         if let Err(error) = self.node(to).raft.step(message.clone()) {
             assert!(!error.is_contradiction(), "{to} refuses {message:?}: {error}");
         }
@@ -241,13 +241,13 @@ impl World {
 
     fn work(&mut self, id: u64) {
         for work in [Node::take, Node::write, Node::apply] {
-            // Each part may fall behind the others.
+            // Each stage may lag the others.
             if self.chance.below(3) != 0 {
                 let outcome = work(self.node(id));
                 self.note(outcome);
             }
         }
-        // A long queue of old messages would keep everything else from happening.
+        // Bound the backlog, or old messages would crowd out all other activity.
         while self.wire.len() > 60 {
             let at = self.chance.below(self.wire.len() as u64) as usize;
             let message = self.wire.swap_remove(at);
@@ -261,7 +261,7 @@ impl World {
         for entry in outcome.applied {
             self.counts.applied += 1;
             self.counts.changes += u64::from(entry.r#type.unwrap_or_default() != 0);
-            // State machine safety: nobody ever applies another entry at the same index.
+            // State Machine Safety: no node applies a different entry at the same index.
             let first = self.history.entry(entry.index()).or_insert_with(|| entry.clone());
             assert_eq!(*first, entry, "two entries were applied at index {}", entry.index());
         }
@@ -275,7 +275,7 @@ impl World {
         }
     }
 
-    /// Election safety: one leader a term.
+    /// Election Safety: at most one leader per term.
     fn look(&mut self, id: u64) {
         let status = self.nodes[&id].raft.basic_status();
         if status.soft_state.role == Role::Leader {
@@ -289,7 +289,7 @@ impl World {
         }
     }
 
-    /// The bad luck ends: a proposal must reach every member.
+    /// Stops injecting faults, and checks that every member applies a new proposal.
     pub fn recover(&mut self) {
         const AT_LAST: &[u8] = b"at last";
         self.alone = None;
@@ -300,7 +300,7 @@ impl World {
             match found {
                 Some(index) if members.iter().all(|id| self.nodes[id].applied() >= index) => return,
                 Some(_) => {}
-                // Now and then again: a change of leaders may lose it.
+                // Retry periodically, because a leader change can lose the proposal.
                 None if round % 10 == 0 => {
                     let _ = self.node(leader).raft.propose(Bytes::from_static(AT_LAST));
                 }
@@ -314,12 +314,13 @@ impl World {
         panic!("nothing gets done though nothing is broken");
     }
 
-    /// Everybody ticks, works and is heard.
+    /// Ticks every node, then completes all work and delivers all messages.
     fn calm_round(&mut self) {
         for id in 1..=NODES {
             self.node(id).raft.tick();
             self.look(id);
-            // Who applies its own removal stops; a leader that did not would keep the others from electing another.
+            // A member stops when it applies its own removal. A removed leader that kept running would prevent an
+            // election.
             let status = self.nodes[&id].raft.status();
             let removed = !status.config.voters.contains(id) && status.basic.soft_state.role == Role::Leader;
             if removed {
@@ -368,7 +369,7 @@ fn settings(options: &Options, id: u64) -> Config {
     }
 }
 
-/// The first members begin with a snapshot at index 1; who joins later has nothing and can not do without it.
+/// Initial members start with a snapshot at index 1. Later members start empty, so they need a snapshot.
 fn first_disk(members: &ConfState, id: u64) -> Disk {
     let mut log = MemoryStorage::new();
     if !members.voters.contains(&id) {

@@ -1,4 +1,4 @@
-//! A cluster in one thread.
+//! A single-threaded test cluster, and helpers to drive individual nodes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,7 +10,6 @@ use raft::{Config, MemoryStorage, RawNode, ReadState, Ready, Role, Storage};
 
 pub type Node = RawNode<MemoryStorage>;
 
-/// A message of this type between these two.
 pub fn message(kind: MessageType, from: u64, to: u64, term: u64) -> Message {
     Message {
         r#type: Some(kind as i32),
@@ -38,7 +37,7 @@ pub fn members(voters: &[u64], learners: &[u64]) -> ConfState {
     }
 }
 
-/// A storage that begins with this configuration at index 0.
+/// An empty storage with this configuration at index 0.
 pub fn storage(state: ConfState) -> MemoryStorage {
     let mut storage = MemoryStorage::new();
     let snapshot = Snapshot {
@@ -52,7 +51,7 @@ pub fn storage(state: ConfState) -> MemoryStorage {
     storage
 }
 
-/// Settings with which nothing happens by itself but what a test is about.
+/// Settings without CheckQuorum and PreVote, so that only tests that enable them are affected.
 pub fn plain(id: u64) -> Config {
     Config {
         check_quorum: false,
@@ -61,12 +60,12 @@ pub fn plain(id: u64) -> Config {
     }
 }
 
-/// A node of a cluster of `voters`, with nothing in its log.
+/// A node of a cluster of `voters`, with an empty Raft log.
 pub fn node(id: u64, voters: &[u64]) -> Node {
     RawNode::new(plain(id), storage(members(voters, &[]))).expect("a sound start")
 }
 
-/// Stores and applies what `ready` asks for; its messages are the caller's.
+/// Stores and applies one `Ready`. The caller delivers its messages.
 pub fn work(node: &mut Node) -> Ready {
     let ready = node.ready();
     let storage = node.storage_mut();
@@ -90,7 +89,7 @@ pub fn work(node: &mut Node) -> Ready {
     ready
 }
 
-/// [`work`] until nothing is left; all messages.
+/// Calls [`process_ready`] until the node is idle, and returns all messages.
 pub fn work_off(node: &mut Node) -> Vec<Message> {
     let mut messages = Vec::new();
     while node.has_ready() {
@@ -101,14 +100,14 @@ pub fn work_off(node: &mut Node) -> Vec<Message> {
 
 pub struct Cluster {
     pub nodes: BTreeMap<u64, Node>,
-    /// What each node has applied, without empty entries and changes of the configuration.
+    /// The data that each node has applied, without empty entries and configuration changes.
     pub applied: BTreeMap<u64, Vec<String>>,
     pub reads: BTreeMap<u64, Vec<ReadState>>,
-    /// In flight.
+    /// Messages in flight.
     pub wire: VecDeque<Message>,
-    /// Nothing passes from the first to the second.
+    /// Partitioned links, as `(from, to)`.
     pub cut: BTreeSet<(u64, u64)>,
-    /// These are lost.
+    /// Message types that the network drops.
     pub lost: BTreeSet<i32>,
 }
 
@@ -148,7 +147,7 @@ impl Cluster {
         self.nodes.get_mut(&id).expect("a node of the cluster")
     }
 
-    /// Handles what each node wants done, once; messages go onto the wire.
+    /// Processes every node's pending `Ready`, and queues the messages. Returns whether there was any.
     pub fn work(&mut self) -> bool {
         let mut any = false;
         for (id, node) in &mut self.nodes {
@@ -174,21 +173,21 @@ impl Cluster {
         !self.cut.contains(&(message.from(), message.to())) && !self.lost.contains(&message.r#type.unwrap_or_default())
     }
 
-    /// Works and delivers until nothing happens any more.
+    /// Processes work and delivers messages until the cluster is idle.
     pub fn settle(&mut self) {
         while self.work() || !self.wire.is_empty() {
             for message in std::mem::take(&mut self.wire) {
                 if self.passes(&message)
                     && let Some(node) = self.nodes.get_mut(&message.to())
                 {
-                    // A refusal is an answer like any other.
+                    // Errors are expected here, such as for a response from a removed node.
                     let _ = node.step(message);
                 }
             }
         }
     }
 
-    /// Makes `id` campaign, and everybody follow.
+    /// Makes `id` campaign, and asserts that it wins.
     pub fn elect(&mut self, id: u64) {
         self.node(id).campaign().expect("never refused");
         self.settle();
@@ -232,7 +231,7 @@ impl Cluster {
         (first..=last).map(|index| storage.term(index).expect("stored")).collect()
     }
 
-    /// Cuts `id` off from all others.
+    /// Partitions `id` from all other nodes.
     pub fn isolate(&mut self, id: u64) {
         for other in self.nodes.keys().filter(|other| **other != id) {
             self.cut.insert((id, *other));

@@ -1,11 +1,11 @@
-//! Who becomes leader, and who may vote.
+//! Leader election: voting rules, timeouts, PreVote and CheckQuorum.
 
 use api::pb::raftpb::{HardState, MessageType};
 use raft::{MemoryStorage, RawNode, Role};
 
 use crate::cluster::{Cluster, entry, members, message, node, plain, storage, work, work_off};
 
-/// A storage with a log of these terms, and the hard state of the last.
+/// A storage with entries of these terms. Its current term is that of the last entry.
 fn log_of(terms: &[u64]) -> MemoryStorage {
     let mut storage = storage(members(&[1, 2, 3], &[]));
     let entries: Vec<_> = terms.iter().zip(1..).map(|(term, index)| entry(*term, index, "x")).collect();
@@ -19,7 +19,8 @@ fn log_of(terms: &[u64]) -> MemoryStorage {
 
 #[test]
 fn a_vote_goes_to_logs_that_hold_at_least_ours() {
-    // (the candidate's last term and index, whether a node with the log [1, 2, 2] votes for it): thesis 3.6.1
+    // The candidate's last term and index, and whether a node with terms [1, 2, 2] grants its vote (Raft thesis,
+    // section 3.6.1).
     for (log_term, index, granted) in [(1, 9, false), (2, 2, false), (2, 3, true), (2, 4, true), (3, 1, true)] {
         let mut node = RawNode::new(plain(1), log_of(&[1, 2, 2])).expect("starts");
         let mut request = message(MessageType::MsgVote, 2, 1, 5);
@@ -152,7 +153,7 @@ fn a_leader_without_a_quorum_steps_down() {
     let mut cluster = Cluster::with(3, |config| config.check_quorum = true);
     cluster.elect(1);
     cluster.isolate(1);
-    // What was heard before counts for the first period.
+    // Responses from before the partition count for the first election timeout.
     cluster.tick(1, 10);
     assert_eq!(cluster.role(1), Role::Leader);
     cluster.tick(1, 10);

@@ -1,5 +1,4 @@
-//! What no raft sends, and may arrive all the same: nothing of it ends the process, and what is refused changes
-//! nothing.
+//! Messages that no correct node sends must not cause a panic, and a malformed message must have no effect.
 
 use api::pb::raftpb::{ConfState, Entry, Message, MessageType, Snapshot, SnapshotMetadata};
 use bytes::Bytes;
@@ -8,7 +7,7 @@ use raft::{LOCAL_APPEND_THREAD, StepError};
 
 use crate::cluster::{Cluster, Node, entry, message, node, work_off};
 
-/// A small leader, or one of its followers.
+/// A node of a three-node cluster with one committed proposal. Node 1 is the leader.
 fn member(id: u64) -> Node {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
@@ -131,8 +130,7 @@ fn a_leader_that_commits_what_this_node_has_lost_contradicts_it() {
     assert!(error.is_contradiction());
 }
 
-/// A leader whose disk was put back, and one who was elected by such: their entries stand where others are committed
-/// here.
+/// A leader whose disk was rolled back, or that such nodes elected, can have different entries at committed indexes.
 #[test]
 fn a_leader_whose_log_is_not_ours_contradicts_what_is_committed() {
     let conflict = |prev: (u64, u64), entries: Vec<Entry>| {
@@ -246,8 +244,8 @@ proptest! {
             if nth % 3 == 0 {
                 node.tick();
             }
-            // Committed changes of the configuration may not fit, as anything may be in them; an application that
-            // checks does not apply such.
+            // Committed configuration changes hold arbitrary data here. An application that validates them would not
+            // apply them.
             if nth % 2 == 0 {
                 hostile_work(&mut node);
             }
@@ -259,7 +257,7 @@ proptest! {
     }
 }
 
-/// As `work_off`, for an application that applies no changes.
+/// Like `drain_ready`, but does not apply configuration changes.
 fn hostile_work(node: &mut Node) {
     while node.has_ready() {
         let ready = node.ready();

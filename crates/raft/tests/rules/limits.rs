@@ -1,4 +1,4 @@
-//! How much may be under way.
+//! Flow control, and the limits on message size, uncommitted entries and entries being applied.
 
 use api::pb::raftpb::{Message, MessageType};
 use bytes::Bytes;
@@ -7,6 +7,7 @@ use raft::{NO_LIMIT, RawNode, StepError};
 
 use crate::cluster::{Cluster, Node, members, message, plain, storage, work, work_off};
 
+/// The number of entries in each `MsgApp` to node 2.
 fn appends(messages: &[Message]) -> Vec<usize> {
     let to_2 = messages
         .iter()
@@ -14,7 +15,7 @@ fn appends(messages: &[Message]) -> Vec<usize> {
     to_2.map(|message| message.entries.len()).collect()
 }
 
-/// A leader of two whose peer is replicated to and has answered everything.
+/// The leader of a two-node cluster. Its peer is in the replicate state and has acknowledged everything.
 fn leader(tweak: impl Fn(&mut raft::Config)) -> Node {
     let mut config = plain(1);
     tweak(&mut config);
@@ -48,7 +49,7 @@ fn the_window_closes_by_count_and_opens_with_answers() {
     assert_eq!(appends(&work_off(&mut node)), [1, 1, 1]);
     acknowledge(&mut node, 2);
     assert_eq!(appends(&work_off(&mut node)), [2], "what has gathered goes in one message");
-    // At the limit a heartbeat's answer lets one empty append out, to find out what was lost.
+    // With a full window, a heartbeat response triggers one empty append, which detects lost appends.
     propose(&mut node, 1).expect("there is a leader");
     assert_eq!(appends(&work_off(&mut node)), [0usize; 0]);
     node.step(message(MessageType::MsgHeartbeatResp, 2, 1, 1)).expect("taken");
@@ -169,7 +170,8 @@ fn what_is_given_out_to_be_applied_is_limited_until_it_is_applied() {
     assert_eq!(node.basic_status().applied, 6);
 }
 
-/// A lone voter leads once its own vote is stored.
+/// Proposes an entry. A single voter becomes leader only once its vote is stored, so this steps storage responses until
+/// then.
 fn propose_or_wait(node: &mut Node) {
     while propose(node, 100) == Err(StepError::ProposalDropped) {
         for response in node.ready().messages.into_iter().flat_map(|message| message.responses) {

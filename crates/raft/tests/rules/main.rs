@@ -1,7 +1,6 @@
-//! The rules of consensus, seen from outside: small clusters in one thread, with messages delivered, lost, held back
-//! and made up.
+//! Black-box tests of Raft's rules, on small single-threaded clusters with dropped, delayed and forged messages.
 //!
-//! What Go's scripts print (`tests/scripts`) is not repeated here.
+//! Cases that Go raft's scripts cover (`tests/scripts`) are not repeated here.
 
 mod cluster;
 mod elections;

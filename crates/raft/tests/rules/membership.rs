@@ -1,4 +1,4 @@
-//! Changes of who belongs to the cluster, in etcd's form: one at a time.
+//! Membership changes as etcd makes them: one `ConfChange` at a time.
 
 use api::pb::raftpb::{ConfChange, ConfChangeType, EntryType};
 use raft::{RawNode, Role, StepError, Storage};
@@ -73,7 +73,7 @@ fn a_new_leader_waits_for_the_tail_of_its_log() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.lose(api::pb::raftpb::MessageType::MsgAppResp);
-    // For all that the next leader knows, the tail may hold a change: it does not look, it waits until it is applied.
+    // The next leader assumes that its unapplied entries may contain a change, without scanning them.
     cluster.propose(1, "tail");
     cluster.elect(2);
     propose(&mut cluster, 2, ConfChangeType::ConfChangeAddNode, 4);

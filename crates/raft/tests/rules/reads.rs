@@ -1,4 +1,4 @@
-//! Reads without a log entry.
+//! Read index requests.
 
 use api::pb::raftpb::MessageType;
 use bytes::Bytes;
@@ -45,13 +45,13 @@ fn an_echo_confirms_no_later_read_even_of_the_same_context() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.propose(1, "x");
-    // The first try: its heartbeats are answered, but the answer is held back.
+    // The response to the first request's heartbeat is delayed.
     cluster.node(1).read_index(Bytes::from_static(b"try"));
     let term = cluster.term(1);
     work(cluster.node(1));
     let mut echo = message(MessageType::MsgHeartbeatResp, 2, 1, term);
     echo.context = Some(Bytes::copy_from_slice(&1u64.to_le_bytes()));
-    // The second try, of the same context, comes after another leader may have committed more.
+    // The retry has the same context, and another leader may have committed more by then.
     cluster.node(1).read_index(Bytes::from_static(b"try"));
     work(cluster.node(1));
     cluster.node(1).step(echo.clone()).expect("taken");
@@ -80,7 +80,7 @@ fn what_is_no_context_of_ours_confirms_nothing() {
     let term = cluster.term(1);
     cluster.node(1).read_index(Bytes::from_static(b"ctx"));
     work(cluster.node(1));
-    // Short ones, one that is not reached yet, and the 8 bytes of a client as leaders up to 3.6 send them.
+    // Contexts that are too short, a count not yet reached, and a client's 8-byte ID as leaders up to etcd 3.6 send it.
     for context in [
         &b"\x01"[..],
         &b"\x01\0\0\0\0\0\0"[..],
@@ -183,7 +183,7 @@ fn without_a_leader_a_read_is_dropped() {
     assert!(contexts(&cluster, 1).is_empty(), "who asked has long tried again");
 }
 
-/// Of two members the leader is removed: one voter is left, and it is not the leader.
+/// Removing the leader of a two-node cluster leaves one voter, which is not the leader.
 #[test]
 fn a_leader_that_is_no_voter_asks_the_one_that_is() {
     let mut cluster = Cluster::new(2);

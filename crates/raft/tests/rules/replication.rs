@@ -1,4 +1,4 @@
-//! How logs become equal, and when what is in them is committed.
+//! Log replication and the commit rules.
 
 use api::pb::raftpb::{HardState, Message, MessageType};
 use raft::progress::ProgressState;
@@ -6,7 +6,7 @@ use raft::{MemoryStorage, RawNode, Role};
 
 use crate::cluster::{Cluster, Node, entry, members, message, plain, storage, work, work_off};
 
-/// A node whose stored log has these terms.
+/// A node whose stored entries have these terms.
 fn holding(terms: &[u64], committed: u64) -> Node {
     let mut storage: MemoryStorage = storage(members(&[1, 2, 3], &[]));
     let entries: Vec<_> = terms.iter().zip(1..).map(|(term, index)| entry(*term, index, "x")).collect();
@@ -32,7 +32,7 @@ fn append(term: u64, prev: (u64, u64), terms: &[u64], commit: u64) -> Message {
     append
 }
 
-/// What a node answers to an append: taken up to an index, or refused with a hint.
+/// A node's response to an append: accepted up to an index, or rejected with a hint.
 #[derive(Debug, PartialEq)]
 enum Answer {
     Upto(u64),
@@ -58,20 +58,20 @@ fn answer(node: &mut Node, append: Message) -> Answer {
 #[test]
 fn an_append_is_taken_where_the_logs_match_only() {
     let refused = |hint, hint_term| Answer::Refused { hint, hint_term };
-    // Our log is [1, 1, 2, 2]: (previous term and index, terms sent, answer, our log then)
+    // The node has terms [1, 1, 2, 2]. Columns: previous term and index, terms sent, response, resulting terms.
     type Case = ((u64, u64), &'static [u64], Answer, &'static [u64]);
     let cases: [Case; 8] = [
         ((2, 4), &[], Answer::Upto(4), &[1, 1, 2, 2]),
         ((2, 4), &[3, 3], Answer::Upto(6), &[1, 1, 2, 2, 3, 3]),
         ((2, 3), &[2], Answer::Upto(4), &[1, 1, 2, 2]),
-        // A conflict removes what follows.
+        // A conflict truncates the entries from there on.
         ((2, 3), &[3], Answer::Upto(4), &[1, 1, 2, 3]),
         ((1, 2), &[3], Answer::Upto(3), &[1, 1, 3]),
-        // A short append that brings nothing new removes nothing.
+        // A short append of known entries truncates nothing.
         ((1, 2), &[2], Answer::Upto(3), &[1, 1, 2, 2]),
-        // Beyond our log: the hint is our end.
+        // Beyond the node's Raft log: the hint is its last entry.
         ((3, 9), &[3], refused(4, 2), &[1, 1, 2, 2]),
-        // Of another term: the hint is our last entry of at most the leader's term.
+        // A term mismatch: the hint is the last entry with at most the append's previous term.
         ((1, 4), &[3], refused(2, 1), &[1, 1, 2, 2]),
     ];
     for (prev, terms, expected, log) in cases {
@@ -88,7 +88,8 @@ fn an_append_is_taken_where_the_logs_match_only() {
 
 #[test]
 fn a_follower_commits_what_it_shares_with_the_leader_and_not_more() {
-    // (commit sent, previous index, entries sent, our commit): the log behind what the append covers may be another one
+    // Columns: commit index sent, previous term and index, terms sent, resulting commit index. Entries after the append
+    // may differ from the leader's.
     for (commit, prev, terms, expected) in [
         (4, (2, 3), &[2][..], 4),
         (4, (2, 3), &[], 3),
@@ -111,7 +112,7 @@ fn an_append_from_before_the_commit_index_is_answered_with_it() {
 
 #[test]
 fn entries_of_earlier_terms_commit_only_with_one_of_the_own() {
-    // Figure 8 of the paper: index 2, of term 2, may lie on a majority and still be overwritten.
+    // Figure 8 of the Raft paper: index 2, of term 2, can be stored on a majority and still be overwritten.
     let mut node = holding(&[1, 2], 0);
     node.campaign().expect("never refused");
     work_off(&mut node);

@@ -1,4 +1,4 @@
-//! Peers that the log can not bring up to date.
+//! Snapshots for followers that need compacted entries.
 
 use api::pb::raftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
 use bytes::Bytes;
@@ -7,7 +7,7 @@ use raft::{RawNode, StepError, Storage};
 
 use crate::cluster::{Cluster, members, message, node, plain, storage, work_off};
 
-/// Node 3 is cut off while the others commit and compact.
+/// A cluster in which node 3 was partitioned while the others committed, and the leader compacted.
 fn left_behind() -> Cluster {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
@@ -69,7 +69,7 @@ fn nothing_else_is_sent_until_it_arrives_or_fails() {
 fn a_report_of_success_is_enough_if_the_answer_is_lost() {
     let mut cluster = left_behind();
     cluster.node(1).tick();
-    // 3 refuses an append, is sent the snapshot, and its thanks are lost.
+    // Node 3 rejects an append and receives the snapshot, but its acknowledgement is lost.
     while cluster.work() || !cluster.wire.is_empty() {
         for message in std::mem::take(&mut cluster.wire) {
             let thanks = message.from() == 3 && message.r#type() == MessageType::MsgAppResp && !message.reject();
@@ -112,7 +112,7 @@ fn sent(snapshot: Snapshot) -> Message {
 
 #[test]
 fn a_snapshot_replaces_the_log_only_if_it_brings_news() {
-    // A log with [1/1 1/2 1/3], of which 2 are committed.
+    // Three entries of term 1, of which two are committed.
     let fresh = || {
         let mut node = node(1, &[1, 2, 3]);
         let mut append = message(MessageType::MsgApp, 2, 1, 1);
@@ -122,14 +122,14 @@ fn a_snapshot_replaces_the_log_only_if_it_brings_news() {
         work_off(&mut node);
         node
     };
-    // (snapshot, the index answered, whether it was taken)
+    // Columns: the snapshot, the acknowledged index, whether it is restored.
     let cases = [
         (snapshot(2, 1, &[1, 2, 3]), 2, false),
-        // In the log already: the commit index moves, the log stays.
+        // The Raft log already has this entry, so only the commit index advances.
         (snapshot(3, 1, &[1, 2, 3]), 3, false),
         (snapshot(3, 6, &[1, 2, 3]), 3, true),
         (snapshot(9, 6, &[1, 2, 3]), 9, true),
-        // Not for a node that is no member.
+        // The node is not in the snapshot's configuration.
         (snapshot(9, 6, &[2, 3]), 2, false),
         (Snapshot::default(), 2, false),
     ];
@@ -148,7 +148,7 @@ fn a_snapshot_with_a_configuration_that_can_not_be_changes_nothing() {
     node.step(message(MessageType::MsgHeartbeat, 2, 1, 7)).expect("taken");
     work_off(&mut node);
     let mut broken = snapshot(9, 6, &[1, 2, 3]);
-    // A voter that is to become a learner, outside of a joint configuration.
+    // `learners_next` is invalid outside a joint configuration.
     broken
         .metadata
         .as_mut()

@@ -1,4 +1,4 @@
-//! Leadership handed over.
+//! Leadership transfer.
 
 use api::pb::raftpb::MessageType;
 use bytes::Bytes;

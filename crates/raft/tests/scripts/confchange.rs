@@ -1,4 +1,4 @@
-//! `simple`, `enter-joint`, `leave-joint`: changes of the configuration one after the other, without a log.
+//! The `simple`, `enter-joint` and `leave-joint` commands: configuration changes without a Raft log.
 
 use std::fmt::Write;
 
@@ -9,7 +9,7 @@ use crate::datadriven::Case;
 
 pub struct Environment {
     tracker: Tracker,
-    /// Grows by one with each command, so that `next` tells when a member was added.
+    /// Increments with each command, so that a member's `next` shows when it was added.
     last_index: u64,
 }
 

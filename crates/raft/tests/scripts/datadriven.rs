@@ -1,22 +1,22 @@
-//! The form of the scripts: commands, `----`, and the text that they must print.
+//! Parses and runs scripts in Go's datadriven format: a directive, `----`, and the expected output.
 //!
-//! A directive is one line, `command key key=value key=(value, value)`, continued on the next one by a backslash; what
-//! stands between it and `----` is its input. The expected text ends at a blank line, or at a second pair of `----` if
-//! it began with one. `#` begins a comment line.
+//! A directive is one line, `command key key=value key=(value, value)`, which a trailing backslash continues. The lines
+//! between it and `----` are its input. The expected output ends at a blank line. If it begins with a second `----`, it
+//! ends at two such lines instead. `#` starts a comment line.
 
 use std::fmt::Write;
 use std::path::Path;
 use std::str::FromStr;
 
-/// One directive with what it must print.
+/// One directive and its expected output.
 pub struct Case {
-    /// The line of the directive in its file, from 1.
+    /// The directive's line number, starting at 1.
     pub line: usize,
     pub command: String,
     pub args: Vec<Arg>,
     pub input: String,
     pub expected: String,
-    /// The lines of the file, from 0, between which the expected text stands, separators included.
+    /// The zero-based lines of the expected output, including its separators.
     expected_lines: std::ops::Range<usize>,
 }
 
@@ -40,13 +40,13 @@ impl Arg {
     }
 }
 
-/// Reads a number or a word of a script, which is our own input: what is not one is the script's fault.
+/// Parses a script argument. Panics if it is invalid, because scripts are trusted test data.
 pub fn parse<T: FromStr>(text: &str) -> T {
     text.parse().unwrap_or_else(|_| panic!("can't read {text:?} in a script"))
 }
 
 impl Case {
-    /// The nth argument without a value.
+    /// Parses the key of the argument at position `nth`.
     pub fn key<T: FromStr>(&self, nth: usize) -> T {
         parse(
             &self
@@ -110,7 +110,7 @@ pub fn read(file: &Path) -> Vec<Case> {
     cases
 }
 
-/// Reads from the separator at `at` on, and leaves `at` behind the text.
+/// Reads the expected output that starts with the separator at `at`, and advances `at` past it.
 fn read_expected(lines: &[&str], at: &mut usize) -> String {
     *at += 1;
     let mut expected = String::new();
@@ -163,8 +163,7 @@ fn parse_directive(text: &str) -> (String, Vec<Arg>) {
     }
 }
 
-/// Runs a script from its beginning; `handle` prints what a case prints. Gives back one text for every case that
-/// printed something else.
+/// Runs a script. `handle` returns each case's output. Returns a report for every case whose output differs.
 pub fn run(file: &Path, mut handle: impl FnMut(&Case) -> String) -> Vec<String> {
     let cases = read(file);
     assert!(!cases.is_empty(), "{} holds no case", file.display());
@@ -189,7 +188,7 @@ pub fn run(file: &Path, mut handle: impl FnMut(&Case) -> String) -> Vec<String> 
     faults
 }
 
-/// Both texts from the first line on that differs, with two lines before it.
+/// Shows the expected and the actual output, from two lines before the first difference.
 fn fault(file: &Path, case: &Case, actual: &str) -> String {
     let same = case
         .expected
@@ -217,7 +216,7 @@ fn fault(file: &Path, case: &Case, actual: &str) -> String {
     )
 }
 
-/// Puts what was printed in place of what was expected.
+/// Replaces the script's expected outputs with the actual ones.
 fn rewrite(file: &Path, cases: &[Case], printed: &[String]) {
     let text = std::fs::read_to_string(file).expect("read before");
     let lines: Vec<&str> = text.lines().collect();

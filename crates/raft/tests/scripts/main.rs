@@ -1,9 +1,9 @@
-//! Go raft's data-driven scripts, and our own in the same form.
+//! Go raft's data-driven scripts, and our own in the same format.
 //!
-//! Go's 41 scripts are the oracle of this crate: the same commands must print the same text. They are not part of this
-//! repository; they are read from `$QUORATE_SHARED/raft-testdata` or `../shared/raft-testdata`. Those tests are ignored
-//! by default; `.ci/run shared-tests` runs them. Our own scripts are in `data`. Their texts were printed by
-//! Go's raft too. After a wanted change, `RAFT_SCRIPTS_REWRITE=1` writes into them what is printed now.
+//! Go raft's 41 scripts are this crate's oracle: the same commands must print the same output. They are not in this
+//! repository, and are read from `$QUORATE_SHARED/raft-testdata` or `../shared/raft-testdata`. Those tests are ignored
+//! by default; `.ci/run shared-tests` runs them. Our own scripts are in `data`, and their expected output also comes
+//! from Go raft. After an intended change, `RAFT_SCRIPTS_REWRITE=1` updates it.
 
 mod confchange;
 mod datadriven;
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use datadriven::{Case, run};
 
-/// Go's scripts of one kind, by name.
+/// Go raft's scripts of one kind, sorted by name. Asserts that there are `count` of them.
 fn scripts_of_go(kind: &str, count: usize) -> Vec<PathBuf> {
     let shared = match std::env::var_os("QUORATE_SHARED") {
         Some(shared) => PathBuf::from(shared),
@@ -36,7 +36,7 @@ fn scripts_in(folder: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// Runs every script with a fresh handler and reports all that differ together.
+/// Runs each script with a new handler, and reports all mismatches together. `RAFT_SCRIPT` filters by path.
 fn run_all<H: FnMut(&Case) -> String>(files: &[PathBuf], mut fresh: impl FnMut() -> H) {
     let only = std::env::var("RAFT_SCRIPT").ok();
     let mut faults = Vec::new();

@@ -1,4 +1,4 @@
-//! `committed` and `vote`: what acknowledged indexes or votes amount to under a majority or a joint majority.
+//! The `committed` and `vote` commands: the commit index and the vote result of a majority or joint quorum.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -13,7 +13,7 @@ pub fn handle(case: &Case) -> String {
         Some(values.iter().filter(|value| *value != "zero").map(|value| parse(value)).collect())
     };
     let incoming = voters("cfg").unwrap_or_default();
-    // `cfgj=zero` asks for a joint majority with an empty half, no `cfgj` for a plain majority.
+    // `cfgj=zero` selects a joint quorum with an empty half. Without `cfgj`, it is a simple majority.
     let outgoing = voters("cfgj");
     let joint = Joint {
         incoming: incoming.iter().copied().collect(),
@@ -35,7 +35,7 @@ pub fn handle(case: &Case) -> String {
     }
 }
 
-/// The values of argument `key` by voter, in the order in which the voters were first named; `_` stands for none.
+/// The values of argument `key` by voter, in the order in which the voters first appear. `_` means no value.
 fn given<T: FromStr>(case: &Case, key: &str, order: &[u64]) -> BTreeMap<u64, T> {
     let mut ids: Vec<u64> = Vec::new();
     for id in order {

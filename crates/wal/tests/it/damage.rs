@@ -1,5 +1,5 @@
-//! Truncated, flipped, zeroed, shuffled and foreign files: a clear error that names the file, or the documented repair.
-//! Never a panic, never a hang, never an entry that was not written.
+//! Truncated, bit-flipped, zeroed, shuffled and foreign files must produce an error that names the file, or the
+//! documented repair. They must never cause a panic or a hang, or yield an entry that was not written.
 
 use crate::history;
 
@@ -22,7 +22,7 @@ const SECTOR: usize = 512;
 
 type Files = BTreeMap<String, Vec<u8>>;
 
-/// A log of several segments, and the entries in it.
+/// Returns the files of a WAL with several segments, and its entries.
 fn good_log() -> (Files, Vec<Entry>) {
     let disk = SimDisk::new();
     let mut run = Run::new(&disk, Model::new(SEGMENT_BYTES));
@@ -65,7 +65,7 @@ impl Chance {
 
 fn damage(files: &mut Files, chance: &mut Chance) -> String {
     let names: Vec<String> = files.keys().cloned().collect();
-    // Most damage in the last segment, where repair is allowed.
+    // Favor the last segment, the only one that may be repaired.
     let pick = if chance.below(2) == 0 {
         names.len() - 1
     } else {
@@ -121,13 +121,14 @@ fn names_a_file(error: &WalError, at: &str) {
     assert!(text.contains(".wal'") || text.contains(DIR), "{at}: {text}");
 }
 
-/// Entries can only be those written: their checksum holds.
+/// The CRC must prevent a replay from returning an entry that was never written.
 fn only_written(entries: &[Entry], written: &[Entry], at: &str) {
     for entry in entries {
         assert!(written.contains(entry), "{at}: {entry:?}");
     }
 }
 
+/// Returns whether the WAL opened. If so, it must also accept and keep a new entry.
 fn check_damaged(files: &Files, written: &[Entry], at: &str) -> bool {
     let disk = install(files);
     let (dyn_disk, dir) = (disk.dyn_disk(), Path::new(DIR));
@@ -197,8 +198,8 @@ fn damaged_logs_are_refused_or_repaired() {
     assert!(opened > 500 && refused > 500, "{opened} opened, {refused} refused");
 }
 
-/// What no checksum covers (lengths, types) must not make a start take good records for a torn end, or for something
-/// else.
+/// No CRC covers length fields and record types. Corrupting them must not make valid records look like a torn write, or
+/// like records of another type.
 #[test]
 fn one_flipped_bit_loses_nothing_unnoticed() {
     let disk = SimDisk::new();
@@ -243,7 +244,7 @@ fn one_flipped_bit_loses_nothing_unnoticed() {
     assert!(missed.is_empty(), "{} of {}: {missed:?}", missed.len(), good.end.offset * 8);
 }
 
-/// Sectors that a disk has written over a log instead of elsewhere: a start must not take them for the end of it.
+/// A sector that the disk wrote over the WAL by mistake must not be taken for the end of the WAL.
 #[test]
 fn a_misplaced_write_loses_nothing_unnoticed() {
     let (files, _) = good_log();
@@ -256,14 +257,14 @@ fn a_misplaced_write_loses_nothing_unnoticed() {
         let sectors = content.chunks(SECTOR).enumerate();
         foreign.extend(sectors.map(|(at, sector)| (format!("{name}, {at}"), sector.to_vec())));
     }
-    // Pages of a database, whose first one has the number 0, and text.
+    // bbolt pages, which start with their page ID (0 for the first), and text.
     for page in 0..40u8 {
         let head = [page, 0, 0, 0, 0, 0, 0, 0, 2, 0, 9, 0, 0, 0, 0, 0];
         foreign.push((format!("page {page}"), [&head[..], &[page; SECTOR - 16]].concat()));
         foreign.push((format!("nearly empty page {page}"), [&head[..], &[0; SECTOR - 16]].concat()));
     }
     foreign.push(("text".to_owned(), br#"{"name":"m0"},   "#.repeat(SECTOR / 16)[..SECTOR].to_vec()));
-    // Zeros are what a power cut leaves, too.
+    // A zeroed sector is indistinguishable from a torn write.
     foreign.retain(|(_, sector)| sector.len() == SECTOR && sector.iter().any(|byte| *byte != 0));
 
     let mut missed = Vec::new();
@@ -287,7 +288,6 @@ fn a_misplaced_write_loses_nothing_unnoticed() {
     assert!(missed.is_empty(), "{}: {missed:#?}", missed.len());
 }
 
-/// Every length the last segment can be cut to.
 #[test]
 fn a_log_cut_anywhere_opens_with_a_prefix() {
     let (good, written) = good_log();
@@ -325,7 +325,7 @@ fn foreign_files_are_refused() {
         let error = snap::read(&dyn_disk, path).unwrap_err();
         assert!(error.to_string().contains("/x.snap"), "{error}");
     }
-    // What is no segment by its name is no concern.
+    // Files without a valid segment name are ignored.
     let (good, written) = good_log();
     let mut files = good;
     for odd in [
@@ -413,7 +413,7 @@ fn snapshot_files_are_saved_loaded_and_purged() {
     for index in [0, 7, 9, 20, 300] {
         snap::save(&dyn_disk, dir, &snapshot(index)).unwrap();
     }
-    let disk = disk.crash_losing_all(); // saved is durable
+    let disk = disk.crash_losing_all(); // Saved files must survive a power loss.
     let dyn_disk = disk.dyn_disk();
     assert_eq!(disk.list(dir).unwrap().len(), 4, "index 0 is not written");
     let record = |index| walpb::Snapshot {
@@ -486,7 +486,7 @@ proptest! {
     #[test]
     fn damaged_v2_stores_do_no_harm(at in any::<prop::sample::Index>(), byte in any::<u8>(), cut in any::<bool>()) {
         let mut json = v2store::encode(&membership());
-        let at = at.index(2600); // beyond are nulls
+        let at = at.index(2600); // The rest is mostly `null` events.
         if cut {
             json.truncate(at);
         } else {
@@ -502,7 +502,7 @@ proptest! {
     }
 }
 
-/// More writes than the store remembers: the list of events is a ring.
+/// The event history is a ring buffer of 1000 writes.
 #[test]
 fn the_v2_history_wraps_around() {
     let membership = Membership {

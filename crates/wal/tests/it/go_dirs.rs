@@ -1,5 +1,4 @@
-//! Whole log folders and snapshot files of real Go etcd: opened to go on writing, repaired where Go repairs, refused
-//! where Go refuses.
+//! Opens WAL directories and snapshot files that Go etcd wrote, and checks which are accepted, repaired or rejected.
 
 use crate::common;
 
@@ -22,7 +21,7 @@ fn start_of(fixture: &Fixture) -> walpb::Snapshot {
     valid.last().cloned().unwrap_or_default()
 }
 
-/// Appends behind what was opened, and reads it again.
+/// Reopens the WAL, appends an entry, and reads it back.
 fn goes_on(fixture: &Fixture, start: &walpb::Snapshot, last_index: u64, term: u64, at: &str) {
     let opened = Wal::open(&fixture.dyn_disk, Path::new(DIR), start).unwrap();
     assert_eq!(opened.repaired, None, "{at}: repaired once and for all");
@@ -45,7 +44,7 @@ fn goes_on(fixture: &Fixture, start: &walpb::Snapshot, last_index: u64, term: u6
     log.append(&batch).unwrap();
     log.sync().unwrap();
     drop(log);
-    // Even a power cut keeps it.
+    // The entry must survive a power loss.
     let after = fixture.disk.crash_losing_all();
     let outcome = wal::read(&after.dyn_disk(), Path::new(DIR), start).unwrap();
     assert_eq!(outcome.end.torn, None, "{at}");
@@ -82,7 +81,7 @@ fn check_dir(name: &str, expected: &Value) {
         (Some(term), Some(vote), Some(commit)),
         "{name}"
     );
-    // The dumper counts the torn entry itself.
+    // The dumper's last index includes the torn entry.
     let last_index = num(&wal["last_entry_in_file_order"]["index"]) - u64::from(name.contains("torn-sector"));
     assert_eq!(opened.wal.last_index(), last_index, "{name}");
     if let Some(offset) = wal["reading_ended"].get("offset") {
@@ -114,7 +113,7 @@ fn refused(fixture: &Fixture, name: &str, expected: &Value) {
     for error in errors {
         let text = error.to_string();
         let begins = if name.contains("-wal-length-") {
-            // Go goes on without the records behind it.
+            // etcd accepts this WAL, and loses the records after the corrupt length.
             "wal: a record's length cannot be decoded"
         } else {
             assert!(matches!(error, WalError::CrcMismatch { .. }), "{name}: {error}");
@@ -122,7 +121,7 @@ fn refused(fixture: &Fixture, name: &str, expected: &Value) {
         };
         assert!(text.starts_with(begins) && text.contains(&place), "{name}: {text}");
     }
-    // Names are synced, and each reader settles each segment.
+    // The only counted calls are two directory syncs, and one `settle` per segment for each of the three readers.
     let segments = disk.list(dir).unwrap().len() as u64;
     assert!(fixture.disk.calls() - before <= 2 + 3 * segments, "a refused log was written to");
 }
@@ -147,7 +146,7 @@ fn conf_state(value: &Value) -> ConfState {
     }
 }
 
-/// The order in which Go set the members: by the index of the write.
+/// Sorts members in the order in which etcd wrote them, by `CreatedIndex`.
 fn in_order_of_writing(mut membership: Membership, store: &Value) -> Membership {
     let index = |dir: &str, id: u64| {
         num(&store["Root"]["Children"]["0"]["Children"][dir]["Children"][format!("{id:x}")]["CreatedIndex"])
@@ -157,7 +156,7 @@ fn in_order_of_writing(mut membership: Membership, store: &Value) -> Membership 
     membership
 }
 
-/// By id, the parsed `raftAttributes` and `attributes`.
+/// The parsed `raftAttributes` and `attributes`, by member ID.
 type Members = BTreeMap<u64, (Value, Value)>;
 
 fn expected_membership(store: &Value) -> (Members, Vec<u64>, Option<String>) {
@@ -231,7 +230,7 @@ fn check_v2_store(data: &[u8], store: &Value, name: &str, at: &str) {
             "{at}"
         );
     }
-    // 3.5 writes the store it has lived with; 3.6 and 3.7 make a fresh one, as this does.
+    // etcd 3.5 saves its long-lived store. 3.6 and 3.7 build a fresh one, as `encode` does.
     let encoded = v2store::encode(&in_order_of_writing(membership.clone(), store));
     if !name.starts_with("3.5.") && !name.ends_with("downgrade-finished") {
         assert!(
@@ -263,7 +262,7 @@ fn the_newest_usable_snapshot_is_loaded() {
             assert!(reason.contains("crc mismatch") && reason.contains(".snap"), "{name}: {reason}");
             assert!(fixture.disk.exists(&path).unwrap());
         }
-        // A file without its record does not count, however new.
+        // A newer file without a WAL record is ignored.
         let older = &valid[..3];
         let loaded = snap::load_newest(&fixture.dyn_disk, dir, older).unwrap();
         assert_eq!(loaded.snapshot.metadata.unwrap().index, older[2].index, "{name}");

@@ -1,5 +1,5 @@
-//! Logs of real Go etcd: every record is read as the reference reads it, and writing the same again gives the same
-//! bytes.
+//! WALs that Go etcd wrote: every record must decode as in the golden files, and rewriting the records must reproduce
+//! the same bytes.
 
 use crate::common;
 
@@ -75,7 +75,7 @@ fn compare(record: &Record, line: &Value, at: &str) {
     }
 }
 
-/// Compares one recording with what is read; gives the number of records.
+/// Compares the fixture's WAL with a golden file, and returns the number of records.
 fn check_recording(recording: &Recording, fixture: &Fixture) -> usize {
     let disk = &fixture.dyn_disk;
     let dir = recording.member.join("wal");
@@ -90,7 +90,7 @@ fn check_recording(recording: &Recording, fixture: &Fixture) -> usize {
         } else if let Some(end) = line.get("end") {
             check_end(&mut records, end.as_str().unwrap(), line, recording, &at);
         } else if line.get("crc_expected").is_some() {
-            // The damaged record, as far as the reference's dumper shows it; the next line is its `end`.
+            // The dumper's partial view of a corrupt record. The next line is its `end`.
         } else {
             let record = records.next().unwrap_or_else(|error| panic!("{at}: {error}")).expect(&at);
             assert_eq!(records.file_name(record.file), line["file"].as_str().unwrap(), "{at}");
@@ -106,21 +106,21 @@ fn check_end(records: &mut Records, end: &str, line: &Value, recording: &Recordi
     assert_eq!(records.file_name(file), line["file"].as_str().unwrap(), "{at}");
     assert_eq!(offset, num(&line["offset"]), "{at}");
     if recording.name.contains("-wal-length-") && records.in_last_file() {
-        // The reference takes this for the end, and all good records behind it for lost.
+        // etcd treats this as the end of the WAL, and loses the valid records after it.
         let error = records.next().unwrap_err().to_string();
         let place = format!("at position: {}", line["offset"]);
         assert!(error.contains("a record's length") && error.contains(&place), "{at}: {error}");
         return;
     }
     match end {
-        // In an earlier segment the next record is simply the first of the next one.
+        // Reading continues with the first record of the next segment.
         "zero length" | "end of file" if !records.in_last_file() => {}
         "zero length" | "end of file" => assert_eq!(records.next().unwrap(), None, "{at}"),
         "crc mismatch" => match records.next() {
             Err(WalError::CrcMismatch { offset, .. }) if !recording.name.contains("torn") => {
                 assert_eq!(offset, num(&line["offset"]), "{at}");
             }
-            // The dumper does not look for sectors of zeros.
+            // The dumper does not check for zeroed sectors.
             Err(WalError::UnexpectedEof { offset, .. }) if recording.name.contains("torn-sector") => {
                 assert_eq!(offset, num(&line["offset"]), "{at}");
             }
@@ -152,7 +152,7 @@ fn rewrite(records: &[Record], disk: &DynDisk, dir: &Path) {
     let mut file = 0;
     let mut in_head = true;
     for (i, record) in records.iter().enumerate() {
-        // The head of a segment is written by the log itself: crc, metadata, and the hard state or the first snapshot.
+        // `Wal` writes each segment's header itself: CRC, metadata, and the hard state or the initial snapshot.
         if record.file != file || i == 0 {
             (file, in_head) = (record.file, true);
             // A batch that filled the segment had no hard state.
@@ -200,8 +200,8 @@ fn rewrite(records: &[Record], disk: &DynDisk, dir: &Path) {
 fn writing_the_same_again_gives_the_same_bytes() {
     let mut unpacked = Unpacked::default();
     for recording in recordings("wal") {
-        // Damaged ones cannot be written, and 3.7 leaves out an entry's type where it is zero: this log always writes
-        // it, for 3.5 and 3.6. Of the big ones one is enough.
+        // Skip corrupt WALs, and those of 3.7, which omits a zero entry type that `Wal` writes for 3.5 and 3.6. One of
+        // the large fixtures is enough.
         if recording.name.contains("-wal-") || recording.name.starts_with("3.7.") || recording.name == "3.5.33-walcut" {
             continue;
         }
@@ -233,7 +233,7 @@ fn writing_the_same_again_gives_the_same_bytes() {
                 .map(used)
                 .unwrap();
             let ours = file.map(used).unwrap();
-            // SAFETY: both files are that long, and nobody writes to them any more.
+            // SAFETY: both files have at least `used` bytes, and nothing writes to them any more.
             #[allow(unsafe_code)]
             let same = unsafe { theirs.slice(0, used) == ours.slice(0, used) };
             assert!(same, "{} {name}", recording.label);

@@ -1,6 +1,6 @@
-//! Random histories of a log, and what may be left of them after a power cut: all that was synced, and of the rest a
-//! prefix.
-#![allow(dead_code)] // each test target uses a part
+//! Random sequences of WAL operations, and a model of what a power loss may leave: all synced records, and a prefix of
+//! the others.
+#![allow(dead_code)] // Each test module uses a subset.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ use world::sim::SimDisk;
 pub const DIR: &str = "/member/wal";
 const METADATA: &[u8] = b"node and cluster";
 
-/// One record, as the history wrote it.
+/// A record in the model.
 #[derive(Clone, Debug)]
 pub enum Wrote {
     Entry(Entry),
@@ -26,8 +26,8 @@ pub enum Wrote {
 /// One step of a history.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// This many entries (0 to 3), from this far below the end (but above the commit), of this size; then whether a
-    /// hard state follows.
+    /// Appends `entries` (0 to 3) entries of about `size` bytes, zero-filled if `zeros` is set. They overwrite up to
+    /// `rewind` uncommitted entries. A hard state follows if `state` is set or the term changes.
     Append {
         entries: u8,
         back: u8,
@@ -44,7 +44,7 @@ pub enum Step {
     Reopen,
 }
 
-/// What a log must hold.
+/// The expected result of a replay.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Content {
     pub start: walpb::Snapshot,
@@ -52,7 +52,7 @@ pub struct Content {
     pub hard_state: HardState,
 }
 
-/// All that was written, and how much of it was synced.
+/// Every record written, and how many of them are synced.
 #[derive(Clone, Debug)]
 pub struct Model {
     pub options: Options,
@@ -75,7 +75,7 @@ impl Model {
         }
     }
 
-    /// What the first `count` records come to, read from the last valid snapshot.
+    /// The expected replay of the first `count` records, from the last valid snapshot.
     pub fn content(&self, count: usize) -> Content {
         let mut log: Vec<Entry> = Vec::new();
         let mut content = Content::default();
@@ -138,7 +138,7 @@ pub fn steps(rng: &mut SplitMix, count: usize) -> Vec<Step> {
     (0..count).map(step).collect()
 }
 
-/// A log being written by a history.
+/// Applies steps to a WAL and to its model.
 pub struct Run {
     pub disk: SimDisk,
     pub model: Model,
@@ -156,7 +156,7 @@ impl Run {
         }
     }
 
-    /// Creates the log, or opens what is there.
+    /// Creates the WAL, or opens it if the model says that it exists.
     pub fn start(&mut self) -> Result<(), WalError> {
         let disk = self.disk.dyn_disk();
         if self.model.created {
@@ -220,7 +220,7 @@ impl Run {
             unreachable!()
         };
         let (last, before) = (self.model.last_index(), self.model.now().hard_state);
-        // raft overwrites only what is not committed, and in a new term.
+        // Raft overwrites only uncommitted entries, and only in a new term.
         let from = last.saturating_sub(u64::from(*back)).max(self.model.commit()) + 1;
         let term = before.term().max(1) + u64::from(from <= last);
         let mut entries = Vec::new();
@@ -285,7 +285,7 @@ impl Run {
 fn content_of(opened: &Opened, model: &Model) -> Content {
     assert_eq!(opened.metadata, METADATA);
     let start = (0..=model.records.len()).rev().map(|count| model.content(count).start);
-    // The start is not part of what opening gives; it is the snapshot whose index precedes the first entry.
+    // `Opened` does not include the start snapshot, so find the one whose index precedes the first entry.
     let start = start
         .into_iter()
         .find(|start| opened.entries.first().is_none_or(|entry| entry.index() == start.index() + 1));
@@ -296,8 +296,8 @@ fn content_of(opened: &Opened, model: &Model) -> Content {
     }
 }
 
-/// Opens what a power cut left and compares it with the model, which then is set back to it. Gives the run that goes on
-/// from there.
+/// Opens the WAL after a crash, and checks that it is a prefix of the model with all synced records. Returns a run that
+/// continues from that prefix.
 pub fn recover(disk: &SimDisk, before: &Model) -> Run {
     let mut run = Run::new(disk, before.clone());
     run.data = 1 << 32;
@@ -319,7 +319,7 @@ pub fn recover(disk: &SimDisk, before: &Model) -> Run {
     let fits = |count: &usize| {
         let mut content = before.content(*count);
         if content.start.conf_state.is_none() {
-            content.start = start.clone(); // index 0: with or without its fields
+            content.start = start.clone(); // The initial snapshot may have absent or zero fields.
         }
         content == found
     };

@@ -43,7 +43,7 @@ fn an_entry_below_the_snapshot_discards_the_entries_above_it() {
 #[test]
 fn a_leaders_snapshot_discards_the_entries_above_it_in_a_wal_of_etcd() {
     let mut log = Log::new();
-    // Their term does not give them away.
+    // Their term is above the snapshot's, so the term alone does not mark them as stale.
     log.append(5, 1..=10, 3);
     log.wal.save_snapshot(&snapshot(4, 6)).unwrap();
     assert_eq!(replayed(&log, &snapshot(4, 6)), [0; 0]);

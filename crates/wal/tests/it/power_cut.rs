@@ -1,5 +1,5 @@
-//! The power goes at every call to the disk of random histories, and any legal subset of the unsynced writes has
-//! happened: opening finds all that was synced, and a prefix of the rest.
+//! Injects a power loss or an error at every disk call of random histories. Whichever unsynced writes persist, opening
+//! the WAL must find all synced records and a prefix of the others.
 
 use crate::history;
 
@@ -25,7 +25,7 @@ fn play(disk: &SimDisk, segment_bytes: u64, history: &[Step]) -> (Run, Option<Wa
     (run, error)
 }
 
-/// After a power cut: recovers, goes on for a while, and loses the power once more.
+/// Simulates a power loss, recovers, runs a few more steps, and recovers from a second power loss.
 fn survive(run: &Run, crash: u64, history: &[Step]) {
     let after = run.disk.crash(crash);
     let mut second = recover(&after, &run.model);
@@ -67,8 +67,8 @@ fn every_call_may_be_the_last() {
     }
 }
 
-/// A killed process may leave names and records that were never synced. The next one reads them, so it must make them
-/// durable before anything is built on them.
+/// A killed process may leave unsynced directory entries and records. The next process reads them, so it must make them
+/// durable before it relies on them.
 #[test]
 fn what_a_killed_process_left_is_made_durable() {
     for seed in 400..406 {
@@ -116,7 +116,7 @@ fn every_call_may_fail() {
                 if let (Some(WalError::Disk { path, source, .. }), Some(log)) = (&error, &mut run.log) {
                     assert_eq!(source.raw_os_error(), Some(errno));
                     assert!(path.starts_with(history::DIR), "{}", path.display());
-                    // The failed call may have been the purger's, who is not the log.
+                    // The failed call may belong to `purge`, which does not poison the WAL.
                     let again = log.sync();
                     assert!(matches!(again, Ok(()) | Err(WalError::Poisoned { .. })), "{again:?}");
                 }
@@ -126,8 +126,8 @@ fn every_call_may_fail() {
     }
 }
 
-/// What a failed sync lost still shows in memory. The next process must not build on it: the power cut after it takes
-/// it away.
+/// After a failed sync, the lost data is still visible in the page cache. The next process must not rely on it, because
+/// a later power loss removes it.
 #[test]
 fn what_a_failed_sync_lost_is_not_built_upon() {
     for seed in 500..506 {
@@ -140,7 +140,7 @@ fn what_a_failed_sync_lost_is_not_built_upon() {
             disk.fault_at(call, Fault::Errno(EIO));
             let (run, _) = play(&disk, segment_bytes, &history);
             let next = disk.kill();
-            // No log is written to a folder that cannot be synced.
+            // A WAL cannot be opened in a directory whose sync keeps failing.
             if ["/", "/member", history::DIR]
                 .map(Path::new)
                 .iter()
@@ -161,7 +161,7 @@ fn what_a_failed_sync_lost_is_not_built_upon() {
     }
 }
 
-/// All subsets, torn ones aside, where there are few enough.
+/// Tries every subset of up to seven unsynced writes; further writes repeat the pattern. No write is torn.
 #[test]
 fn every_subset_of_unsynced_changes_is_survived() {
     for seed in 200..203 {
@@ -197,13 +197,13 @@ fn a_full_disk_stops_the_log_and_loses_nothing() {
         if let Some(error) = error {
             assert!(matches!(error, WalError::Disk { .. }), "{error}");
         }
-        // A restart, without a power cut, and with one.
+        // Restart both without and with a power loss.
         let _ = recover(&disk.kill(), &run.model);
         survive(&run, free, &history);
     }
 }
 
-/// What an earlier run left under the name of the next segment is not read as records.
+/// Stale content in `0.tmp` or `1.tmp` must not be read as records.
 #[test]
 fn a_prepared_segment_left_over_is_emptied() {
     let disk = SimDisk::new();
@@ -269,7 +269,7 @@ proptest! {
         let (run, error) = play(&disk, segment_bytes, &history);
         prop_assert!(error.is_none(), "{:?}", error);
         survive(&run, crash, &history);
-        // Killed, but not cut off: everything is there, synced or not.
+        // A kill without a power loss keeps every record, synced or not.
         let count = run.model.records.len();
         let Run { model, .. } = run;
         let whole = recover(&disk.kill(), &model);

@@ -1,5 +1,4 @@
-//! The log on the disk of this machine: locks between processes' handles, permissions, a segment prepared on another
-//! thread.
+//! The WAL on a real file system: file locks, permissions, and preallocation on another thread.
 
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
@@ -41,7 +40,7 @@ fn append(log: &mut Wal, index: u64) {
 fn a_log_lives_on_a_real_disk() {
     let temp = tempfile::tempdir().unwrap();
     let disk: DynDisk = Arc::new(OsDisk::default());
-    // A slash at the end is how people give --wal-dir.
+    // Users often pass --wal-dir with a trailing slash.
     let dir = temp.path().join("wal/");
     let mut log = Wal::create_with(&disk, &dir, b"metadata", OPTIONS).unwrap();
     assert!(matches!(
@@ -91,7 +90,7 @@ fn jobs_may_go_to_other_threads() {
     is_send::<Prepared>();
 }
 
-/// Behind a slow disk the log fills several segments while the next one is still being made ready.
+/// On a slow disk, the WAL can fill several segments before a `PrepareJob` returns.
 #[test]
 fn a_segment_may_be_in_the_making_for_long() {
     let temp = tempfile::tempdir().unwrap();

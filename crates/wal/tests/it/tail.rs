@@ -1,4 +1,4 @@
-//! Following a log while it is written: what comes out is what was committed, whatever raft wrote in between.
+//! Tailing a WAL during appends returns exactly the committed entries, even if Raft overwrites others.
 
 use std::path::Path;
 
@@ -24,7 +24,7 @@ impl Log {
         Log { disk, wal }
     }
 
-    /// Appends entries; the log says of those up to `commit` that they are committed.
+    /// Appends entries, and a hard state with this commit index.
     pub fn append(&mut self, term: u64, indexes: std::ops::RangeInclusive<u64>, commit: u64) {
         let entries: Vec<Entry> = indexes.map(|index| entry(term, index)).collect();
         let state = HardState {
@@ -67,7 +67,7 @@ fn gives_what_is_committed_and_nothing_twice() {
     log.append(1, 1..=5, 3);
     assert_eq!(read(&mut tail, (3, 1), 1 << 20), [(1, 1), (1, 2), (1, 3)]);
     assert!(read(&mut tail, (3, 1), 1 << 20).is_empty());
-    // The log need not say so: this member has applied them.
+    // No hard state commits these, but the member has applied them.
     assert_eq!(read(&mut tail, (5, 1), 1 << 20), [(1, 4), (1, 5)]);
 }
 
@@ -77,11 +77,11 @@ fn what_raft_replaced_never_comes_out() {
     log.append(1, 1..=8, 4);
     let mut early = log.tail(1);
     assert_eq!(read(&mut early, (4, 1), 1 << 20).len(), 4);
-    // A new leader knows another entry 5; entry 6 of the first term is gone for good.
+    // A new leader overwrites the entries from index 5 on.
     log.append(3, 5..=7, 4);
     let expected = [(3, 5), (3, 6), (3, 7)];
     assert_eq!(read(&mut early, (7, 3), 1 << 20), expected);
-    // However little is taken at a time.
+    // The result is the same with one entry per read.
     let mut slow = log.tail(1);
     let all: Vec<_> = std::iter::from_fn(|| Some(read(&mut slow, (7, 3), 1)).filter(|read| !read.is_empty()))
         .flatten()

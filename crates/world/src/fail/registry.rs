@@ -1,4 +1,4 @@
-//! Which failpoints there are and what is armed at them, for the whole process.
+//! The process-wide registry of failpoints and their armed terms.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -17,7 +17,7 @@ pub enum Error {
     NoSuchPoint,
     NotArmed,
     BadTerms,
-    /// A piece of a list that is not `name=terms`.
+    /// A list item that is not `name=terms`.
     BadList(String),
 }
 
@@ -34,7 +34,7 @@ impl std::fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// One failpoint, as a listing shows it.
+/// The state of one failpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Point {
     pub name: String,
@@ -46,7 +46,7 @@ pub struct Point {
 
 struct Registry {
     points: RwLock<BTreeMap<String, Option<Mutex<Terms>>>>,
-    /// How many are armed: with none, passing a point is one load.
+    /// The number of armed failpoints. While it is 0, `point` costs one atomic load.
     armed: AtomicUsize,
     chance: Mutex<SplitMix>,
 }
@@ -57,11 +57,10 @@ static REGISTRY: LazyLock<Registry> = LazyLock::new(|| Registry {
     chance: Mutex::new(SplitMix::from_os()),
 });
 
-/// Passes a failpoint. What comes back is the value of a `return` term, if one fires here: the text of `return("...")`,
-/// the number or boolean as text, and empty text for a bare `return`.
+/// Evaluates a failpoint. If a `return` term fires, returns its value as text, which is empty for a bare `return`.
 ///
 /// # Panics
-/// With a `panic` term; that is what it is for.
+/// If a `panic` term fires.
 pub fn point(name: &'static str) -> Option<String> {
     let registry = &*REGISTRY;
     if registry.armed.load(Ordering::Acquire) == 0 {
@@ -73,7 +72,7 @@ pub fn point(name: &'static str) -> Option<String> {
         let mut chance = || (registry.chance.lock().next_u64() >> 11) as f64 / (1u64 << 53) as f64;
         terms.lock().next(&mut chance)?
     };
-    // Outside of the lock: a sleeper must not hold up the others, nor the removal of its own terms.
+    // Runs without the lock, so that a sleep blocks neither other threads nor the removal of its own terms.
     match action {
         Action::Off => None,
         Action::Return(value) => Some(value),
@@ -98,13 +97,13 @@ pub fn register(name: &str) {
 /// Arms a failpoint.
 ///
 /// # Errors
-/// If there is no such failpoint or the terms cannot be read; then nothing has changed.
+/// The failpoint does not exist, or the terms are malformed. Nothing is changed.
 pub fn set(name: &str, terms: &str) -> Result<(), Error> {
     set_and_then(&[(name, terms)], || ())
 }
 
-/// Arms failpoints, all or none, and calls `respond` before the first of them can fire: a `panic` must not take the
-/// process down before the answer to the request has been sent.
+/// Arms failpoints atomically, and calls `respond` before any of them can fire, so that a `panic` cannot end the
+/// process before the response is sent.
 ///
 /// # Errors
 /// As [`set`]; `respond` is not called then.
@@ -140,7 +139,7 @@ pub fn remove(name: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// What is armed at a failpoint.
+/// Returns the state of an armed failpoint.
 ///
 /// # Errors
 /// If there is no such failpoint or it is not armed.
@@ -169,8 +168,8 @@ pub fn list() -> Vec<Point> {
     points.iter().map(show).collect()
 }
 
-/// Arms a list `name=terms;name=terms`. As with gofail, names that do not exist and terms that cannot be read are
-/// passed over, and only a piece that is not `name=terms` is an error.
+/// Arms a list `name=terms;name=terms`. As in gofail, unknown names and malformed terms are skipped. Only an item that
+/// is not `name=terms` is an error.
 ///
 /// # Errors
 /// [`Error::BadList`]; nothing has been armed then.
@@ -190,7 +189,7 @@ pub fn arm_list(list: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Arms what `GOFAIL_FAILPOINTS` says; for the start of the process.
+/// Arms the list in `GOFAIL_FAILPOINTS`. Called at startup.
 ///
 /// # Errors
 /// As [`arm_list`].
@@ -254,7 +253,7 @@ mod tests {
         assert_eq!(passed, NAMES);
     }
 
-    /// All sources but those of failpoints themselves.
+    /// Appends all Rust sources except the failpoint modules.
     fn read_sources(folder: &Path, text: &mut String) {
         for entry in folder.read_dir().unwrap() {
             let path = entry.unwrap().path();

@@ -1,7 +1,7 @@
 //! gofail's terms: `2*return("text")->50.0%sleep("10ms")->off`.
 //!
-//! A chain of terms; of these the first whose prefixes all allow it fires. `N*` allows N times, `P%` (with a decimal
-//! point) with that probability. A value is a quoted text, a number, a boolean, or nothing.
+//! In a chain of terms, the first whose prefixes all allow it fires. `N*` allows it N times, and `P%` with that
+//! probability. A value is a quoted string, a number, a boolean, or empty.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ pub(super) enum Action {
     Off,
     Return(String),
     Sleep(Duration),
-    /// With the value printed, or the failpoint's name.
+    /// The panic message has this value, or else the failpoint's name.
     Panic(Option<String>),
     Print,
 }
@@ -36,7 +36,7 @@ pub(super) struct Terms {
 
 #[derive(Clone, Debug, PartialEq)]
 enum Value {
-    /// Nothing in brackets, or no brackets at the end of all: Go's `struct{}{}`.
+    /// Empty parentheses, or none at the end of the input: Go's `struct{}{}`.
     Empty,
     Text(String),
     Number(i64),
@@ -72,7 +72,7 @@ impl Terms {
         self.fired
     }
 
-    /// The action of the term that fires this time. `chance` gives numbers in 0..1.
+    /// Returns the action of the term that fires, if any. `random` returns numbers in 0..1.
     pub(super) fn next(&mut self, chance: &mut dyn FnMut() -> f64) -> Option<Action> {
         for term in &mut self.chain {
             let allowed = term.prefixes.iter_mut().all(|prefix| match prefix {
@@ -102,7 +102,7 @@ fn parse_term(text: &str) -> Option<(Term, &str)> {
             prefixes.push(Prefix::Times(number.parse().ok()?));
             rest = next;
         } else {
-            // gofail wants the decimal point; without it there is no reason to refuse.
+            // gofail requires a decimal point, but there is no reason to reject an integer.
             rest = after.strip_prefix('%')?;
             prefixes.push(Prefix::Chance(number.parse::<f64>().ok()? / 100.0));
         }
@@ -172,7 +172,7 @@ fn parse_quoted(text: &str) -> Option<(String, &str)> {
     None
 }
 
-/// Go's durations: `1h2m3.5s`, `100ms`, `10us`. A negative one sleeps not at all.
+/// Parses a Go duration, such as `1h2m3.5s`, `100ms` or `10us`. A negative one becomes zero.
 fn parse_duration(text: &str) -> Option<Duration> {
     let negative = text.starts_with('-');
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);

@@ -1,7 +1,7 @@
-//! Blocks that a failed sync never gave a place on the disk.
+//! Detects blocks that a failed sync left unallocated.
 //!
-//! The disk has a hole there. The ext4 of some kernels goes on counting them as delayed, and answers each read with an
-//! error until it is mounted again. Then it shows zeros.
+//! The file has a hole there. On some kernels, ext4 still treats the blocks as delayed allocations, and fails each read
+//! until the file system is remounted. After that, they read as zeros.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -38,10 +38,11 @@ struct Extent {
     reserved: [u32; 3],
 }
 
-/// If the block at `offset` has no place on the disk: the bytes from there to its end. A bad sector has a place.
+/// If the block at `offset` is unallocated, returns the number of bytes to its end. A bad sector is allocated, so it
+/// yields `None`.
 pub(super) fn without_place(file: &File, offset: u64) -> Option<u64> {
-    // Where blocks are copied on write, one that is delayed may hide an older one.
-    // overlayfs hides the type of its upper layer, but passes on an inode flag that only ext4 sets.
+    // Only ext4 qualifies: on a copy-on-write file system, a delayed block may hide an older one. overlayfs hides the
+    // type of its upper layer, but passes on an inode flag that only ext4 sets.
     let has_extents = || ioctl_getflags(file).is_ok_and(|flags| flags.bits() & FS_EXTENT_FL != 0);
     let system = fstatfs(file).ok().filter(|system| {
         system.f_type == EXT4_SUPER_MAGIC.into()
@@ -53,7 +54,7 @@ pub(super) fn without_place(file: &File, offset: u64) -> Option<u64> {
         extent_count: 1,
         ..Fiemap::default()
     };
-    // SAFETY: `map` is a `struct fiemap` with room for as many extents as it says, and outlives the call.
+    // SAFETY: `map` is a `struct fiemap` with room for `extent_count` extents, and outlives the call.
     let told = unsafe { libc::ioctl(file.as_raw_fd(), FS_IOC_FIEMAP as _, &raw mut map) } == 0;
     let delayed = told && map.extent.logical <= offset && map.extent.flags & FIEMAP_EXTENT_DELALLOC != 0;
     let end = (offset + 1)
@@ -68,7 +69,7 @@ mod tests {
 
     use super::*;
 
-    /// Lost blocks are made in `tests/process/disk.rs`.
+    /// `tests/process/disk.rs` covers blocks that a failed sync left unallocated.
     #[test]
     fn what_was_synced_once_has_a_place() {
         let file = tempfile::tempfile().unwrap();

@@ -1,4 +1,4 @@
-//! Power cuts: which of the unsynced changes have happened.
+//! Simulated power loss: chooses which unsynced changes survive.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -12,10 +12,10 @@ use super::{SECTOR, SimDisk, State};
 use crate::Rng;
 use crate::os::SplitMix;
 
-/// A change that no sync has covered, as a power cut asks about it.
+/// An unsynced change, which a power loss may keep or lose.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unsynced {
-    /// The file (where it was created), or the folder.
+    /// The file's path at its creation, or the directory's path.
     pub path: PathBuf,
     pub change: Change,
 }
@@ -24,33 +24,33 @@ pub struct Unsynced {
 pub enum Change {
     /// Bytes were written. [`Fate::Sectors`] keeps a part.
     Write { offset: u64, len: u64 },
-    /// A write beyond the end made the file longer; asked before that write. If it is lost and the write kept, the file
-    /// still reaches to the end of what was kept.
+    /// A write extended the file. This precedes that write. If it is lost and the write is kept, the file still extends
+    /// to the end of the kept data.
     Grow { to: u64 },
     /// `set_len`.
     SetLen { to: u64 },
-    /// A file or folder got this name in the folder.
+    /// An entry was created in the directory.
     Create { name: String },
-    /// A name went.
+    /// An entry was removed from the directory.
     Remove { name: String },
-    /// A name changed inside the folder, or (from the other folder's side not asked again) between two folders.
+    /// An entry was renamed. A rename between directories is reported once, with `None` for the other directory's side.
     Rename { from: Option<String>, to: Option<String> },
 }
 
-/// What became of a change.
+/// Whether a change survives a power loss.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fate {
     Lost,
     Kept,
-    /// Of a write, the 512-byte sectors (counted from the first one it touches) whose flag is set; missing flags mean
-    /// lost. A sector is kept as it was after the write, with all that was written to it before. For any other change
-    /// the same as `Lost`.
+    /// A torn write: keeps the 512-byte sectors whose flag is set, counted from the first one that the write touches.
+    /// Missing flags mean lost. A kept sector has its content as of that write, including earlier writes to it. For
+    /// other changes, this equals `Lost`.
     Sectors(Vec<bool>),
 }
 
 impl SimDisk {
-    /// The disk after a power cut at this moment, chance deciding what became of each unsynced change. The seed also
-    /// chooses how: all lost, all kept, a prefix of the changes, or each for itself with torn writes.
+    /// Returns the disk after a power loss at this moment. The seed selects a strategy, and the fate of each unsynced
+    /// change: all lost, all kept, a prefix kept, or independent choices with or without torn writes.
     #[must_use]
     pub fn crash(&self, seed: u64) -> SimDisk {
         let mut rng = SplitMix(seed);
@@ -77,11 +77,11 @@ impl SimDisk {
         })
     }
 
-    /// The disk after a power cut at this moment, `choose` deciding. It is asked about each unsynced change once, in an
-    /// order that depends on nothing but the calls made so far. This disk is left as it is.
+    /// Returns the disk after a power loss at this moment, and leaves this one unchanged. `choose` is called once per
+    /// unsynced change, in an order that depends only on the calls made so far.
     ///
     /// # Panics
-    /// If the system gives no memory for the copy.
+    /// If memory for the copy cannot be mapped.
     #[must_use]
     pub fn crash_with(&self, choose: &mut dyn FnMut(&Unsynced) -> Fate) -> SimDisk {
         let state = self.state.lock();
@@ -111,13 +111,13 @@ impl SimDisk {
         }
     }
 
-    /// The disk after a power cut that kept nothing but what was synced.
+    /// Returns the disk after a power loss that loses every unsynced change.
     #[must_use]
     pub fn crash_losing_all(&self) -> SimDisk {
         self.crash_with(&mut |_| Fate::Lost)
     }
 
-    /// All that a power cut now would ask about, in that order, if every name change were kept.
+    /// The changes that [`SimDisk::crash_with`] would present, in order, if every directory change were kept.
     pub fn unsynced(&self) -> Vec<Unsynced> {
         let mut all = Vec::new();
         let _ = self.crash_with(&mut |unsynced| {
@@ -132,7 +132,7 @@ fn coin(rng: &mut SplitMix) -> bool {
     rng.next_u64().is_multiple_of(2)
 }
 
-/// A part of a write: a prefix of its sectors, or any of them.
+/// Tears a write, keeping either a prefix or a random subset of its sectors.
 fn tear(unsynced: &Unsynced, rng: &mut SplitMix) -> Fate {
     let Change::Write { offset, len } = unsynced.change else {
         return if coin(rng) { Fate::Lost } else { Fate::Kept };
@@ -146,11 +146,12 @@ fn tear(unsynced: &Unsynced, rng: &mut SplitMix) -> Fate {
     }
 }
 
+/// Builds the copy of the disk that a power loss leaves.
 struct Cut<'c> {
     choose: &'c mut dyn FnMut(&Unsynced) -> Fate,
-    /// Renames between folders that were asked about on their first side.
+    /// The fate of each rename, so that both halves of one between directories agree.
     renames: HashMap<u64, bool>,
-    /// A file with two names (the old and the new one of a half-lost rename) stays one file.
+    /// Copies by file ID, so that a file left with two names by a partly lost rename stays one file.
     files: HashMap<u64, Arc<FileNode>>,
     used: u64,
 }

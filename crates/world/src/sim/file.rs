@@ -1,4 +1,4 @@
-//! Files: the bytes the process sees, and what it takes to go back to the durable ones.
+//! Simulated files: the current content, and an undo log back to the durable content.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,7 +12,7 @@ use super::region::{RESERVED, Region};
 use super::{SECTOR, SimDisk, Verdict};
 use crate::{DiskFile, Map};
 
-/// Bytes of a remembered write. Runs of zeros (segments filled ahead) are not stored.
+/// The bytes of a recorded change. All-zero data, as in preallocated WAL segments, is stored as only a length.
 #[derive(Clone)]
 pub(super) enum Content {
     Zeros(u64),
@@ -36,24 +36,24 @@ impl Content {
     }
 }
 
-/// A change of a file that no `sync_data` has covered, with what is needed to undo it.
+/// An unsynced change of a file, with the data to undo and redo it.
 #[derive(Clone)]
 pub(super) enum FileOp {
     Write {
         offset: u64,
         len: u64,
-        /// From the start of the first sector to the end of the last one, as far as the file goes: a disk writes whole
-        /// sectors, and finds in memory what else was written there before.
+        /// The new content of all touched sectors, up to the end of the file. A disk writes whole sectors from the page
+        /// cache, so these include earlier writes.
         new: Content,
-        /// What was there; shorter than `new` where the file was.
+        /// The previous content. It is shorter than `new` if the file was shorter.
         old: Content,
     },
-    /// A write made the file longer; comes before that write.
+    /// A write extended the file. This precedes that write.
     Grow { from: u64, to: u64 },
     SetLen {
         from: u64,
         to: u64,
-        /// What was cut off.
+        /// The truncated bytes.
         cut: Content,
     },
 }
@@ -66,13 +66,13 @@ pub(super) struct FileNode {
 }
 
 struct FileState {
-    /// Where it was created, for messages.
+    /// The path at creation, for messages.
     path: PathBuf,
     mode: u32,
-    /// No byte from here on was ever anything but zero.
+    /// All bytes from this offset on are zero.
     high: u64,
     unsynced: Vec<FileOp>,
-    /// A sync failed: later ones do nothing, until the file is settled.
+    /// A sync failed, so later ones have no effect until `settle`.
     broken: bool,
     /// Counts modifications and failed syncs.
     changes: u64,
@@ -107,7 +107,7 @@ impl FileNode {
         self.state.lock().path.clone()
     }
 
-    /// Up to where nothing but zeros follows, in whole pages.
+    /// The length without the trailing pages that are known to be zero.
     pub(super) fn used(&self) -> u64 {
         self.state.lock().high.next_multiple_of(4096).min(self.len())
     }
@@ -145,7 +145,7 @@ impl FileNode {
         self.state.lock().unsynced.clone()
     }
 
-    /// The same file as it was at its last sync, with nothing unsynced and no locks.
+    /// Returns a copy of the file as of its last sync, without unsynced changes or locks.
     pub(super) fn durable(&self) -> io::Result<FileNode> {
         let state = self.state.lock();
         let copy = FileNode::new(self.id, state.path.clone(), state.mode)?;
@@ -160,7 +160,7 @@ impl FileNode {
         Ok(copy)
     }
 
-    /// Takes changes back, the last first.
+    /// Reverts changes, newest first.
     fn undo(&self, state: &mut FileState, ops: &[FileOp]) {
         for op in ops.iter().rev() {
             match op {
@@ -174,7 +174,7 @@ impl FileNode {
         }
     }
 
-    /// Does a remembered change again on a copy after a power cut; of a write, the sectors chosen.
+    /// Replays a change on the copy after a power loss. Of a write, only the chosen sectors are replayed.
     pub(super) fn redo(&self, op: &FileOp, keep_sector: &mut dyn FnMut(u64) -> bool) {
         let mut state = self.state.lock();
         match op {
@@ -184,7 +184,7 @@ impl FileNode {
                     if !keep_sector(at / SECTOR) {
                         continue;
                     }
-                    // What stands behind the write makes no file longer.
+                    // The rest of the sector after the write must not extend the file.
                     let end = (start + new.len()).min(at + SECTOR).min(self.len().max(offset + len));
                     let part = match new {
                         Content::Zeros(_) => Content::Zeros(end - at),
@@ -202,7 +202,7 @@ impl FileNode {
         }
     }
 
-    /// Puts bytes in place, growing the file if need be.
+    /// Stores bytes without recording the change, and extends the file if necessary.
     fn put(&self, state: &mut FileState, offset: u64, content: &Content) {
         let end = offset + content.len();
         match content {
@@ -287,7 +287,7 @@ impl FileNode {
         state.changes += 1;
     }
 
-    /// Syncs; where that can't help any more, shows what is durable.
+    /// Syncs, or reverts to the durable content if an earlier sync failed.
     fn settle(&self) {
         let mut state = self.state.lock();
         let unsynced = std::mem::take(&mut state.unsynced);
@@ -311,7 +311,7 @@ impl SimFile {
         if self.writable {
             return Ok(());
         }
-        Err(io::Error::from_raw_os_error(9)) // EBADF, as Linux says
+        Err(io::Error::from_raw_os_error(9)) // EBADF, as on Linux
     }
 }
 
@@ -347,7 +347,7 @@ impl DiskFile for SimFile {
         if let Verdict::Fail(_) = verdict {
             room = room.min(buf.len() / 2);
         }
-        // Linux gives up between two pages, never in the middle of a sector.
+        // On Linux, a short write ends at a page boundary, never inside a sector.
         let stop = (offset + room as u64) / SECTOR * SECTOR;
         let part = if room == buf.len() {
             room
@@ -473,14 +473,14 @@ impl Map for SimMap {
         self.len
     }
 
-    #[allow(unsafe_code)] // hands the caller's promise on
+    #[allow(unsafe_code)] // forwards the caller's guarantee
     unsafe fn slice(&self, offset: usize, len: usize) -> &[u8] {
         assert!(
             offset <= self.len && len <= self.len - offset,
             "range {offset}+{len} beyond the map of {}",
             self.len
         );
-        // The last page of a file can be touched to its end; beyond it a real disk sends SIGBUS.
+        // The last page of a file is readable to its end. Beyond it, a real disk raises SIGBUS.
         let readable = self.node.len().next_multiple_of(4096);
         assert!(
             len == 0 || (offset + len) as u64 <= readable,
@@ -488,7 +488,7 @@ impl Map for SimMap {
             self.node.path().display(),
             self.node.len()
         );
-        // SAFETY: as promised by the caller.
+        // SAFETY: the caller guarantees that nothing writes to the range.
         unsafe { self.node.bytes.slice(offset, len) }
     }
 

@@ -1,4 +1,4 @@
-//! Folders: what the process sees, what is durable, and the changes between the two.
+//! Simulated directories: the current entries, the durable entries, and the unsynced changes between them.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,10 +16,10 @@ pub(super) enum Node {
     Dir(Dir),
 }
 
-/// A change of one folder that no `sync_dir` has covered.
+/// An unsynced change of one directory.
 #[derive(Clone)]
 pub(super) struct NameOp {
-    /// Shared by the two halves of a rename between folders: both happen or neither.
+    /// Shared by the two halves of a rename between directories, so that both survive or neither does.
     pub(super) id: u64,
     pub(super) change: NameChange,
 }
@@ -28,9 +28,9 @@ pub(super) struct NameOp {
 pub(super) enum NameChange {
     Link(String, Node),
     Unlink(String),
-    /// Inside one folder, in one step.
+    /// An atomic rename within one directory.
     Rename(String, String, Node),
-    /// The two halves of a rename between folders; each names the other folder, which is synced with it.
+    /// The two halves of a rename between directories. Each refers to the other directory, which is synced with it.
     RenameAway(String, Dir),
     RenameHere(String, Node, Dir),
 }
@@ -63,7 +63,7 @@ struct DirInner {
     live: BTreeMap<String, Node>,
     durable: BTreeMap<String, Node>,
     pending: Vec<NameOp>,
-    /// A sync failed so: later ones do too.
+    /// The `errno` of a failed sync. Later syncs fail with it too.
     broken: Option<i32>,
 }
 
@@ -99,7 +99,7 @@ impl Dir {
         self.record(op, NameChange::Unlink(name.to_owned()));
     }
 
-    /// Unlinks everything below, each as a change of its own: a power cut may catch a recursive removal half done.
+    /// Unlinks all descendants as separate changes, because a power loss can interrupt a recursive removal.
     pub(super) fn unlink_all(&self, next_id: &mut dyn FnMut() -> u64) {
         let live = self.inner.lock().live.clone();
         for (name, node) in live {
@@ -122,7 +122,7 @@ impl Dir {
         self.inner.lock().broken = Some(errno);
     }
 
-    /// Makes the changes up to this id durable, with the other halves of renames among them.
+    /// Makes the changes up to `id` durable, including the other halves of renames among them.
     fn sync_to(&self, id: u64) {
         let mut others = Vec::new();
         {
@@ -162,7 +162,7 @@ impl Dir {
         }
     }
 
-    /// What a power cut has to choose from: the durable names and the changes since, oldest first.
+    /// The durable entries, and the unsynced changes, oldest first.
     pub(super) fn history(&self) -> (BTreeMap<String, Node>, Vec<NameOp>) {
         let inner = self.inner.lock();
         (inner.durable.clone(), inner.pending.clone())
@@ -173,7 +173,7 @@ impl Dir {
     }
 }
 
-/// Renames, in one step even between folders.
+/// Renames atomically, even between directories.
 pub(super) fn rename(op: u64, from_dir: &Dir, from: &str, to_dir: &Dir, to: &str, node: Node) {
     if from_dir.id == to_dir.id {
         from_dir.record(op, NameChange::Rename(from.to_owned(), to.to_owned(), node));
@@ -183,7 +183,7 @@ pub(super) fn rename(op: u64, from_dir: &Dir, from: &str, to_dir: &Dir, to: &str
     }
 }
 
-/// Calls `see` for every file below a folder as the process sees it.
+/// Calls `visit` for every file currently under `dir`.
 pub(super) fn each_file(dir: &Dir, see: &mut dyn FnMut(&FileNode)) {
     for node in dir.live_nodes() {
         match node {
@@ -205,7 +205,7 @@ fn parts(path: &Path) -> io::Result<Vec<&str>> {
     Ok(parts)
 }
 
-/// The folders of a path and its last part.
+/// Splits a path into its parent components and its last component.
 pub(super) fn split(path: &Path) -> io::Result<(Vec<&str>, &str)> {
     let mut parts = parts(path)?;
     let name = parts.pop().ok_or(io::ErrorKind::InvalidInput)?;
@@ -241,7 +241,7 @@ pub(super) fn file(root: &Dir, path: &Path) -> io::Result<Arc<FileNode>> {
     }
 }
 
-/// The folder that holds a path's last part.
+/// Returns the parent directory of `path`, and its last component.
 pub(super) fn parent<'p>(root: &Dir, path: &'p Path) -> io::Result<(Dir, &'p str)> {
     let (parents, name) = split(path)?;
     match walk(root, &parents)? {

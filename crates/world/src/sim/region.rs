@@ -1,12 +1,13 @@
-//! The bytes of one simulated file: reserved address space that never moves, so that a map can show later writes.
-#![allow(unsafe_code)] // anonymous memory shared between the file and its maps; each use says why it holds
+//! The memory of one simulated file: reserved address space that never moves, so that maps see later writes.
+#![allow(unsafe_code)] // anonymous memory shared between a file and its maps; each use has a SAFETY comment
 
 use std::io;
 
 use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous, munmap};
 
-/// Address space per file. Untouched pages cost nothing; a file longer than this is refused with `FileTooLarge`.
-/// A process has 128 TiB of it, and a cluster with tiny segments has thousands of files, each copied at a power cut.
+/// Address space per file. Untouched pages cost nothing, and growing a file beyond this fails with `FileTooLarge`. A
+/// process has 128 TiB, which must fit the thousands of files of a cluster with tiny WAL segments, each copied at a
+/// power loss.
 pub(super) const RESERVED: usize = 2 << 30;
 
 /// Reserved memory, zero until written.
@@ -14,8 +15,8 @@ pub(super) struct Region {
     address: *mut u8,
 }
 
-// SAFETY: plain memory that lives until drop. Writers hold the disk's lock; who takes a slice promises that nobody
-// writes there.
+// SAFETY: plain memory that lives until drop. Writers hold the disk's lock, and callers of `slice` guarantee that
+// nothing writes to their range.
 unsafe impl Send for Region {}
 // SAFETY: as above.
 unsafe impl Sync for Region {}
@@ -24,7 +25,7 @@ impl Region {
     pub(super) fn new() -> io::Result<Region> {
         let protection = ProtFlags::READ | ProtFlags::WRITE;
         let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
-        // SAFETY: a new private mapping at an address of the kernel's choice touches no memory of ours.
+        // SAFETY: a new private mapping at an address of the kernel's choice cannot overlap existing memory.
         let address = unsafe { mmap_anonymous(std::ptr::null_mut(), RESERVED, protection, flags)? };
         Ok(Region { address: address.cast() })
     }
@@ -55,19 +56,19 @@ impl Region {
         unsafe { std::ptr::copy_nonoverlapping(self.address.add(offset), into.as_mut_ptr(), into.len()) };
     }
 
-    /// Takes over the first `len` bytes of another region.
+    /// Copies the first `len` bytes of another region.
     pub(super) fn copy(&self, from: &Region, len: u64) {
         let len = usize::try_from(len).expect("length fits");
         Region::check(0, len);
-        // SAFETY: inside both mappings (checked), which are two. Writers are serialised by the disk's lock.
+        // SAFETY: inside both mappings (checked), which are distinct. Writers are serialised by the disk's lock.
         unsafe { std::ptr::copy_nonoverlapping(from.address, self.address, len) };
     }
 
     /// # Safety
-    /// Nobody writes there while the slice lives.
+    /// Nothing may write to the range while the slice lives.
     pub(super) unsafe fn slice(&self, offset: usize, len: usize) -> &[u8] {
         let offset = Region::check(offset as u64, len);
-        // SAFETY: inside the mapping (checked), which lives as long as self. The rest is the caller's promise.
+        // SAFETY: inside the mapping (checked), which lives as long as self. The caller guarantees the rest.
         unsafe { std::slice::from_raw_parts(self.address.add(offset), len) }
     }
 }

@@ -1,3 +1,5 @@
+//! The simulated disk's durability model and fault injection.
+
 use super::*;
 
 fn p(path: &str) -> &Path {
@@ -187,10 +189,10 @@ fn a_killed_process_leaves_its_last_change_unsynced() {
     assert!(!next.is_off() && next.unsynced().len() == 4);
 }
 
-/// What a map shows there now.
+/// Copies a range of a map.
 #[allow(unsafe_code)] // copied at once, by the only thread that writes
 fn shown(map: &dyn crate::Map, offset: usize, len: usize) -> Vec<u8> {
-    // SAFETY: nobody writes before the copy is made; the simulated disk panics beyond the file's end.
+    // SAFETY: nothing writes before the copy is made, and the simulated disk panics beyond the file's end.
     unsafe { map.slice(offset, len) }.to_vec()
 }
 
@@ -241,7 +243,7 @@ fn folders_come_and_go() {
     disk.rename(p("/x/y"), p("/z")).unwrap();
     let lost = disk.crash_losing_all();
     assert!(lost.exists(p("/x/y/f")).unwrap() && !lost.exists(p("/z")).unwrap());
-    // One change with two sides: never in both places, never in none.
+    // The rename is atomic: the directory is always at exactly one of the two paths.
     for seed in 0..50 {
         let after = disk.crash(seed);
         assert_ne!(after.exists(p("/x/y/f")).unwrap(), after.exists(p("/z/f")).unwrap());

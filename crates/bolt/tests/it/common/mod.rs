@@ -1,5 +1,5 @@
-//! What the tests share: a reference of nested maps, operations on both sides, and their comparison.
-#![allow(dead_code)] // each test target uses its own part
+//! A reference model of nested maps, and helpers to apply operations to it and to a database and compare them.
+#![allow(dead_code)] // each test uses only some helpers
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -30,7 +30,7 @@ impl Model {
     }
 }
 
-/// All that a committed state holds.
+/// The entire content of a read transaction.
 pub fn read_all(tx: &ReadTx) -> Model {
     read_bucket(&tx.root())
 }
@@ -74,9 +74,9 @@ pub enum Op {
     Drop(Vec<Vec<u8>>),
     Sequence(Vec<Vec<u8>>, u64),
     Fill(Vec<Vec<u8>>, f32),
-    /// Keys that only grow: from, count, value length.
+    /// Puts ascending keys: first number, count, value length.
     Append(Vec<Vec<u8>>, u32, u32, usize),
-    /// Deletes keys of `Append`.
+    /// Deletes keys of `Append`: first number, count.
     Trim(Vec<Vec<u8>>, u32, u32),
 }
 
@@ -84,7 +84,7 @@ pub fn append_key(n: u32) -> Vec<u8> {
     format!("n{n:010}").into_bytes()
 }
 
-/// Does the operation on both sides; they must agree on whether it can be done.
+/// Applies the operation to the transaction and the model, and asserts that their results agree.
 pub fn apply(tx: &mut WriteTx<'_>, model: &mut Model, op: &Op) {
     fn names(path: &[Vec<u8>]) -> Vec<&[u8]> {
         path.iter().map(Vec::as_slice).collect()
@@ -173,7 +173,7 @@ pub fn apply(tx: &mut WriteTx<'_>, model: &mut Model, op: &Op) {
     }
 }
 
-/// The check must be clean and the content the model's.
+/// Asserts that the consistency check passes, and that the content equals the model.
 pub fn assert_same(db: &Db, model: &Model) {
     let tx = db.begin_read();
     let report = tx.check();
@@ -181,7 +181,7 @@ pub fn assert_same(db: &Db, model: &Model) {
     assert!(read_all(&tx) == *model, "the content differs from the model");
 }
 
-/// Reclaims until there is nothing left to do, which must come.
+/// Reclaims until done. Panics if that takes too many steps.
 pub fn reclaim_all(db: &Db, max_pages: usize) {
     let steps = db.size() / db.page_size() as u64 / max_pages as u64 * 2 + 100;
     for _ in 0..steps {

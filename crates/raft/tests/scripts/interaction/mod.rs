@@ -1,5 +1,5 @@
-//! Whole groups of nodes in one thread: commands make them tick, campaign, propose, work and talk, and print all that
-//! raft says meanwhile.
+//! Go raft's interaction test environment: script commands drive a single-threaded cluster, and print its log lines and
+//! messages.
 
 mod network;
 mod nodes;
@@ -15,13 +15,13 @@ use crate::datadriven::Case;
 use nodes::Node;
 use output::Output;
 
-/// A node's place in the environment: its id less one.
+/// A node's position in `Environment::nodes`: its ID minus one.
 type NodeIndex = usize;
 
 #[derive(Default)]
 pub struct Environment {
     nodes: Vec<Node>,
-    /// In flight, in the order in which they were sent.
+    /// Messages in flight, in the order in which they were sent.
     messages: Vec<Message>,
     output: Output,
 }
@@ -30,7 +30,7 @@ impl Environment {
     pub fn handle(&mut self, case: &Case) -> String {
         let _ = self.output.take();
         if let Err(error) = self.command(case) {
-            // Errors are shown whatever the level is.
+            // Errors are shown at every log level.
             if self.output.is_silent() {
                 return error;
             }
@@ -64,7 +64,7 @@ impl Environment {
         Ok(())
     }
 
-    /// Commands whose first argument is the node that they are for.
+    /// Runs a command whose first argument is a node ID.
     fn command_to_node(&mut self, case: &Case, at: NodeIndex) -> Result<(), String> {
         let node = &mut self.nodes[at];
         match case.command.as_str() {

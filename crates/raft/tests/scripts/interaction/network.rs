@@ -1,4 +1,4 @@
-//! Messages between the nodes: delivered, dropped, or until nothing is left to do.
+//! The commands that deliver, drop and inject messages, and `stabilize`.
 
 use api::pb::raftpb::{Message, MessageType};
 use raft::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, Storage, describe};
@@ -6,7 +6,7 @@ use raft::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, Storage, describe};
 use super::{Environment, NodeIndex};
 use crate::datadriven::Case;
 
-/// Messages to `id` are delivered, or lost. What a node sends to itself is never lost.
+/// Selects the messages to `id` for delivery, or for dropping. Local messages are never dropped.
 #[derive(Clone, Copy)]
 pub struct Recipient {
     pub id: u64,
@@ -48,7 +48,7 @@ impl Environment {
         Ok(())
     }
 
-    /// Handles what is in flight to one node and gives back how many messages that were.
+    /// Delivers or drops the messages in flight to one node, and returns their number.
     fn deliver(&mut self, kind: Option<MessageType>, recipient: Recipient) -> usize {
         let (taken, left) = std::mem::take(&mut self.messages)
             .into_iter()
@@ -71,8 +71,8 @@ impl Environment {
         count
     }
 
-    /// `stabilize 1 2 log-level=none`: handles Ready, messages and the threads' work of the nodes named, or of all,
-    /// until nothing is left to do.
+    /// `stabilize 1 2 log-level=none`: processes `Ready`, messages and storage work until the nodes are idle. Without
+    /// IDs, it covers all nodes.
     pub fn stabilize_named(&mut self, case: &Case) -> Result<(), String> {
         let before = self.output.threshold();
         if let Some(level) = case.arg("log-level") {
@@ -132,7 +132,7 @@ impl Environment {
         }
     }
 
-    /// `send-snapshot 1 3`: puts a snapshot from the first to the second into flight.
+    /// `send-snapshot 1 3`: queues a snapshot from node 1 to node 3.
     pub fn send_snapshot(&mut self, case: &Case) -> Result<(), String> {
         let (from, to): (usize, u64) = (case.key(0), case.key(1));
         let sender = &self.nodes[from - 1].raw;

@@ -1,4 +1,5 @@
-//! The nodes of a script: raft over a log in memory, with an application that appends each entry's data to what it has.
+//! The nodes of a script. Each has an in-memory Raft log, and an application that concatenates the data of applied
+//! entries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use raft::{Config, MemoryStorage, NO_LIMIT, RawNode, ReadOnlyOption, Storage, St
 use super::{Environment, NodeIndex};
 use crate::datadriven::Case;
 
-/// One node, with the work that its append and apply threads have before them.
+/// A node, and the queues of its append and apply threads.
 pub struct Node {
     pub raw: RawNode<Stored>,
     pub config: Config,
@@ -19,7 +20,7 @@ pub struct Node {
     pub apply_work: VecDeque<Message>,
 }
 
-/// A log in memory that gives out the application's newest state when it is asked for a snapshot.
+/// An in-memory storage whose snapshot is always the application's latest state.
 pub struct Stored {
     pub memory: MemoryStorage,
     /// The application's state after each entry applied.
@@ -31,7 +32,7 @@ impl Stored {
         self.history.last().expect("begins with the snapshot that the node began with")
     }
 
-    /// What the append thread does.
+    /// The work of the append thread.
     pub fn append(
         &mut self,
         state: Option<HardState>,
@@ -79,7 +80,7 @@ impl Storage for Stored {
 }
 
 impl Node {
-    /// What the apply thread does: changes of the configuration take effect, everything goes into the history.
+    /// The work of the apply thread: applies configuration changes, and records the state after each entry.
     pub fn apply(&mut self, entries: &[Entry]) -> Result<(), String> {
         for entry in entries {
             let data = entry.data.clone().unwrap_or_default();
@@ -165,8 +166,7 @@ impl Environment {
         Ok(())
     }
 
-    /// `restart <id>`: what its threads have not done is gone, and so is the application's state. It begins anew from
-    /// the stored snapshot.
+    /// `restart <id>`: discards queued storage work and the application's state, and restarts from the stored snapshot.
     pub fn restart(&mut self, at: NodeIndex) -> Result<(), String> {
         let node = &mut self.nodes[at];
         let memory = node.raw.storage().memory.clone();

@@ -1,4 +1,4 @@
-//! What a command prints: raft's log lines and the environment's own, behind one level.
+//! A command's output: the nodes' log lines and the environment's own text, filtered by one log level.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -15,7 +15,7 @@ struct Inner {
     threshold: Threshold,
 }
 
-/// Lines below it are dropped. `Silent` drops the environment's own lines too.
+/// The minimum level of printed lines. `Silent` also drops the environment's own text.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Threshold {
     From(Level),
@@ -69,7 +69,7 @@ impl Output {
         self.inner().threshold = threshold;
     }
 
-    /// Sets the level by its name, in capitals or not.
+    /// Sets the level by its case-insensitive name.
     pub fn set_level(&self, name: &str) -> Result<(), String> {
         let named = NAMES.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
         let (_, threshold) = named.ok_or("log levels must be either of [DEBUG INFO WARN ERROR FATAL NONE]")?;
@@ -77,7 +77,7 @@ impl Output {
         Ok(())
     }
 
-    /// Takes away what was printed, so that the lines to come can be indented.
+    /// Sets aside the output so far, so that `end_indent` indents only what follows.
     pub fn begin_indent(&self) -> String {
         self.take()
     }

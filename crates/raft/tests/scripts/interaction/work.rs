@@ -1,4 +1,4 @@
-//! A node's own work: what its `Ready` asks for, at once or on the threads that append and apply.
+//! The commands that process a node's `Ready`, and the work of its append and apply threads.
 
 use api::pb::raftpb::{HardState, Message, MessageType};
 use raft::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, describe};
@@ -9,7 +9,7 @@ use crate::datadriven::Case;
 type Work = fn(&mut Environment, NodeIndex) -> Result<(), String>;
 
 impl Environment {
-    /// `process-ready 1 2`, `process-append-thread 1`, `process-apply-thread 1`: with more than one node each has a
+    /// `process-ready 1 2`, `process-append-thread 1`, `process-apply-thread 1`. With several nodes, each gets a
     /// heading.
     pub fn for_each_named(&mut self, case: &Case, heading: &str, work: Work) -> Result<(), String> {
         let named = self.named(case);

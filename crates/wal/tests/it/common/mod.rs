@@ -1,5 +1,5 @@
-//! Fixtures made by real Go etcd, unpacked onto a disk in memory.
-#![allow(dead_code)] // each test target uses a part
+//! Fixtures written by Go etcd, unpacked onto an in-memory disk.
+#![allow(dead_code)] // Each test module uses a subset.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ fn gunzip(path: &Path) -> Vec<u8> {
     content
 }
 
-/// A recorded data directory: the folders of its one member, or of each.
+/// The data directories of one recorded member or cluster.
 pub struct Fixture {
     pub disk: SimDisk,
     pub dyn_disk: DynDisk,
@@ -51,7 +51,7 @@ pub fn unpack(name: &str) -> Fixture {
     Fixture { disk, dyn_disk }
 }
 
-/// The fixture unpacked last: the members of a set come one after the other.
+/// Caches the last unpacked fixture, because the golden files of a cluster's members are consecutive.
 #[derive(Default)]
 pub struct Unpacked(Option<(String, Fixture)>);
 
@@ -65,7 +65,7 @@ impl Unpacked {
     }
 }
 
-/// A recording: `name` of the fixture, the member's folder, and the lines.
+/// The expected dump of one member's files. `name` is the fixture, and `member` the member's directory in it.
 pub struct Recording {
     pub label: String,
     pub name: String,
@@ -73,7 +73,7 @@ pub struct Recording {
     pub lines: Vec<Value>,
 }
 
-/// All `<fixture>[.mN].jsonl.gz` of `wal` or `snap`.
+/// Loads all `<fixture>[.mN].jsonl.gz` files of a `kind`, which is `wal` or `snap`.
 pub fn recordings(kind: &str) -> Vec<Recording> {
     let mut all = Vec::new();
     for entry in std::fs::read_dir(fixture_dir(kind)).unwrap() {
@@ -121,7 +121,7 @@ pub fn hex(value: &Value) -> u64 {
     u64::from_str_radix(value.as_str().unwrap(), 16).unwrap()
 }
 
-/// Numbers are JSON numbers here, big ones may be texts.
+/// Panics unless `value` is an unsigned JSON integer.
 pub fn num(value: &Value) -> u64 {
     value.as_u64().unwrap_or_else(|| panic!("{value} is a number"))
 }
