@@ -1,4 +1,4 @@
-//! Sound inputs to begin with: the recorded files in tests/data.
+//! The seed corpus: valid inputs from the golden files in `tests/data`.
 
 use std::fs::File;
 use std::io::Read;
@@ -10,7 +10,7 @@ pub fn data(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/data").join(path)
 }
 
-/// The content of a `.gz`.
+/// The decompressed content of a `.gz` file in `tests/data`.
 pub fn unpacked(path: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     let file = File::open(data(path)).unwrap_or_else(|error| panic!("{path}: {error}"));
@@ -18,8 +18,8 @@ pub fn unpacked(path: &str) -> Vec<u8> {
     bytes
 }
 
-/// The files of a recorded data directory, by their paths below it. Zeros at the end of log segments are cut but for
-/// some.
+/// The files of a recorded data directory, with their relative paths. The preallocated zeros at the end of each WAL
+/// segment are trimmed to about 4 KiB.
 pub fn directory(name: &str) -> Vec<(PathBuf, Vec<u8>)> {
     let file = File::open(data(&format!("fixtures/data-dirs/{name}.tar.gz")))
         .unwrap_or_else(|error| panic!("{name}: {error}"));
@@ -43,7 +43,7 @@ pub fn directory(name: &str) -> Vec<(PathBuf, Vec<u8>)> {
     files
 }
 
-/// The files of these directories whose names end so.
+/// The content of all files with this extension in these data directories.
 pub fn files(directories: &[&str], extension: &str) -> Vec<Vec<u8>> {
     let all = directories.iter().flat_map(|name| directory(name));
     let wanted = |path: &Path| path.extension().is_some_and(|found| found == extension);

@@ -1,10 +1,12 @@
-//! Bytes from outside, damaged in every way that chance finds, for every parser that reads such bytes.
+//! A mutation fuzzer for every parser of external input.
 //!
-//! `cargo run -p fuzz -- TARGET [--iterations N] [--seconds S] [--seed N] [--from N]`; `all` for every target, `list`
-//! for their names. Works with the pinned stable toolchain: no coverage is measured; instead targets know their formats
-//! and put damage where checksums would hide it. An input follows from seed and iteration alone. Each target runs in a
-//! process of its own that is watched: a panic, an abort, too much memory or an iteration without end is a finding,
-//! printed with the command that shows it again.
+//! Run `cargo run -p fuzz -- TARGET [--iterations N] [--seconds S] [--seed N] [--from N]`. The target `all` runs every
+//! target, and `list` prints their names.
+//!
+//! It works with the pinned stable toolchain, so it is not coverage-guided. Instead, targets know their formats, and
+//! repair checksums so that mutations reach the code after them. The seed and the iteration alone determine an input.
+//! Each target runs in a supervised child process. A panic, an abort, excessive memory use or a hang is a failure,
+//! which is printed with the command that reproduces it.
 
 mod corpus;
 mod mutate;
@@ -17,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 
-/// What to run and how long; whichever limit comes first.
+/// The iterations to run. The run ends at the iteration limit or the time limit, whichever comes first.
 #[derive(Clone, Debug)]
 struct Plan {
     seed: u64,
@@ -26,10 +28,10 @@ struct Plan {
     time: Duration,
 }
 
-/// One iteration may take so long, on a machine that does other things too.
+/// An iteration that takes longer counts as a hang. The limit allows for a busy host.
 const HANG: Duration = Duration::from_secs(30);
 
-/// No input is worth more memory: whoever believes a length in it and fills that much is found by this.
+/// The limit on a worker's resident memory. It catches parsers that trust a length field in their input.
 const MEMORY_BYTES: u64 = 4 << 30;
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -60,7 +62,7 @@ fn main() -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Target, plan, and the file of a worker's progress.
+/// Returns the target's name, the plan, and the progress file, which only a worker process is given.
 fn parse(arguments: &[String]) -> anyhow::Result<(String, Plan, Option<String>)> {
     let mut plan = Plan {
         seed: 1,
@@ -88,7 +90,7 @@ fn parse(arguments: &[String]) -> anyhow::Result<(String, Plan, Option<String>)>
     Ok((name.context("which target? `list` names them")?, plan, progress))
 }
 
-/// Runs a target in a process of its own; whether it came through.
+/// Runs a target in a child process, and returns whether it passed.
 fn watch(name: &str, plan: &Plan) -> anyhow::Result<bool> {
     let progress = tempfile::NamedTempFile::new()?;
     let mut command = Command::new(std::env::current_exe()?);

@@ -1,12 +1,12 @@
-//! Chance, and what it does to bytes.
+//! Random choices and byte mutations.
 
 use world::Rng;
 use world::os::SplitMix;
 
-/// Chance of one iteration.
+/// The source of randomness for one iteration.
 pub struct Chance<'a>(&'a mut SplitMix);
 
-/// Numbers at which code goes wrong.
+/// Values that commonly expose overflows and off-by-one errors.
 const EDGES: [u64; 12] = [
     0,
     1,
@@ -31,12 +31,12 @@ impl<'a> Chance<'a> {
         self.0.next_u64()
     }
 
-    /// Less than `n`; 0 when `n` is.
+    /// A number in `0..n`, or 0 if `n` is 0.
     pub fn below(&mut self, n: usize) -> usize {
         (self.number() % n.max(1) as u64) as usize
     }
 
-    /// True once in `n` times.
+    /// True with probability `1/n`.
     pub fn one_in(&mut self, n: usize) -> bool {
         self.below(n) == 0
     }
@@ -49,7 +49,7 @@ impl<'a> Chance<'a> {
         (0..len).map(|_| self.number() as u8).collect()
     }
 
-    /// Damages bytes in one to a few places. `words` are pieces that mean something in the format.
+    /// Applies one to eight random mutations. `dictionary` holds tokens that are meaningful in the format.
     pub fn damage(&mut self, bytes: &mut Vec<u8>, words: &[&[u8]]) {
         let most = *self.pick(&[1, 3, 8]);
         let times = 1 + self.below(most);
@@ -97,7 +97,7 @@ impl<'a> Chance<'a> {
         }
     }
 
-    /// One of the seeds, damaged; once in a while two of them put together.
+    /// Returns a mutated copy of a random seed, occasionally spliced with a second one.
     pub fn damaged(&mut self, seeds: &[Vec<u8>], words: &[&[u8]]) -> Vec<u8> {
         let mut bytes = self.pick(seeds).clone();
         if self.one_in(8) {

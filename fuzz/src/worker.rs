@@ -1,4 +1,4 @@
-//! The loop of one target, in a process of its own.
+//! The child process that runs one target's iterations.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -11,7 +11,7 @@ use crate::Plan;
 use crate::mutate::Chance;
 use crate::targets::Target;
 
-/// Runs the iterations of a plan. A finding ends the process.
+/// Runs the plan's iterations, and writes each one's number to `progress` first. A panic aborts the process.
 pub fn run(target: &Target, plan: &Plan, progress: &Path) -> anyhow::Result<()> {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -32,13 +32,13 @@ pub fn run(target: &Target, plan: &Plan, progress: &Path) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// The iteration that a worker is at, if it has begun.
+/// The worker's current iteration, or `None` if it has not started one.
 pub fn iteration(progress: &Path) -> Option<u64> {
     let bytes = std::fs::read(progress).ok()?;
     Some(u64::from_le_bytes(bytes.try_into().ok()?))
 }
 
-/// Bytes of memory that a worker holds.
+/// The worker's resident memory, assuming 4 KiB pages.
 pub fn memory_bytes(pid: u32) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/statm")).unwrap_or_default();
     let pages = text.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok());

@@ -1,4 +1,4 @@
-//! The command line, in both directions: what was asked for, and what to type to see a run again.
+//! Parses the command line, and builds the command that replays a run.
 
 use std::path::PathBuf;
 
@@ -20,7 +20,7 @@ pub struct Arguments {
     pub keeps_going: bool,
     pub shrinks: bool,
     pub verbose: bool,
-    /// How often each planted fault is looked for.
+    /// How many times to search for each injected bug. With `--backups`, the number of runs per bug.
     pub canaries: usize,
     pub report: Option<PathBuf>,
 }
@@ -41,7 +41,7 @@ pub fn usage() -> String {
 }
 
 impl Arguments {
-    /// `None`: it is not understood.
+    /// Returns `None` for an unknown flag, or a missing or invalid value.
     pub fn read() -> Option<Arguments> {
         let mut parsed = Arguments {
             seeds: 100,
@@ -92,7 +92,7 @@ impl Arguments {
     }
 }
 
-/// What plays this seed again.
+/// The shell command that replays `seed` with `settings`.
 pub fn command(seed: u64, settings: &Settings) -> String {
     let mut command = format!("cargo run -p sim -- --from {seed} --seeds 1");
     if let Some(members) = settings.members {

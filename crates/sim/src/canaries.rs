@@ -1,16 +1,16 @@
-//! Whether the simulator notices faults that are planted, and how many lives it needs.
+//! Measures how many runs the simulator needs to catch each injected bug.
 
 use sim::cluster::{Planted, Settings, run};
 
-/// No fault is looked for any longer than that.
+/// A search for an injected bug stops after this many runs.
 pub const MOST: u64 = 10_000;
 
 pub struct Canary {
     pub name: &'static str,
     pub what: &'static str,
-    /// How many lives each hunt took, sorted; `None`: nobody noticed.
+    /// The number of runs that each search took, sorted. `None` if the search did not catch the bug.
     pub lives: Vec<Option<u64>>,
-    /// How it showed, in one of them.
+    /// A summary of one of the failures.
     pub found: String,
 }
 
@@ -24,7 +24,7 @@ impl Canary {
     }
 }
 
-/// Looks for each fault so many times, with seeds from this one on that no other hunt uses.
+/// Searches `times` times for each injected bug. The searches for one bug use disjoint seeds, starting at `from`.
 pub fn hunt(times: usize, from: u64, settings: &Settings) -> Vec<Canary> {
     let wanted = Planted::ALL
         .iter()
@@ -54,11 +54,11 @@ pub fn hunt(times: usize, from: u64, settings: &Settings) -> Vec<Canary> {
     all
 }
 
-/// The first words, without what only a debugger wants to know.
+/// The start of a failure's first line, without the `Debug` output that follows it.
 fn brief(what: &str) -> String {
     let line = what.lines().next().unwrap_or_default();
     let words = match line.find(['{', '[']) {
-        // A name stands before a brace.
+        // The word before a brace is a type name, so drop it too.
         Some(at) if line[at..].starts_with('{') => line[..at].trim_end().trim_end_matches(char::is_alphanumeric),
         Some(at) => &line[..at],
         None => line,

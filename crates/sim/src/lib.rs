@@ -1,11 +1,12 @@
-//! What judges a cluster: checkers of recorded histories; and a whole cluster in one thread from one seed, for them to
-//! judge.
+//! Deterministic simulation of clusters and backups, and the history checkers that verify them.
 //!
-//! Never does I/O, reads no clock, starts no thread: disks, time and links are simulated, and for a real cluster's
-//! history the times are numbers that the recorder took. Looks at what clients sent and what they were told.
+//! The library does no I/O, reads no clock and starts no thread. Disks, time and links are simulated, and a real
+//! cluster's history carries the timestamps of its recorder.
 //!
-//! Code map: `checkers` (linearizability, revision order, watches, durability), the same for simulated and for real
-//! clusters; `cluster` (the simulation); `backups` (the simulation of continuous backups).
+//! - `checkers`: linearizability, revision order, watches, leases and durability, for simulated and real clusters.
+//! - `cluster`: the simulation of a cluster.
+//! - `backups`: the simulation of continuous backups.
+//! - `recovery`: the recovery paths that simulation runs need not reach.
 
 pub mod backups;
 pub mod checkers;

@@ -1,6 +1,6 @@
 //! Runs seeds: `cargo run --release -p sim -- --seeds 10000 --from 1`.
 //!
-//! A release build ends at a panic; without `--release` a panic of a member is a failure with a report like any other.
+//! A release build aborts on a panic. Without `--release`, a member's panic is reported like any other failure.
 
 mod arguments;
 mod backup_runs;
@@ -15,7 +15,7 @@ use arguments::Arguments;
 use page::Page;
 use sim::cluster::{run, shrink};
 
-/// The seed under way, for whoever has to say where a panic came from.
+/// The current seed, for the panic hook.
 static SEED: AtomicU64 = AtomicU64::new(0);
 
 fn main() -> ExitCode {

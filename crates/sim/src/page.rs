@@ -1,5 +1,5 @@
-//! The page that tells what was played, what was reached and what failed, for somebody who knows etcd and not this
-//! project.
+//! The Markdown report of a batch of runs: totals, failures and the code paths reached. It assumes knowledge of etcd,
+//! but not of this project.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,7 +16,7 @@ pub struct Page {
     pub seeds: u64,
     pub took: Duration,
     sum: Report,
-    /// Seed, what went wrong, and the command that shows it again.
+    /// Each failure's seed, description and replay command.
     pub failed: Vec<(u64, String, String)>,
     pub canaries: Vec<Canary>,
 }

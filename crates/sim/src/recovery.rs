@@ -1,8 +1,8 @@
-//! Ways of recovery that simulated lives take seldom or never, and why.
+//! The recovery paths that simulation runs rarely or never reach, and why.
 
 use world::recovery::Way;
 
-/// `None`: some hundred lives have to take it.
+/// The reason why runs need not reach a recovery path, or `None` if a few hundred runs must reach it.
 pub fn why_not(way: Way) -> Option<&'static str> {
     Some(match way {
         Way::VoterCorrected => "only databases of etcd 3.5 are wrong about that (`crates/member/tests/it/sets.rs`)",

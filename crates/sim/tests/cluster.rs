@@ -1,4 +1,4 @@
-//! The simulated cluster: seeds hold, a seed is the same run twice, and each planted fault is found.
+//! Tests the simulated cluster: the invariants hold, runs are deterministic, and injected bugs are caught.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -31,8 +31,8 @@ fn hold(seeds: std::ops::Range<u64>, settings: &Settings) -> Report {
     sum
 }
 
-/// A regression seed: it holds, and still reaches the path on which it found its bug. Any change of the product or of
-/// the simulator can move a seed off its path; the failure then names a replacement.
+/// Checks a regression seed: it must pass, and still reach the path on which it found its bug. Any change to the
+/// product or the simulator can move a seed off its path; the failure then names a replacement.
 fn holds_on_path(seed: u64, settings: &Settings, path: &str) {
     let reaches = |seed: &u64| hold(*seed..seed + 1, settings).reached.contains_key(path);
     assert!(
@@ -52,7 +52,7 @@ fn of_members(members: usize) -> Settings {
 #[test]
 fn three_members_hold() {
     let sum = hold(1..121, &of_members(3));
-    // What holds because nothing happened shows nothing.
+    // Passing proves nothing if the runs did no work.
     assert!(
         sum.answered > 10_000 && sum.restarts > 100 && sum.terms > 200 && sum.watched > 5_000,
         "{sum:?}"
@@ -96,15 +96,14 @@ fn disks_that_are_put_back_make_no_second_history() {
     assert!(sum.contradicted > 10, "{sum:?}");
 }
 
-/// A copy was made between a member's hearing of a term and its vote in it, so that it voted twice.
+/// A disk copy taken after a member learns of a term, but before it votes, would let it vote twice in that term.
 #[test]
 fn disks_that_are_put_back_forget_no_deciding_vote() {
     let path = "a copy of a disk was discarded, because it lacked a deciding vote";
     holds_on_path(19, &with(3, Operations::PutDisksBack), path);
 }
 
-/// Found by seed 100447: room was to be made up to a revision that clients had been told before the disks were put
-/// back.
+/// NOSPACE recovery must not compact to a revision that clients saw only before the rollback.
 #[test]
 fn a_full_database_gets_room_after_disks_were_put_back() {
     let full = Settings {
@@ -123,7 +122,7 @@ fn one_member_begins_a_new_cluster_when_all_others_are_lost() {
     assert!(sum.recoveries.get(&Way::ClusterForced).is_some_and(|times| *times > 10), "{sum:?}");
 }
 
-/// What a test may think to play and not play.
+/// Guards against a scenario silently dropping out of the simulation.
 #[test]
 fn rare_things_happen() {
     let sum = hold(6_500..6_600, &Settings::default());
@@ -154,8 +153,7 @@ fn rare_things_happen() {
     }
 }
 
-/// Each way in which a member can recover is taken by some life, but for those of which we know why it is not, or
-/// seldom.
+/// Some run must reach each recovery path that `sim::recovery` does not exempt.
 #[test]
 fn every_way_of_recovery_is_taken() {
     let mut left: BTreeSet<Way> = Way::ALL
@@ -187,7 +185,7 @@ fn a_seed_is_the_same_run_twice() {
     assert_ne!(first.log_hash, other.log_hash);
 }
 
-/// The first seed that finds a planted fault, and what it says of it. The same seed without the fault holds.
+/// Returns the failure text of the first seed that catches an injected bug. The same seed must pass without the bug.
 fn found(planted: Planted, within: u64, operations: Operations) -> String {
     found_with(planted, within, with(3, operations))
 }
@@ -214,7 +212,7 @@ fn an_entry_applied_twice_after_a_crash_is_found() {
     found(Planted::ApplyTwice, 60, Operations::None);
 }
 
-/// The corruption check reads too, and then finds a follower ahead.
+/// The corruption check also uses a read index, so a stale one can surface as a follower that is ahead of the leader.
 fn is_stale_read(what: &str) -> bool {
     what.contains("not linearizable") || what.contains("went back") || what.contains("revision from follower")
 }
@@ -263,7 +261,7 @@ fn a_bug_in_each_decision_is_found() {
     }
     let what = found(Planted::TimeoutIsRejection, 1_000, None);
     assert!(what.contains("not linearizable") || what.contains("nobody wrote"), "{what}");
-    // It shows as a write that was said to have no effect, or as an overload that never ends.
+    // The symptom varies: a rejected write takes effect, or the overload never ends.
     found(Planted::ShedWriteSubmitted, 1_000, None);
 }
 
@@ -287,28 +285,29 @@ fn each_shortcut_that_lost_or_hid_data_is_found() {
     }
 }
 
-/// The only voter answered reads at once while a learner, or a member that was being promoted, was ahead of it.
+/// The only voter must not skip the read index while a learner, or a member that is being promoted, can be ahead of it.
 #[test]
 fn a_cluster_that_grows_from_one_member_serves_no_stale_read() {
     let path = "a former only voter with a learner waited for a read index";
     holds_on_path(2, &with(1, Operations::ChangeMembers), path);
 }
 
-/// The leader hashed a revision without keys, while a follower had the hash of a compaction to that revision.
+/// The leader's hash of a revision without keys must not be compared with a follower's hash of a compaction to that
+/// revision.
 #[test]
 fn an_empty_store_raises_no_false_alarm() {
     holds_on_path(12, &of_members(3), "a leader hashed a store without keys");
     holds_on_path(17, &of_members(3), "a leader had the hash of a compacted revision without keys");
 }
 
-/// A learner that had caught up and then failed was promoted.
+/// A learner that has caught up and then failed must not be promoted.
 #[test]
 fn a_promotion_keeps_the_quorum() {
     let path = "a guard rejected the promotion of a learner that had caught up";
     holds_on_path(219, &with(2, Operations::ChangeMembers), path);
 }
 
-/// A leader without a quorum reported an expired lease as not found.
+/// A leader without a quorum cannot revoke an expired lease, so it must not report the lease as not found.
 #[test]
 fn a_lease_that_cannot_be_revoked_is_not_reported_as_gone() {
     holds_on_path(886, &Settings::default(), "a renewal of an expired lease timed out");
@@ -334,8 +333,8 @@ fn leases_outlive_a_slow_catch_up() {
     );
 }
 
-/// Found by seed 14: the killed start had made the folders and not synced them, the next one took them as they were,
-/// and a power cut later took the whole data directory with all that was acknowledged.
+/// A killed start can leave directories that it created but did not sync. The next start must sync them, or a later
+/// power cut loses the entire data directory, with all acknowledged writes.
 #[test]
 fn a_killed_first_start_leaves_no_folder_that_a_power_cut_takes() {
     let config = Config::single("m0", PathBuf::from("/var/data"), "http://10.0.0.1:2380", "http://10.0.0.1:2379");

@@ -1,4 +1,4 @@
-//! What strangers show at a handshake, and the files that certificates are held against.
+//! Fuzzes `x509`: the certificates that a peer presents in a TLS handshake, CA files and CRLs.
 
 use x509::{Authorities, Certificate, Purpose, Revoked, pem, verify};
 
@@ -25,7 +25,8 @@ const WORDS: [&[u8]; 12] = [
     b": ",
 ];
 
-/// Certificates of all kinds, each damaged, below themselves and others as authorities.
+/// Verifies chains of mutated certificates, with all recorded certificates as trusted CAs, and parses mutated CA files
+/// and CRLs.
 pub fn chains() -> Play {
     let text = include_str!("../../../crates/x509/tests/chains/verdicts.json");
     let recorded: Recorded = serde_json::from_str(text).expect("the recorded chains");

@@ -1,4 +1,4 @@
-//! What `bolt`, `backend`, `mvcc` and `member` read: pages, and the values in etcd's buckets.
+//! Fuzzes the database as `bolt`, `backend`, `mvcc` and `member` read it: pages, and the values in etcd's buckets.
 
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,7 @@ mod node;
 
 const PATH: &str = "/data/member/snap/db";
 
-/// Reads all that can be reached, up to a limit that no sound file comes near.
+/// Reads every reachable key, up to limits on count and depth that no valid file approaches.
 fn walk(bucket: &Bucket<'_>, left: &mut u32, depth: u32) -> Result<(), PageError> {
     let mut cursor = bucket.cursor();
     let mut element = cursor.first()?;
@@ -39,7 +39,7 @@ fn walk(bucket: &Bucket<'_>, left: &mut u32, depth: u32) -> Result<(), PageError
     Ok(())
 }
 
-/// Makes damaged metas valid again, so that what they say is believed.
+/// Recomputes the FNV-1a checksums of both meta pages, so that their mutated fields are used.
 pub fn seal(bytes: &mut [u8], page_size: usize) {
     for page in [0, page_size] {
         let Some(meta) = bytes.get_mut(page + 16..page + 80) else { return };
@@ -50,7 +50,7 @@ pub fn seal(bytes: &mut [u8], page_size: usize) {
     }
 }
 
-/// Damages some pages where it leads astray: heads and elements.
+/// Mutates some pages, mostly in their headers and first elements, which hold the page IDs and offsets.
 pub fn damage_pages(bytes: &mut [u8], page_size: usize, chance: &mut Chance<'_>) {
     let pages = bytes.len() / page_size;
     for _ in 0..=chance.below(5) {
@@ -151,7 +151,7 @@ const BUCKETS: [&[u8]; 10] = [
     b"authRoles",
 ];
 
-/// Damages keys and values of etcd's buckets, in a file that stays sound.
+/// Mutates keys and values in etcd's buckets. The file stays a valid bbolt database.
 fn damage_values(disk: &DynDisk, chance: &mut Chance<'_>) {
     let Ok(db) = Db::open(disk, Path::new(PATH), Options::default()) else {
         return;
@@ -167,7 +167,7 @@ fn damage_values(disk: &DynDisk, chance: &mut Chance<'_>) {
             element = cursor.next().expect("a sound file");
         }
     }
-    // Small buckets as often as the large one.
+    // Usually choose the bucket uniformly, so that the large key bucket does not dominate.
     let name = pairs[chance.below(pairs.len())].0;
     let name = if chance.one_in(3) { name } else { *chance.pick(&BUCKETS) };
     let chosen: Vec<_> = pairs.iter().filter(|(bucket, _, _)| *bucket == name).collect();

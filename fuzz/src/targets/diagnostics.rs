@@ -1,4 +1,4 @@
-//! What `etcdctl doctor` reads: support bundles and `/metrics`.
+//! Fuzzes the input of `etcdctl doctor`: support bundles and `/metrics`.
 
 use std::io::Read as _;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::Play;
 use crate::mutate::Chance;
 
-/// Replaces or deletes some values, and keeps their types, so that the rules are reached.
+/// Replaces or deletes some values. Types are preserved, so that the bundle still parses and reaches the rules.
 fn distort(value: &mut Value, chance: &mut Chance<'_>) {
     match value {
         Value::Object(fields) => {

@@ -1,4 +1,4 @@
-//! What the gateway reads and shows.
+//! Fuzzes the JSON gateway's conversions between JSON and protobuf.
 
 use compat::protojson::{self, Escape, MessageType, Next, Values};
 use std::io::Read;
@@ -6,7 +6,7 @@ use std::io::Read;
 use super::Play;
 use crate::corpus;
 
-/// The messages with the most to them.
+/// The message types with the most complex structure.
 const MESSAGES: [&str; 12] = [
     "etcdserverpb.RangeRequest",
     "etcdserverpb.PutRequest",
@@ -58,7 +58,7 @@ fn kinds() -> Vec<MessageType> {
         .collect()
 }
 
-/// JSON texts that clients sent, from the recordings.
+/// All JSON objects, including nested ones, from the start of the recorded histories.
 fn recorded() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for name in ["kv", "leases", "watch"] {
@@ -83,7 +83,7 @@ fn collect(values: &[serde_json::Value], seeds: &mut Vec<Vec<u8>>) {
     }
 }
 
-/// What is decoded can be shown, and what is shown is decoded to the same.
+/// Checks that a message's JSON is well-formed, and stays the same when it is decoded and encoded again.
 fn there_and_back(kind: MessageType, bytes: &[u8]) {
     let mut shown = Vec::new();
     if protojson::encode(kind, bytes, Escape::Plain, &mut shown).is_err() {
@@ -97,7 +97,7 @@ fn there_and_back(kind: MessageType, bytes: &[u8]) {
     };
     let again = match protojson::decode(kind, value) {
         Ok(again) => again,
-        // Enums of numbers that are no names, and texts that are no UTF-8, are shown and not read.
+        // Enum numbers without a name, and strings that are not UTF-8, can be encoded but not decoded.
         Err(_) => return,
     };
     let mut twice = Vec::new();
@@ -115,7 +115,7 @@ pub fn decode() -> Play {
         let bytes = chance.damaged(&seeds, &WORDS);
         let kind = *chance.pick(&kinds);
         let mut values = Values::new(1 << *chance.pick(&[4, 10, 24]));
-        // In pieces, as a connection brings them.
+        // Feed the input in chunks, as a connection delivers it.
         let piece = 1 + chance.below(bytes.len() + 1);
         let mut pieces = bytes.chunks(piece);
         loop {

@@ -1,4 +1,4 @@
-//! What `wal` reads: segments, `.snap` files, the v2 store in them; and the requests in entries.
+//! Fuzzes the input of `wal`: segments, `.snap` files and their v2 store. Also fuzzes the requests in Raft entries.
 
 use std::path::Path;
 
@@ -20,7 +20,7 @@ fn options() -> wal::Options {
     wal::Options { segment_bytes: 1 << 20 }
 }
 
-/// Every way to read a log; a log that opens takes an entry, and shows it when it is read again.
+/// Reads the segments through every entry point. A WAL that opens must accept an entry, and return it when read again.
 fn read(segments: &[Vec<u8>]) {
     let disk = SimDisk::new();
     disk.create_dir_all(Path::new(DIR), 0o700).expect("a folder");
@@ -50,7 +50,7 @@ fn read(segments: &[Vec<u8>]) {
             data: Some(Bytes::from_static(b"ours")),
         };
         let state = HardState {
-            // Whoever commits an entry has at least its term.
+            // The hard state's term must be at least that of the committed entry.
             term: Some(opened.hard_state.term().max(9)),
             commit: Some(index),
             ..opened.hard_state
@@ -85,14 +85,14 @@ pub fn bytes() -> Play {
     })
 }
 
-/// A record of a segment, apart.
+/// A WAL record without its framing and CRC.
 #[derive(Clone)]
 struct Part {
     kind: i64,
     data: Option<Bytes>,
 }
 
-/// Takes a sound segment apart.
+/// Splits a valid segment into its records.
 fn parts(bytes: &[u8]) -> Vec<Part> {
     let mut parts = Vec::new();
     let mut rest = bytes;
@@ -112,7 +112,7 @@ fn parts(bytes: &[u8]) -> Vec<Part> {
     parts
 }
 
-/// Puts records together again, under good checksums.
+/// Frames records into a segment with a valid CRC chain.
 fn join(parts: &[Part]) -> Vec<u8> {
     const CRC: i64 = 4;
     let (mut out, mut crc) = (Vec::new(), 0);
@@ -142,7 +142,7 @@ pub fn records() -> Play {
     let seeds: Vec<Vec<Part>> = corpus::files(&DIRECTORIES, "wal").iter().map(|bytes| parts(bytes)).collect();
     read(&[join(&seeds[0])]);
     Box::new(move |chance| {
-        // A head and a stretch of records, so that damage is not far from anything.
+        // Keep the segment's first records and a short run of others, so that mutations land close together.
         let all = chance.pick(&seeds).clone();
         let from = chance.below(all.len());
         let most = chance.below(30);
@@ -176,7 +176,7 @@ pub fn snap() -> Play {
         if let Ok(snapshot) = snap::decode(bytes.into(), Path::new("/x.snap")) {
             open_snapshot(&snapshot);
         }
-        // The same damage where the checksum does not see it.
+        // Also mutate the payload alone, and give it a valid checksum.
         let sound = snap::decode(chance.pick(&seeds).clone().into(), Path::new("/x.snap")).expect("a sound seed");
         let mut bytes = sound.encode_to_vec();
         chance.damage(&mut bytes, &[]);
@@ -233,7 +233,7 @@ pub fn request() -> Play {
         if let Err(error) = member::request::decode(bytes.clone()) {
             assert!(!error.to_string().is_empty());
         }
-        // The same bytes as what a client sends.
+        // Also treat the bytes as a client's request.
         if let Ok(put) = api::pb::etcdserverpb::PutRequest::decode(bytes.clone()) {
             let _ = mvcc::check::put(&put);
         }

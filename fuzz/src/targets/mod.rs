@@ -1,4 +1,4 @@
-//! The targets: each reads bytes that somebody else may have damaged or made up.
+//! The fuzz targets. Each covers a parser whose input can be corrupt or malicious.
 
 mod certificates;
 mod database;
@@ -13,13 +13,13 @@ use anyhow::Context;
 
 use crate::mutate::Chance;
 
-/// Plays one iteration.
+/// Generates one input and runs the target on it. A failure is a panic.
 pub type Play = Box<dyn FnMut(&mut Chance<'_>)>;
 
 pub struct Target {
     pub name: &'static str,
     pub about: &'static str,
-    /// Makes the sound inputs, once.
+    /// Loads the seed corpus, once per process.
     pub prepare: fn() -> Play,
 }
 

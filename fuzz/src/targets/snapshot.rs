@@ -1,4 +1,4 @@
-//! What `etcdutl` reads: snapshot files, under good hashes too.
+//! Fuzzes the snapshot files that `etcdutl` reads, with and without a valid trailing hash.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

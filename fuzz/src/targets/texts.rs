@@ -1,4 +1,4 @@
-//! What people write: flags, values, configuration files.
+//! Fuzzes the small parsers: flags and their values, configuration files, JWTs, DNS responses and quota settings.
 
 use client::srv;
 use compat::duration::GoDuration;
@@ -34,7 +34,7 @@ const WORDS: [&[u8]; 22] = [
     b"http://",
 ];
 
-/// The server's own flags.
+/// Adapts the server's flag table to both command-line parsers.
 struct Ours(Config);
 
 impl goflag::Flags for Ours {
@@ -46,7 +46,7 @@ impl goflag::Flags for Ours {
         let flag = flags::find(name).ok_or("no such flag")?;
         flag.set(&mut self.0, value).map_err(|reason| reason.to_string())?;
         let shown = flag.text(&mut self.0);
-        // What is shown can be set, and is then shown the same.
+        // If the formatted value parses, formatting it again must give the same text.
         if flag.set(&mut self.0, &shown).is_ok() {
             assert_eq!(flag.text(&mut self.0), shown, "--{name}");
         }
@@ -186,7 +186,7 @@ pub fn yaml() -> Play {
     })
 }
 
-/// Tokens of clients: one that was changed in any way names nobody.
+/// A JWT that was changed in any way must be rejected.
 pub fn tokens() -> Play {
     const NOW: u64 = 1_700_000_000;
     let key = tempfile::NamedTempFile::new().expect("a file");
@@ -208,7 +208,7 @@ pub fn tokens() -> Play {
     })
 }
 
-/// Answers to one question: all that a server, or whoever is faster than it, may send.
+/// Responses to an SRV query, as a DNS server or an attacker who spoofs it could send them.
 pub fn dns() -> Play {
     const NAME: &str = "_etcd-server._tcp.example.com";
     let question = srv::question(7, NAME).expect("a name that can be asked for");

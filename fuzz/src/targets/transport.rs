@@ -1,4 +1,4 @@
-//! What `http2` reads, as a server and as a client: frames, header blocks, gRPC messages.
+//! Fuzzes `http2` as a server and as a client: frames, header blocks and gRPC messages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::mutate::Chance;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// Echoes.
+/// Returns each request as its response.
 struct Echo;
 
 impl Service for Echo {
@@ -82,10 +82,10 @@ fn block(fields: &[(&str, &str)], chance: &mut Chance<'_>) -> Vec<u8> {
     for (name, value) in fields {
         match chance.below(12) {
             0 => continue,
-            // Indexed, and the sizes of the table.
+            // HPACK: an indexed field, or a dynamic table size update.
             1 => out.push(0x80 | chance.below(128) as u8),
             2 => out.extend_from_slice(&[0x20 | chance.below(32) as u8, chance.number() as u8]),
-            // Literal, remembered: later ones may point at it.
+            // A literal with incremental indexing, to which later fields can refer.
             3 => {
                 let at = out.len();
                 field(&mut out, name, value);
@@ -110,7 +110,7 @@ fn block(fields: &[(&str, &str)], chance: &mut Chance<'_>) -> Vec<u8> {
     out
 }
 
-/// A gRPC message with its prefix, mostly right.
+/// A gRPC message whose length prefix is usually correct.
 fn message(chance: &mut Chance<'_>) -> Vec<u8> {
     let len = *chance.pick(&[0, 1, 5, 100, 3000]);
     let said = if chance.one_in(6) {
@@ -124,7 +124,7 @@ fn message(chance: &mut Chance<'_>) -> Vec<u8> {
     out
 }
 
-/// A run of frames that mostly make sense.
+/// A sequence of mostly valid frames.
 fn frames(chance: &mut Chance<'_>, head: fn(&mut Chance<'_>) -> Vec<u8>) -> Vec<u8> {
     let mut out = Vec::new();
     for _ in 0..1 + chance.below(12) {
@@ -195,7 +195,7 @@ fn answer_head(chance: &mut Chance<'_>) -> Vec<u8> {
 }
 
 fn runtime() -> tokio::runtime::Runtime {
-    // The clock stands still but for waits: time-outs come at once when nothing else is to be done.
+    // Tokio's paused clock advances whenever all tasks are idle, so timeouts cost no real time.
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .start_paused(true)
@@ -203,7 +203,7 @@ fn runtime() -> tokio::runtime::Runtime {
         .expect("a runtime")
 }
 
-/// A connection whose other end has gone away must end.
+/// A connection must end within this virtual time after its peer has closed it.
 const GONE: Duration = Duration::from_secs(3600);
 
 pub fn server() -> Play {
@@ -242,7 +242,7 @@ pub fn server() -> Play {
     })
 }
 
-/// Sends the bytes, says that no more come, and reads what is answered until the other side closes.
+/// Sends the bytes in chunks, shuts down the write half, and reads until the other side closes.
 async fn exchange(stream: tokio::io::DuplexStream, bytes: &[u8], piece: usize) {
     let (mut read, mut write) = tokio::io::split(stream);
     for piece in bytes.chunks(piece) {

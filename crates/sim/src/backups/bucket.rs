@@ -1,4 +1,4 @@
-//! An object store in memory.
+//! An in-memory object store.
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read, Write};
@@ -52,6 +52,7 @@ impl Store for Bucket {
     }
 }
 
+/// The bucket, path and buffered content of an object that becomes visible when the upload finishes.
 struct Pending(Bucket, String, Vec<u8>);
 
 impl Write for Pending {

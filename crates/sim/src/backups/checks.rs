@@ -22,7 +22,7 @@ use super::{Bug, KEEP, Millis, TIMING};
 const BUMP: u64 = 1_000_000;
 const DATABASE: &str = "/data/member/snap/db";
 
-/// What really happened at the store.
+/// The simulator's own record of what was written to the store and restored from it.
 #[derive(Default)]
 pub struct Ledger {
     /// For each history, the clusters that wrote entries to it, with their last index.
@@ -31,6 +31,7 @@ pub struct Ledger {
     objects: BTreeMap<String, (HistoryName, (u64, u64), usize, Millis)>,
     /// The history, index and first revision that each restored cluster ID stands for.
     restored: BTreeMap<u64, (HistoryName, u64, i64)>,
+    /// When the store last lost objects.
     pub last_loss: Option<Millis>,
 }
 
@@ -67,12 +68,13 @@ impl World {
             .collect()
     }
 
-    /// A cluster and its copy have both continued it, each before it saw the other. Restores from it may be refused.
+    /// Whether a cluster and its copy both extended `history`, each before it saw the other. A restore may refuse such
+    /// a history.
     fn is_forked(&self, history: HistoryName) -> bool {
         self.writers(history).len() > 1
     }
 
-    /// Whether `writer`'s log through `index` is in `cluster`'s past.
+    /// Whether `cluster`, or one of its ancestors, has `writer`'s Raft log up to `index`.
     fn descends(&self, cluster: usize, (writer, index): (usize, u64)) -> bool {
         let entry = |cluster: usize| self.models[cluster].get(index).map(|committed| &committed.entry);
         let shares_log = self.models[cluster].family == self.models[writer].family && entry(cluster) == entry(writer);
@@ -169,7 +171,7 @@ impl World {
         })
     }
 
-    /// The cluster that really had the restored state at the reported index.
+    /// Finds the cluster that had the restored state at the index that the restore reported.
     fn identify(&self, restored: &Restored) -> Result<usize, String> {
         let Reached {
             history, index, revision, ..
@@ -197,7 +199,7 @@ impl World {
         }
     }
 
-    /// Whatever a member's metric calls restorable restores to the right hash.
+    /// Invariant 3: the position that a member reports as restorable restores to the right hash.
     fn check_claim(&mut self, at: usize) -> Result<(), String> {
         let (cluster, Some(process)) = (self.hosts[at].cluster, &self.hosts[at].process) else {
             return Ok(());
@@ -212,7 +214,7 @@ impl World {
         require(needed <= position.index, 3, || {
             format!("m{at} vouches for index {needed}, with {status:?}")
         })?;
-        // A loss is only noticed by the next audit, and an old claim may have expired.
+        // The member notices a lost object only at its next audit, and retention may have deleted an old position.
         let is_informed = self.ledger.last_loss < status.audited.map(real);
         if !is_informed
             || status.behind_seconds(process.uptime(self.now)) > TIMING.audit.as_secs()
@@ -228,7 +230,8 @@ impl World {
         Ok(())
     }
 
-    /// A restore that names no history never picks one over an unrelated one. Returns the refusal, if any.
+    /// Invariant 1: a restore that names no history never chooses between unrelated ones. Returns the restore's error,
+    /// if it refused.
     fn check_unnamed_restore(&mut self) -> Result<Option<String>, String> {
         let histories = History::list_all(&self.target).map_err(|error| error.to_string())?;
         let newest = histories
@@ -253,7 +256,7 @@ impl World {
         Ok(None)
     }
 
-    /// A restore to a time gives the state at that time, or refuses.
+    /// Invariant 4: a restore to a time either yields the state at that time or fails.
     fn check_time(&mut self, at: usize) -> Result<(), String> {
         let Some(history) = self.hosts[at]
             .process
@@ -268,7 +271,7 @@ impl World {
         };
         let (model, revision) = (&self.models[self.identify(&restored)?], restored.reached.revision);
         let at = |time: Millis| model.position(model.index_before(time)).revision;
-        // A clock step is noticed at the next observation.
+        // The uploader notices a clock step only at its next observation, up to 200 ms later.
         let times = [0, 200]
             .into_iter()
             .flat_map(|early| model.times_of(wall - early).map(move |time| time + early));
@@ -280,7 +283,8 @@ impl World {
         Ok(())
     }
 
-    /// Restores a moment of a cluster as a new cluster.
+    /// Restores a point in `cluster`'s history as a new cluster. Returns `None` if it has no backup or the restore
+    /// fails.
     pub(super) fn restore_cluster(&mut self, cluster: usize) -> Result<Option<(Model, State)>, String> {
         let own = self.ledger.writers.iter().rfind(|(_, writers)| writers.contains_key(&cluster));
         let Some(history) = own.map(|(history, _)| *history) else {
@@ -326,7 +330,7 @@ impl World {
         let image = restored.disk.read_file(Path::new(DATABASE)).map_err(|e| failed(&e))?;
         let mut model = Model::new(id, self.models.len(), Some(&image));
         model.ancestors = self.writers(history).into_iter().map(|(cluster, _)| cluster).collect();
-        // It also replaces the earlier clusters that were restored from the same one.
+        // The new cluster also supersedes earlier clusters that were restored from the same ancestor.
         let is_sibling = |other: &usize| model.ancestors.iter().any(|parent| self.has_ancestor(*other, *parent));
         let siblings: Vec<usize> = (0..self.models.len()).filter(is_sibling).collect();
         model.ancestors.extend(siblings);

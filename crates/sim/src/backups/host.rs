@@ -1,4 +1,4 @@
-//! A member: how much of the log it has, and its uploader.
+//! A simulated member: the part of the committed Raft log that it has, and its uploader.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::model::Model;
 use super::{Bug, KEEP, Millis, TIMING};
 use crate::cluster::Chance;
 
-/// A request takes effect at one time, and its response arrives at a later one.
+/// An uploader request in flight. It takes effect first, and its response arrives after a further delay.
 pub struct InFlight {
     pub lane: Lane,
     pub request: Request,
@@ -38,7 +38,7 @@ pub struct Host {
     pub wal_first: u64,
     pub state: State,
     pub partitioned_until: Millis,
-    /// When a member that is down starts; never if its cluster is gone.
+    /// When the member starts if it is down. `Millis::MAX` if its cluster was destroyed.
     pub starts_at: Millis,
     pub process: Option<Process>,
 }
@@ -88,7 +88,7 @@ impl Host {
         });
     }
 
-    /// Catches up unless partitioned, and tells the uploader.
+    /// Applies all committed entries unless the member is partitioned, then reports its position to the uploader.
     pub fn observe(&mut self, now: Millis, model: &Model, is_alone: bool, skew: Millis, bug: Option<Bug>) {
         let Some(process) = &mut self.process else { return };
         let (is_connected, at) = (now >= self.partitioned_until, process.uptime(now));
@@ -118,7 +118,7 @@ struct Wal<'w> {
     applied: u64,
 }
 
-/// Stands for the size limit, which simulated entries never reach.
+/// Replaces the byte limit of a read, which simulated entries are too small to reach.
 const MAX_ENTRIES_READ: usize = 40;
 
 impl Log for Wal<'_> {

@@ -3,10 +3,10 @@
 //! Consensus is abstracted to a committed log that members apply with a lag; `cluster` simulates it in full. That
 //! leaves time for several clusters per run: twins, copies, and clusters restored from the backup.
 //!
-//! | file | what |
+//! | Module | Contents |
 //! | --- | --- |
 //! | `world` | the run: time, writes, faults and the operator |
-//! | `model` | a cluster's log and database, which are the truth |
+//! | `model` | a cluster's committed Raft log and database: the reference for all checks |
 //! | `host` | a member: its WAL, and the uploader's requests in flight |
 //! | `bucket` | the object store |
 //! | `checks` | invariants 1 to 4 of `docs/backup.md` |
@@ -26,7 +26,8 @@ use backup::uploader::Timing;
 type Millis = u64;
 
 const KEEP: Duration = Duration::from_secs(28);
-/// The product's order of durations, short enough for retention to act within a run.
+/// Scaled down so that retention acts within a run. The durations keep the relative order that they have in the
+/// product.
 const TIMING: Timing = Timing {
     upload: Duration::from_millis(500),
     takeover: Duration::from_millis(1500),
@@ -39,25 +40,25 @@ const TIMING: Timing = Timing {
     retry: Duration::from_millis(200),
 };
 
-/// A bug that the simulator's driver commits on purpose, and that the checks must catch.
+/// A bug that is injected into the simulator's driver, and that the checks must catch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
-    /// A restore takes the newest history, whatever its lineage.
+    /// A restore chooses the newest history, regardless of lineage.
     NewestHistoryWins,
     /// Merged segments are deleted without a grace period.
     NoGracePeriod,
     /// A failed upload is reported as a success.
     FailedUploadCounts,
-    /// A partitioned member takes itself for current.
+    /// A partitioned member reports that a read index has confirmed its position.
     ConfirmsWithoutQuorum,
-    /// A restore raises the revision by the bump, whatever the target has recorded.
+    /// A restore adds the bump to the restored revision, and ignores higher revisions that the target has recorded.
     IgnoresRecordedRevisions,
     /// Ages are measured with the wall clock.
     AgesByWallClock,
 }
 
 impl Bug {
-    /// With its name and the invariant that it breaks.
+    /// Each bug with its name and the invariant that it breaks.
     pub const ALL: [(Bug, &str, u8); 6] = [
         (Bug::NewestHistoryWins, "newest-history-wins", 1),
         (Bug::NoGracePeriod, "no-grace-period", 2),
@@ -68,7 +69,7 @@ impl Bug {
     ];
 }
 
-/// How often each thing happened in a run.
+/// How often each kind of event occurred in a run.
 pub type Counts = BTreeMap<&'static str, u64>;
 
 /// Runs a seed. With `is_verbose`, prints every fault, request and log line.
@@ -85,7 +86,7 @@ mod tests {
 
     #[test]
     fn the_invariants_hold_and_runs_repeat() {
-        // The later seeds once found bugs in the uploader.
+        // The seeds after 40 are regression seeds for bugs in the uploader.
         for seed in (1..=40).chain([242, 5784, 7468, 7791, 10655, 11964, 18793]) {
             run(seed, None, false).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
         }

@@ -1,4 +1,4 @@
-//! A cluster's committed log, its database and its wall clock: the truth that restores are compared with.
+//! A cluster's committed Raft log, database and wall clock: the reference that restores are compared with.
 
 use std::path::Path;
 
@@ -26,19 +26,19 @@ pub struct Model {
     pub id: u64,
     /// Equal for a cluster and its copies.
     pub family: usize,
-    /// The clusters that wrote the history which this one was restored from.
+    /// The clusters that wrote the history that this one was restored from, and earlier restores of those clusters.
     pub ancestors: Vec<usize>,
     /// The position before the first entry.
     pub base: Position,
     pub log: Vec<Committed>,
-    /// From when each offset of the wall clock applies.
+    /// The wall clock's offsets in milliseconds, each with the time from which it applies.
     pub offsets: Vec<(Millis, i64)>,
     term: u64,
     database: AtRest,
 }
 
 impl Model {
-    /// A cluster that starts on this database, or on an empty one.
+    /// Creates a cluster from a database image, or with an empty database.
     pub fn new(id: u64, family: usize, image: Option<&[u8]>) -> Model {
         let (disk, path) = (SimDisk::new(), Path::new("/db"));
         image.inspect(|image| disk.install_file(path, image).expect("a healthy disk"));
@@ -110,7 +110,7 @@ impl Model {
         times.filter(move |time| self.wall(*time) == wall)
     }
 
-    /// Commits a request with an ID of its own. A delete of a missing key creates no revision.
+    /// Commits a random put or delete with a unique request ID. A delete of a missing key creates no revision.
     pub fn write(&mut self, now: Millis, chance: &mut Chance) {
         let header = RequestHeader {
             id: chance.number(),
@@ -160,7 +160,7 @@ impl Model {
         });
     }
 
-    /// The database file at the head.
+    /// The database file after the last committed entry.
     pub fn image(&mut self) -> Vec<u8> {
         self.database.commit().expect("a healthy disk");
         let view = self.database.store().backend().view().committed();

@@ -1,4 +1,4 @@
-//! One run: writes and faults, then a calm period in which every backup must recover.
+//! One run: writes and faults, then a fault-free phase in which every backup must recover.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,12 +16,12 @@ use crate::cluster::Chance;
 
 const TICK: Millis = 100;
 const BUSY: Millis = 60_000;
-/// Longer than the longest backoff of a snapshot, which a run can reach.
+/// Longer than the maximum backoff between snapshot attempts, which a run can reach.
 const MAX_CALM: Millis = 150_000;
 const MAX_CLUSTERS: usize = 4;
 const NEVER: Millis = Millis::MAX;
 
-/// Each run draws its own subset, so that some runs are quiet enough for the stricter checks.
+/// Each run draws a subset of these, so that some runs have few enough faults for the stricter checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     Crash,
@@ -252,12 +252,12 @@ impl World {
         Ok(())
     }
 
-    /// The outer error is a violation; the inner one is the store's.
+    /// Executes a request. The outer error is an invariant violation; the inner one is returned to the uploader.
     fn execute(&mut self, at: usize, request: &Request) -> Result<Result<Response, String>, String> {
         let cluster = self.hosts[at].cluster;
         match request {
             Request::Release => return Ok(Ok(Response::Done)),
-            // The model has a database only at its head.
+            // The model has a database only at its last index, which a partitioned member may not have reached.
             Request::Pin if self.now < self.hosts[at].partitioned_until => return Ok(Err("no view".to_owned())),
             Request::Pin => {
                 let (host, model) = (&mut self.hosts[at], &mut self.models[cluster]);
@@ -332,7 +332,7 @@ impl World {
                 let host = &mut self.hosts[at];
                 host.wal_first = host.wal_first.max(host.applied.saturating_sub(self.chance.below(20)));
             }
-            // It rejoins by a snapshot from the leader.
+            // The member rejoins with a snapshot from the leader.
             Fault::WipedMember if members > 1 => {
                 self.halt(at);
                 let (host, head) = (&mut self.hosts[at], self.models[cluster].head());
@@ -345,7 +345,7 @@ impl World {
                     Some(restored) => restored,
                     None => return Ok(()),
                 };
-                // Otherwise it is a rehearsal, with the same --backup-to.
+                // Otherwise the restore is a rehearsal: both clusters run, with the same `--backup-to`.
                 if !self.chance.one_in(4) {
                     self.destroy(cluster);
                 }
@@ -358,7 +358,7 @@ impl World {
     fn step_clock(&mut self, cluster: usize) {
         let (model, now) = (&mut self.models[cluster], self.now);
         let before = model.wall(now);
-        // After this tick's observations.
+        // The step takes effect after this tick's observations.
         model
             .offsets
             .push((now + 1, self.chance.pick(&[0, 0, -15_000, 15_000, 30 * 86_400_000])));
@@ -384,7 +384,8 @@ impl World {
         }
     }
 
-    /// An empty cluster with the same ID: from the same template, or the same members on new disks.
+    /// Adds an empty cluster with the same ID. It models a second deployment of one template or, with `replaces`, the
+    /// same members on new disks.
     fn add_twin(&mut self, cluster: usize, replaces: bool) {
         if replaces {
             self.destroy(cluster);

@@ -1,8 +1,9 @@
-//! Every answer is what etcd has to say at the revision that it names, and those revisions follow real time.
+//! Checks that every response is the one that etcd must give at its header's revision, and that those revisions respect
+//! real-time order.
 //!
-//! Revisions put all writes into one order, so nothing has to be searched: whatever a request was (a transaction with
-//! nested ones, a page of an old revision), its answer must follow from the keys as the timeline has them, and a write
-//! must have changed just what it asked for.
+//! Revisions order all writes, so no search is needed. The response to any request, including a nested transaction or a
+//! page of an old revision, must follow from the keys in the timeline. A write must have changed exactly what it
+//! requested.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,13 +20,14 @@ use super::revisions::{self, Timed};
 use super::timeline::Timeline;
 use super::{Nanos, Revision};
 
-/// One answered call of one client, in etcd's own words. What was not answered can't be contradicted here: [`twice`]
-/// finds what took effect more than once.
+/// A completed call, as etcd's request and response messages. Calls without a response are not checked, but
+/// [`find_duplicate_put`] finds a put that took effect more than once.
 #[derive(Clone, Debug)]
 pub struct Call {
     pub client: u32,
     pub request: Request,
-    /// A read that need not be of the newest state: only what one member says in one life must not go back.
+    /// For a serializable read, the member and incarnation that served it. Its revision is compared only with those of
+    /// other serializable reads from that incarnation.
     pub stale: Option<(usize, u64)>,
     pub begun: Nanos,
     pub ended: Nanos,
@@ -34,17 +36,18 @@ pub struct Call {
 
 #[derive(Clone, Debug)]
 pub enum Fault {
-    /// No state explains the answer.
+    /// The response does not match the timeline at its revision.
     Wrong(Call),
-    /// The answer is of a revision that nobody has made.
+    /// The response's revision is beyond the end of the timeline.
     Future(Call),
+    /// The revisions of two calls are inconsistent with their real-time order, or two writes share one.
     Time(Box<revisions::Fault<Call>>),
 }
 
-/// Checks all calls against the timeline and each other; gives how many there were.
+/// Checks all calls against the timeline and against each other. Returns the number of calls.
 ///
 /// # Errors
-/// The first fault.
+/// The first violation.
 pub fn check(timeline: &Timeline, calls: &[Call]) -> Result<usize, Box<Fault>> {
     for call in calls {
         check_call(timeline, call)?;
@@ -76,7 +79,7 @@ fn check_call(timeline: &Timeline, call: &Call) -> Result<(), Box<Fault>> {
             before < revision && execution.changed == changed(timeline.changes(revision))
         }
     };
-    // What changed nothing is of the state at its revision, what changed something of the one before.
+    // A call that changed nothing ran on the state at its revision. A write ran on the state before it.
     if explains(revision) || explains(revision - 1) {
         Ok(())
     } else {
@@ -92,7 +95,7 @@ fn changed(events: &[Event]) -> BTreeMap<Bytes, Option<KeyValue>> {
     events.iter().map(change).collect()
 }
 
-/// A put that took effect twice. Every value must have been sent only once.
+/// Returns the two revisions of a put that took effect twice. Requires that clients send each value only once.
 pub fn twice(timeline: &Timeline) -> Option<(Revision, Revision)> {
     let mut seen: BTreeMap<(&Bytes, &Bytes), Revision> = BTreeMap::new();
     for (revision, events) in timeline.between(0, timeline.last()) {
@@ -109,7 +112,7 @@ pub fn twice(timeline: &Timeline) -> Option<(Revision, Revision)> {
     None
 }
 
-/// The revision of an answer's header.
+/// The revision in the response's header, or 0 if it has no header.
 pub fn revision(response: &Response) -> Revision {
     let header = match response {
         Response::ResponseRange(range) => range.header,
@@ -120,7 +123,6 @@ pub fn revision(response: &Response) -> Revision {
     header.map_or(0, |header| header.revision)
 }
 
-/// The answer without headers.
 fn bare(response: Response) -> Response {
     match response {
         Response::ResponseRange(range) => Response::ResponseRange(pb::RangeResponse { header: None, ..range }),
@@ -143,7 +145,7 @@ fn bare_txn(txn: &pb::TxnResponse) -> pb::TxnResponse {
     }
 }
 
-/// Whether an answer says that something was changed.
+/// Whether the response reports a change to any key.
 fn has_written(response: &Response) -> bool {
     match response {
         Response::ResponseRange(_) => false,

@@ -1,4 +1,4 @@
-//! Every acknowledged write is there in the end, or a later one is.
+//! Checks durability: the final state holds each acknowledged write, or a later write to the same key.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -8,12 +8,11 @@ use super::{Action, Key, Operation, Revision, Seen};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lost {
     pub write: Operation,
-    /// What stands in its place.
+    /// The key's final content, or `None` if it is absent.
     pub found: Option<Seen>,
 }
 
-/// The acknowledged writes that the final content of the keys contradicts. Every key that was written must be in `last`
-/// or be absent.
+/// Returns the acknowledged writes that the final state contradicts. A key that is not in `last` counts as deleted.
 pub fn lost(operations: &[Operation], last: &HashMap<Key, Seen>) -> Vec<Lost> {
     let mut by_key: BTreeMap<Key, Vec<&Operation>> = BTreeMap::new();
     for operation in operations {

@@ -1,4 +1,5 @@
-//! What etcd has to answer to a request, given all keys as they were before it. Written for clarity, not for speed.
+//! A reference model of etcd's KV API: computes the response to a request from the keys before it. It favors clarity
+//! over speed.
 
 use std::collections::BTreeMap;
 
@@ -12,17 +13,17 @@ use bytes::Bytes;
 use super::Revision;
 use super::timeline::{Keys, Timeline, is_in_range};
 
-/// A request on its way through a store.
+/// The execution of one request on a copy of the keys.
 pub struct Execution<'t> {
     timeline: &'t Timeline,
     before: Revision,
     keys: Keys,
-    /// What it changed; `None`: deleted.
+    /// The keys that the request changed. `None` is a deletion.
     pub changed: BTreeMap<Bytes, Option<KeyValue>>,
 }
 
 impl<'t> Execution<'t> {
-    /// On the state at this revision.
+    /// Starts from the state at revision `before`.
     pub fn on(timeline: &'t Timeline, before: Revision) -> Execution<'t> {
         Execution {
             timeline,
@@ -32,7 +33,7 @@ impl<'t> Execution<'t> {
         }
     }
 
-    /// The answer, without headers.
+    /// Executes the request and returns its response, without headers.
     pub fn run(&mut self, request: &Request) -> Response {
         match request {
             Request::RequestRange(range) => Response::ResponseRange(self.range(range)),
@@ -103,7 +104,7 @@ impl<'t> Execution<'t> {
     }
 
     fn txn(&mut self, request: &pb::TxnRequest) -> pb::TxnResponse {
-        // All comparisons, those of nested transactions too, are about the state before the first change.
+        // All comparisons, including those of nested transactions, see the state before the first change.
         let before = self.keys.clone();
         self.branch(request, &before)
     }
@@ -149,7 +150,7 @@ fn holds(keys: &Keys, compare: &pb::Compare) -> bool {
         .filter(|kv| is_in_range(&kv.key, &compare.key, &compare.range_end))
         .peekable();
     if found.peek().is_none() {
-        // A key that is not there has all numbers at 0, and no value at all.
+        // For a missing key, the numeric fields compare as 0 and every value comparison fails.
         return compare.target != CompareTarget::Value as i32 && holds(&KeyValue::default());
     }
     found.all(holds)

@@ -1,5 +1,5 @@
-//! What etcd promises of a watch: ordered, each change once, none left out, the changes of one revision together, and
-//! to be resumed from where it was; a progress notification is a bookmark, behind which nothing older comes.
+//! Checks etcd's watch guarantees: events are ordered, unique, complete, atomic per revision and resumable. A progress
+//! notification is a bookmark: no event up to its revision may follow it.
 
 use std::fmt;
 
@@ -11,29 +11,29 @@ use api::pb::mvccpb::event::EventType;
 use super::Revision;
 use super::timeline::{Timeline, is_in_range};
 
-/// One who watches a range, over all streams that it needs for it.
+/// Checks one watch of a key range, across all the streams on which it is resumed.
 #[derive(Clone, Debug)]
 pub struct Follower {
     wants: WatchCreateRequest,
-    /// All before this revision has come. 0: it has not begun.
+    /// All events before this revision have arrived. 0 until a watch without a start revision is created.
     next: Revision,
     pub events: u64,
-    /// Ends behind a compaction.
+    /// How often a compaction has cancelled the watch.
     pub compacted: u64,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Fault {
-    /// These came, and should not have: of the past, not asked for, or not what happened.
+    /// These events are older than `next`, were not requested, or differ from the timeline.
     Unexpected { next: Revision, events: Vec<Event> },
-    /// This was left out.
+    /// These events were skipped.
     Missing { next: Revision, events: Vec<Event> },
-    /// Refused as compacted, but its next revision is still there.
+    /// The watch was cancelled as compacted, although its next revision still exists.
     NotCompacted { next: Revision, compacted: Revision },
 }
 
 impl Follower {
-    /// `wants.start_revision` 0: from the moment on at which it is told that it watches.
+    /// If `create.start_revision` is 0, the watch starts after the revision of its `created` response.
     pub fn new(wants: WatchCreateRequest) -> Follower {
         Follower {
             next: wants.start_revision,
@@ -43,7 +43,7 @@ impl Follower {
         }
     }
 
-    /// The request with which it begins or goes on.
+    /// The request that creates the watch, or resumes it at the next revision.
     pub fn request(&self) -> WatchCreateRequest {
         WatchCreateRequest {
             start_revision: self.next,
@@ -51,15 +51,15 @@ impl Follower {
         }
     }
 
-    /// It has read all that stood before this revision in another way.
+    /// Skips all revisions before `revision`, which the caller has covered in another way, such as with a list.
     pub fn begin_at(&mut self, revision: Revision) {
         self.next = self.next.max(revision);
     }
 
-    /// Takes an answer. All that it shows must be in the timeline already.
+    /// Checks the next response. The timeline must already hold all of its revisions.
     ///
     /// # Errors
-    /// What it contradicts.
+    /// The guarantee that the response violates.
     pub fn hear(&mut self, timeline: &Timeline, answer: &WatchResponse) -> Result<(), Box<Fault>> {
         let revision = answer.header.map_or(0, |header| header.revision);
         if answer.created {
@@ -103,10 +103,10 @@ impl Follower {
         Ok(())
     }
 
-    /// Nothing is to come any more up to this revision.
+    /// Checks that all events up to revision `last` have arrived.
     ///
     /// # Errors
-    /// What is missing.
+    /// The first missing events.
     pub fn finish(&mut self, timeline: &Timeline, last: Revision) -> Result<(), Box<Fault>> {
         self.skip_to(timeline, last + 1)
     }
@@ -118,7 +118,7 @@ impl Follower {
         })
     }
 
-    /// All before `next` has come: there must have been nothing in between.
+    /// Advances to `next`. The skipped revisions must hold no event for this watch.
     fn skip_to(&mut self, timeline: &Timeline, next: Revision) -> Result<(), Box<Fault>> {
         for (revision, _) in timeline.between(self.next, next - 1) {
             let events = self.expected(timeline, revision);
@@ -130,7 +130,7 @@ impl Follower {
         Ok(())
     }
 
-    /// What it has to be shown of a revision.
+    /// The events of `revision` that this watch must receive.
     fn expected(&self, timeline: &Timeline, revision: Revision) -> Vec<Event> {
         let WatchCreateRequest {
             key, range_end, filters, ..
@@ -155,7 +155,7 @@ impl Follower {
     }
 }
 
-/// What was before a change may be forgotten by a compaction.
+/// Compares two events. `prev_kv` may be absent if a compaction may have deleted the previous value.
 fn is_same(timeline: &Timeline, expected: &Event, event: &Event) -> bool {
     let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
     let forgotten = event.prev_kv.is_none() && revision <= timeline.compacted;

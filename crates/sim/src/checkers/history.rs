@@ -1,52 +1,52 @@
-//! A history as clients record it: who asked for what, when, and what came back.
+//! The history that clients record: each operation's client, request, timing and response.
 
 use std::fmt;
 
 /// Time since the start of the recording, in nanoseconds, from one monotonic clock for all clients.
 pub type Nanos = u64;
 
-/// A store's revision. Zero: there is none.
+/// A store revision. 0 means none.
 pub type Revision = i64;
 
-/// A key by number; the recorder knows its bytes.
+/// A key, identified by a number that the recorder maps to its bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Key(pub u32);
 
-/// A value by number. Recorders write each value once, so that whoever reads it knows which write it came from; the
-/// checkers do not rely on it.
+/// A value, identified by a number. Recorders write each value once, so that a read identifies its write. The
+/// linearizability checker does not rely on that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Value(pub u64);
 
-/// A key's content as an answer showed it.
+/// A key's value and mod revision, as a response reported them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Seen {
     pub value: Value,
     pub mod_revision: Revision,
 }
 
-/// What a swap demands of the key.
+/// The condition of a compare-and-swap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Expect {
     Value(Value),
-    /// Zero: the key does not exist.
+    /// 0 requires that the key does not exist.
     ModRevision(Revision),
 }
 
-/// What a client asked for.
+/// A client's request on one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
     Put(Value),
     /// A linearizable read.
     Get,
     Delete,
-    /// A transaction: if the key is as expected then put the value, else read the key.
+    /// A compare-and-swap transaction: puts the value if the condition holds, and otherwise reads the key.
     Swap {
         expect: Expect,
         value: Value,
     },
 }
 
-/// What the client was told. `seen` is the key before the operation, `revision` the answer's header.
+/// The response to an [`Action`]. `seen` is the key before the operation, and `revision` is from the response header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Answer {
     Put { revision: Revision },
@@ -56,18 +56,21 @@ pub enum Answer {
     NotSwapped { seen: Option<Seen>, revision: Revision },
 }
 
-/// An answer and when it came.
+/// The completion of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Done {
+    /// When the client received the response.
     pub at: Nanos,
+    /// The response.
     pub answer: Answer,
 }
 
-/// One call of one client. Calls that certainly had no effect (refused) are not recorded.
+/// One call by one client. Rejected calls, which certainly had no effect, are not recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Operation {
     pub client: u32,
     pub key: Key,
+    /// When the client sent the request.
     pub call: Nanos,
     pub action: Action,
     /// `None`: the outcome is unknown. It may take effect at any time after `call`, or never.
@@ -75,7 +78,7 @@ pub struct Operation {
 }
 
 impl Answer {
-    /// The revision in the answer's header.
+    /// The revision in the response header.
     pub fn revision(self) -> Revision {
         match self {
             Answer::Put { revision }
@@ -86,7 +89,7 @@ impl Answer {
         }
     }
 
-    /// What the answer shows of the key before the operation; `None` when it shows nothing.
+    /// The key before the operation, or `None` if this kind of response does not report it.
     pub fn seen(self) -> Option<Option<Seen>> {
         match self {
             Answer::Got { seen, .. } | Answer::Deleted { seen, .. } | Answer::NotSwapped { seen, .. } => Some(seen),
@@ -94,7 +97,7 @@ impl Answer {
         }
     }
 
-    /// Whether the operation made its revision.
+    /// Whether the operation created the revision in its header.
     pub fn is_write(self) -> bool {
         match self {
             Answer::Put { .. } | Answer::Swapped { .. } => true,
@@ -115,12 +118,12 @@ impl Action {
 }
 
 impl Operation {
-    /// The answer, if one came.
+    /// The response, if the client received one.
     pub fn answer(&self) -> Option<Answer> {
         self.done.map(|done| done.answer)
     }
 
-    /// The revision that this operation is known to have made.
+    /// The revision that this operation created, if it is an acknowledged write.
     pub fn acknowledged(&self) -> Option<Revision> {
         self.answer().filter(|answer| answer.is_write()).map(Answer::revision)
     }

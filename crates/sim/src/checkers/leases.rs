@@ -1,7 +1,7 @@
-//! A lease ends when somebody asked for it, or when its time is over since it was granted or last renewed: never
-//! earlier.
+//! Checks that no lease expires early: a lease is revoked only at a client's request, or once its TTL has passed since
+//! its grant or last renewal.
 //!
-//! That none is forgotten shows in the end, when nobody renews any more: then there are none.
+//! The caller checks that leases do expire: none may remain after the clients have stopped renewing.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,22 +11,23 @@ use super::Nanos;
 #[derive(Clone, Debug)]
 pub struct Leases {
     known: BTreeMap<i64, Lease>,
-    /// By how many millionths a member's clock may run too fast.
+    /// The maximum rate at which a member's clock runs fast, in parts per million.
     drift: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Lease {
-    /// It lives until then at least.
+    /// The earliest time at which the lease may expire.
     until: Nanos,
     /// When a client first saw that it exists.
     seen: Option<Nanos>,
-    /// Somebody has asked for its end.
+    /// A client has sent a LeaseRevoke request, so the lease may go at any time.
     is_unwanted: bool,
-    /// What comes later is about the same end, or of the past.
+    /// Later reports are of the same revocation, from other members or from a replay.
     has_ended: bool,
 }
 
+/// A lease that was revoked at `ended`, although it could not expire before `until`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooEarly {
     pub id: i64,
@@ -42,7 +43,7 @@ impl Leases {
         }
     }
 
-    /// A grant or a renewal was answered with so many seconds to live. The call began at this time.
+    /// Records that a call sent at `called_at` returned a TTL of `seconds`.
     pub fn lives(&mut self, id: i64, begun: Nanos, seconds: i64) {
         let nanos = u64::try_from(seconds).unwrap_or(0) * 1_000_000_000;
         let least = (u128::from(nanos) * 1_000_000 / u128::from(1_000_000 + self.drift)) as u64;
@@ -50,31 +51,31 @@ impl Leases {
         lease.until = lease.until.max(begun + least);
     }
 
-    /// A response that arrived at this time shows that the lease exists.
+    /// Records that a response received at `at` showed that the lease exists.
     pub fn exists(&mut self, id: i64, at: Nanos) {
         self.known.entry(id).or_default().seen.get_or_insert(at);
     }
 
-    /// A snapshot was restored: any lease may be missing from it.
+    /// Records a restore from a snapshot, which may lack any lease.
     pub fn restored(&mut self) {
         self.known.values_mut().for_each(|lease| lease.seen = None);
     }
 
-    /// Whether it was known to exist at that time, and has not ended.
+    /// Whether the lease was known to exist at `since`, and has not been revoked.
     pub fn is_alive_since(&self, id: i64, since: Nanos) -> bool {
         let is_alive = |lease: &Lease| !lease.has_ended && lease.seen.is_some_and(|seen| seen <= since);
         self.known.get(&id).is_some_and(is_alive)
     }
 
-    /// Somebody asks for its end.
+    /// Records that a client has requested the lease's revocation.
     pub fn unwanted(&mut self, id: i64) {
         self.known.entry(id).or_default().is_unwanted = true;
     }
 
-    /// It has ended.
+    /// Records that the lease's revocation was committed at `at`.
     ///
     /// # Errors
-    /// If its time was not over.
+    /// If no client requested the revocation and the TTL had not passed.
     pub fn ends(&mut self, id: i64, at: Nanos) -> Result<(), TooEarly> {
         let lease = self.known.entry(id).or_default();
         if std::mem::replace(&mut lease.has_ended, true) || lease.is_unwanted || at >= lease.until {

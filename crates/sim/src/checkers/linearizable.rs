@@ -1,9 +1,8 @@
-//! Is there one order of all operations, in which each takes effect between its call and its answer, that explains
-//! every answer?
+//! Checks linearizability: some order of all operations, in which each takes effect between its call and its response,
+//! must explain every response.
 //!
-//! Keys are independent, so each is searched alone (linearizability is local). What goes wrong is explained as briefly
-//! as it can be: the shortest beginning of the key's history that has no order, and the operations in it that cannot be
-//! ordered.
+//! Linearizability is local, so each key is searched separately. A violation is reported as the shortest
+//! non-linearizable prefix of the key's history, with the operations in it that cannot be ordered.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,43 +12,43 @@ use super::search::{Found, Interval, search};
 use super::settle::settle;
 use super::{Done, Key, Nanos, Operation};
 
-/// How many configurations are tried for one key before the checker gives up.
+/// The maximum number of search steps for one key. Beyond it, the result is [`Fault::GaveUp`].
 pub const STEPS_A_KEY: u64 = 5_000_000;
 
-/// What was checked.
+/// The size of a history that passed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     pub keys: usize,
     pub operations: usize,
-    /// Of which the outcome is unknown.
+    /// Operations whose outcome is unknown.
     pub unanswered: usize,
 }
 
-/// Why there is no order.
+/// A minimal counterexample to linearizability.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     pub key: Key,
-    /// The shortest beginning without an order: it ends with the answer that came at this time.
+    /// The time of the response that ends the shortest non-linearizable prefix.
     pub until: Nanos,
-    /// How many answers that beginning holds.
+    /// The number of responses in that prefix.
     pub answers: usize,
-    /// The last operations of the longest order that was found, oldest first.
+    /// The last operations of the longest partial linearization, oldest first.
     pub ordered: Vec<Operation>,
-    /// Those that no order holds after them.
+    /// The completed operations that this linearization lacks.
     pub unordered: Vec<Operation>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
     Violation(Box<Violation>),
-    /// Too many orders to try. Nothing is proven.
+    /// The search reached its step limit, so the result is unknown.
     GaveUp(Key),
 }
 
 /// Checks a history over any number of keys, all of which were absent at its start.
 ///
 /// # Errors
-/// The first key that has no order.
+/// The first key whose history is not linearizable, or exceeds the step limit.
 pub fn check(operations: &[Operation]) -> Result<Counts, Fault> {
     let mut by_key: BTreeMap<Key, Vec<Operation>> = BTreeMap::new();
     for operation in operations {
@@ -91,7 +90,7 @@ fn intervals(operations: &[Operation]) -> Vec<Interval<Input>> {
     operations.iter().map(interval).collect()
 }
 
-/// The history as it was known at a time: what was not answered yet is unanswered.
+/// The history as it was known at `until`: operations that completed later have no response yet.
 fn beginning(operations: &[Operation], until: Nanos) -> Vec<Operation> {
     let known = |done: &Done| done.at <= until;
     let called = operations.iter().filter(|operation| operation.call <= until);
@@ -109,7 +108,7 @@ fn explain(key: Key, operations: &[Operation]) -> Fault {
         .filter_map(|operation| operation.done.map(|done| done.at))
         .collect();
     ends.sort_unstable();
-    // A beginning of a history with an order has one too, so the shortest one without can be found by halving.
+    // Every prefix of a linearizable history is linearizable, so a binary search finds the shortest one that is not.
     let shortest = ends.partition_point(|until| matches!(find(&beginning(operations, *until)), Found::Order(_)));
     let until = ends[shortest.min(ends.len() - 1)];
     let settled = settle(&beginning(operations, until));

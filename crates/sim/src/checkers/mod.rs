@@ -1,17 +1,21 @@
-//! Checkers of what a cluster did, from what its clients saw. None of them believes a member.
+//! History checkers. They verify what clients observed, and never trust a member's own report.
 //!
-//! - `linearizable`: each key's operations have an order that explains every answer (`search` finds it, `register` is
-//!   the model of a key, `settle` makes the history smaller without changing the verdict).
-//! - `revisions`: the revisions in answers follow real time, over all keys.
-//! - `watches`: every stream of events is the history: complete, ordered, each event once.
-//! - `durable`: every acknowledged write is there in the end, or a later one is.
+//! The first group treats keys and values as numbers:
 //!
-//! These know keys and values as numbers. The next ones take requests and answers as they are sent, of any kind, and
-//! hold them against a `timeline` of what every revision changed:
+//! - `linearizable`: each key's history is linearizable. `search` finds the order, `register` models a key, and
+//!   `simplify` shrinks the history without changing the verdict.
+//! - `revisions`: the revisions in responses respect real-time order, across all keys.
+//! - `watches`: every watch delivers the history completely, in order and without duplicates.
+//! - `durable`: the final state holds each acknowledged write, or a later one.
 //!
-//! - `answers`: every answer is right at its revision (`execute` says what is right), and revisions follow real time.
-//! - `follow`: what etcd promises of a watch, over all streams that it took.
-//! - `leases`: none ends before its time.
+//! The second group takes etcd's requests and responses of any kind, and compares them with a `timeline` of each
+//! revision's changes:
+//!
+//! - `responses`: every response is correct at its revision, according to the model in `execute`, and revisions respect
+//!   real-time order.
+//! - `watch_stream`: etcd's watch guarantees hold across reconnections.
+//!
+//! `leases` checks that no lease expires early.
 
 pub mod answers;
 pub mod durable;

@@ -1,26 +1,26 @@
-//! The model of one key of etcd: a register that knows its value and the revision that wrote it.
+//! The sequential model of one etcd key: a register with a value and the revision that wrote it.
 //!
-//! Revisions make it stricter than a register of values alone: writes must take effect in the order of their revisions,
-//! and a read must show the revision of the write whose value it shows.
+//! Revisions make it stricter than a plain register. Writes must take effect in revision order, and a read must report
+//! the revision of the write whose value it returns.
 
 use super::search::Model;
 use super::{Action, Answer, Expect, Revision, Seen, Value};
 
-/// An action with its answer; `None`: nobody knows what was answered.
+/// An action with its response, or `None` if the outcome is unknown.
 pub type Input = (Action, Option<Answer>);
 
 /// A key between two operations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct State {
     pub value: Option<Value>,
-    /// The revision that wrote the value; `None` while nobody was told.
+    /// The revision that wrote the value, or `None` if no response has reported it yet.
     pub mod_revision: Option<Revision>,
-    /// The highest revision of this key that anybody was told.
+    /// The highest revision of this key that any response has reported.
     pub floor: Revision,
 }
 
-/// The model. It knows the revisions of all acknowledged writes of the key, so that an order that skips one ends at
-/// once.
+/// The model. It holds the revisions of the key's acknowledged writes, so that it rejects an order as soon as that
+/// skips one.
 #[derive(Clone, Debug, Default)]
 pub struct Register {
     revisions: Vec<Revision>,
@@ -32,7 +32,8 @@ impl Register {
         Register { revisions }
     }
 
-    /// Whether a revision may follow one: no acknowledged write lies between them.
+    /// Whether `revision` can be the next one after `floor`: it is greater, and no acknowledged write lies between
+    /// them.
     fn follows(&self, floor: Revision, revision: Revision) -> bool {
         let next = self.revisions.partition_point(|known| *known <= floor);
         revision > floor && self.revisions.get(next).is_none_or(|next| revision <= *next)
@@ -43,7 +44,7 @@ impl Model for Register {
     type Input = Input;
     type State = State;
 
-    /// No key, at no revision.
+    /// The key is absent.
     fn start(&self) -> State {
         State::default()
     }
@@ -62,7 +63,7 @@ impl Model for Register {
                 state.shown(self, seen)?.deleted_at(self, revision)
             }
 
-            // If it did not swap, it changed nothing: that is the same as not taking it.
+            // A swap that failed changed nothing, which is the same as leaving it out of the order.
             (Action::Swap { expect, value }, None) => Some(state.expected(self, expect)?.written(value)),
             (Action::Swap { expect, value }, Some(Answer::Swapped { revision })) => {
                 state.expected(self, expect)?.written_at(self, value, revision)
@@ -71,7 +72,7 @@ impl Model for Register {
                 let shown = state.shown(self, seen)?;
                 shown.expected(self, expect).is_none().then_some(shown)
             }
-            // An answer to another question.
+            // The response is of another kind than the action.
             _ => None,
         }
     }
@@ -110,7 +111,7 @@ impl State {
         })
     }
 
-    /// The state, if it can look like this; what the look tells about the revision is known from then on.
+    /// The state, if it is consistent with a read of `seen`. It then knows the mod revision that the read reported.
     fn shown(&self, key: &Register, seen: Option<Seen>) -> Option<State> {
         let Some(Seen { value, mod_revision }) = seen else {
             return self.value.is_none().then(|| self.clone());
@@ -130,7 +131,7 @@ impl State {
         }
     }
 
-    /// The state, if it can be as a swap demands.
+    /// The state, if it can satisfy the swap's condition.
     fn expected(&self, key: &Register, expect: Expect) -> Option<State> {
         match expect {
             Expect::Value(value) => (self.value == Some(value)).then(|| self.clone()),

@@ -1,17 +1,18 @@
-//! Revisions follow real time, over all keys: a later operation never has a smaller revision, a later write always a
-//! greater one, and no two writes have the same.
+//! Checks that revisions respect real-time order across all keys: a later operation never has a lower revision, a later
+//! write always has a higher one, and no two writes share one.
 
 use std::collections::HashMap;
 use std::fmt;
 
 use super::{Nanos, Operation, Revision};
 
-/// An operation as this checker looks at it.
+/// The timing and revision of an operation.
 pub trait Timed: Clone {
+    /// When the client sent the request.
     fn begun(&self) -> Nanos;
-    /// When the answer came, and the revision in it.
+    /// When the response arrived, and the revision in its header.
     fn answered(&self) -> Option<(Nanos, Revision)>;
-    /// The revision that it made, if the answer says that it made one.
+    /// The revision that the operation created, if its response reports a write.
     fn made(&self) -> Option<Revision>;
 }
 
@@ -31,16 +32,16 @@ impl Timed for Operation {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault<O = Operation> {
-    /// Two writes were told the same revision.
+    /// Two writes were acknowledged with the same revision.
     Shared(O, O),
-    /// The second began after the first was answered, with a revision that is too small.
+    /// The second operation started after the first had completed, and its revision is too low.
     Backwards(O, O),
 }
 
-/// Checks all answered operations (reads must have been linearizable ones) and gives how many there were.
+/// Checks all completed operations and returns their number. Reads must be linearizable.
 ///
 /// # Errors
-/// The first pair that contradicts.
+/// The first pair of operations that violates the order.
 pub fn check<O: Timed>(operations: &[O]) -> Result<usize, Box<Fault<O>>> {
     let mut by_call: Vec<(&O, Nanos, Revision)> = Vec::new();
     let mut makers: HashMap<Revision, &O> = HashMap::new();

@@ -1,28 +1,30 @@
-//! The search for an order: Wing and Gong's algorithm with Lowe's memo of configurations, as porcupine has it.
+//! Searches for a linearization: Wing and Gong's algorithm with Lowe's memoization of configurations, as in Porcupine.
 //!
-//! Knows nothing of keys. An operation may come next when no other open one ended before it began; the search takes one
-//! after the other and goes back where the model refuses. A configuration (which operations are in, and the state) is
-//! visited once. An operation that leaves the state as it is (a read) is taken as soon as it fits: whatever order
-//! follows could also begin with it. Operations whose end is unknown are tried last, of equal ones the first, and need
-//! not be taken at all.
+//! The search is generic over a sequential [`Model`]. An operation may come next if no other remaining operation
+//! completed before its call. The search appends one operation at a time, and backtracks when the model rejects all
+//! candidates. It visits each configuration (the set of linearized operations and the model's state) once.
+//!
+//! An operation that leaves the state unchanged, such as a read, is taken as soon as it fits, because any order that
+//! follows could also start with it. Pending operations, whose outcome is unknown, are optional and are tried last.
+//! Among those with equal inputs, only the earliest remaining one is tried.
 
 use std::collections::HashMap;
 use std::hash::Hash;
 
 use super::Nanos;
 
-/// What an object does with one operation after the other.
+/// The sequential specification of an object.
 pub trait Model {
     type Input: PartialEq;
     type State: Clone + Eq + Hash;
 
     fn start(&self) -> Self::State;
 
-    /// The state after the operation; `None` when its answer does not fit the state.
+    /// The state after the operation, or `None` if its response is impossible in `state`.
     fn step(&self, state: &Self::State, input: &Self::Input) -> Option<Self::State>;
 }
 
-/// One operation. `end`: `None` when it may take effect at any time after `call`, or never.
+/// One operation. If `end` is `None`, it may take effect at any time after `call`, or never.
 #[derive(Clone, Copy, Debug)]
 pub struct Interval<I> {
     pub call: Nanos,
@@ -30,19 +32,18 @@ pub struct Interval<I> {
     pub input: I,
 }
 
-/// What the search found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// An order: places in the list that was given.
+    /// A linearization, as indexes into the input.
     Order(Vec<usize>),
-    /// There is none. The last operations of the longest beginning of one, and those with an end that it lacks, by
-    /// their calls.
+    /// No linearization exists. `tail` holds the last operations of the longest partial one, and `lacks` the completed
+    /// operations that are not in it, in call order.
     Nothing { tail: Vec<usize>, lacks: Vec<usize> },
-    /// It took more steps than allowed.
+    /// The search reached its step limit.
     GaveUp,
 }
 
-/// A set of small numbers, kept as words from the first word that is not full to the last that is not empty.
+/// A compact copy of a [`BitSet`]: the words from the first that is not full to the last that is not empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Window {
     full_words: usize,
@@ -69,12 +70,12 @@ impl Window {
     }
 }
 
-/// Which operations are in: those with an end, in the order of their calls, and those without.
+/// The operations that are in the current linearization.
 struct Taken {
     words: Vec<u64>,
-    /// All below are in.
+    /// All lower bits are set.
     first_open: usize,
-    /// None above is in.
+    /// No higher bit is set.
     top: usize,
 }
 
@@ -120,44 +121,45 @@ impl Taken {
 }
 
 struct Frame<S> {
-    /// The operation taken, counted over ended ones, then open ones.
+    /// The operation's index. Completed operations are numbered first, then pending ones.
     place: usize,
     before: S,
-    /// Nothing else need be tried here.
+    /// The operation left the state unchanged, so no alternative needs to be tried.
     is_only: bool,
 }
 
-/// How many operations of the longest order are told.
+/// How many operations of the longest partial linearization a failure reports.
 const TAIL: usize = 3;
 
-/// The configuration with the most ended operations in.
+/// The configuration that holds the most completed operations.
 #[derive(Default)]
 struct Longest {
     ended_taken: usize,
-    /// Filled when the search goes back from it.
+    /// Its last operations and its set of completed ones, recorded when the search backtracks from it.
     at: Option<(Vec<usize>, Window)>,
 }
 
 struct Search<'a, M: Model> {
     model: &'a M,
     list: &'a [Interval<M::Input>],
-    /// Places in `list`, in the order of calls.
+    /// Indexes into `list`, in call order.
     ended: Vec<usize>,
     open: Vec<usize>,
     taken: Taken,
     taken_open: Taken,
     state: M::State,
     stack: Vec<Frame<M::State>>,
-    /// Where the search has been: with which open operations in. One that got as far with fewer of them has more left
-    /// to go on with.
+    /// The visited configurations, each with the sets of pending operations that were used to reach it. A visit that
+    /// used a subset dominates, because it had more of them left.
     seen: HashMap<(Window, M::State), Vec<Window>>,
     ended_taken: usize,
     longest: Longest,
-    /// For each open operation the one before it with the same input.
+    /// For each pending operation, the previous one with the same input.
     same_before: Vec<Option<usize>>,
 }
 
-/// Searches for an order of all operations that have an end and some of the others. `steps` bounds the work.
+/// Searches for a linearization of all completed operations and any subset of the pending ones, in at most `steps`
+/// steps.
 pub fn search<M: Model>(model: &M, list: &[Interval<M::Input>], steps: u64) -> Found {
     let places = |has_end: bool| {
         let mut places: Vec<usize> = (0..list.len()).filter(|place| list[*place].end.is_some() == has_end).collect();
@@ -171,7 +173,7 @@ pub fn search<M: Model>(model: &M, list: &[Interval<M::Input>], steps: u64) -> F
     Search {
         model,
         list,
-        // One place more than there are operations, never taken, so that the first open one is always in range.
+        // One spare bit is never set, so that `first_unset` stays in range.
         taken: Taken::new(ended.len() + 1),
         taken_open: Taken::new(open.len() + 1),
         ended,
@@ -208,7 +210,7 @@ impl<M: Model> Search<'_, M> {
         Found::Order(self.order())
     }
 
-    /// Ended operations that may come next: no other open one ended before they began.
+    /// The completed operations that may come next, and the earliest end among them.
     fn candidates(&self) -> (Vec<usize>, Nanos) {
         let mut first_end = Nanos::MAX;
         let mut candidates = Vec::new();
@@ -223,7 +225,8 @@ impl<M: Model> Search<'_, M> {
         (candidates, first_end)
     }
 
-    /// The first operation at or after `from` that may come next, fits, and leads to where the search has not been.
+    /// The first operation at or after `from` that may come next, is accepted by the model, and leads to an unvisited
+    /// configuration.
     fn next(&mut self, from: Option<usize>) -> Option<(usize, M::State)> {
         let from = from?;
         let (candidates, first_end) = self.candidates();
@@ -262,11 +265,11 @@ impl<M: Model> Search<'_, M> {
 
     fn fits(&mut self, place: usize) -> Option<M::State> {
         let after = self.step(place)?;
-        // Taking an operation that nobody waited for and that changes nothing is the same as leaving it.
+        // A pending operation that changes nothing might as well be left out.
         if place >= self.ended.len() && after == self.state {
             return None;
         }
-        // If the one just before made no difference to this one, it is the same as left.
+        // Likewise, if the previous operation is pending and this one hides its effect.
         if let Some(last) = self.stack.last().filter(|last| last.place >= self.ended.len())
             && self.model.step(&last.before, &self.list[self.in_list(place)].input).as_ref() == Some(&after)
         {
@@ -297,7 +300,7 @@ impl<M: Model> Search<'_, M> {
         }
     }
 
-    /// Where the search goes on after it took an operation back.
+    /// Undoes `frame`. Returns the index at which to resume, or `None` to backtrack further.
     fn take_back(&mut self, frame: Frame<M::State>) -> Option<usize> {
         if self.ended_taken == self.longest.ended_taken && self.longest.at.is_none() {
             let before = self.stack[self.stack.len().saturating_sub(TAIL - 1)..]

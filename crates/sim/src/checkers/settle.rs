@@ -1,21 +1,20 @@
-//! Makes one key's history smaller before the search, without changing the verdict.
+//! Shrinks one key's history before the search, without changing the verdict.
 //!
-//! An unanswered write can take effect at any later time, so each doubles the configurations of the search. But values
-//! are unique and every answer that depends on the key shows it. So either somebody saw the value: then the write
-//! happened before that answer, at the revision seen. Or nobody did: then any order that holds it is also one without
-//! it.
+//! A write without a response can take effect at any later time, so each one doubles the search space. But values are
+//! unique, and a response that depends on the key reports its value. If a client saw the value, the write took effect
+//! before that response, at the reported revision. If none did, any linearization remains valid without the write.
 
 use std::collections::{HashMap, HashSet};
 
 use super::{Action, Answer, Done, Expect, Nanos, Operation, Revision, Value};
 
-/// What a key's answers tell about its unanswered writes.
+/// What a key's responses reveal about its writes with unknown outcomes.
 #[derive(Default)]
 struct Evidence {
     written: HashMap<Value, usize>,
-    /// The first answer that shows the value, and the revision that all agree on (`None` when they don't).
+    /// The time of the first response that reported each value, and its mod revision (`None` if responses disagree).
     shown: HashMap<Value, (Nanos, Option<Revision>)>,
-    /// Values that a swap expects: it may have needed them without having shown them.
+    /// Values that a swap expects. The swap may depend on such a value although no response reported it.
     expected: HashSet<Value>,
     revisions: HashSet<Revision>,
     /// Revisions that a swap expects.
@@ -49,14 +48,15 @@ impl Evidence {
         evidence
     }
 
-    /// Some swap expects a revision of which nobody knows who made it: it may have been any unanswered write.
+    /// Whether a swap expects a revision that no response reported. Any write with an unknown outcome may have created
+    /// it.
     fn has_riddle(&self) -> bool {
         !self.expected_revisions.is_subset(&self.revisions)
     }
 }
 
-/// The history without unanswered reads and without unanswered writes that nobody saw; those that somebody saw get
-/// their answer.
+/// Resolves operations without a response where possible: drops reads and unobserved writes, and gives observed writes
+/// a response.
 pub fn settle(operations: &[Operation]) -> Vec<Operation> {
     let evidence = Evidence::of(operations);
     operations.iter().filter_map(|operation| settled(operation, &evidence)).collect()

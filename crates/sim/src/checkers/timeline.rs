@@ -1,7 +1,7 @@
-//! What the store held at every revision: the history that all answers and watches are held against.
+//! The store's content at every revision: the reference for all responses and watches.
 //!
-//! Whoever sees a revision first records what it changed (a simulated member as it applies it, a watcher of everything
-//! in a real cluster); whoever sees it later must see the same.
+//! The first observer of a revision records its changes, and later observers must report the same ones. An observer is
+//! a simulated member that applies the revision or, in a real cluster, a watch of all keys.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,39 +15,39 @@ use super::Revision;
 /// All keys at one revision.
 pub type Keys = BTreeMap<Bytes, KeyValue>;
 
-/// The content of a key from a revision on.
+/// A key's content from a revision on. `None` is a deletion.
 type Life = (Revision, Option<KeyValue>);
 
 #[derive(Clone, Debug, Default)]
 pub struct Timeline {
     changes: BTreeMap<Revision, Vec<Event>>,
     keys: BTreeMap<Bytes, Vec<Life>>,
-    /// What stands in the place of all revisions up to this one is a snapshot.
+    /// The revision at which a restored store starts. Changes up to it are unknown.
     restored: Revision,
-    /// Below it, members may have forgotten what was before a change.
+    /// The highest compact revision of any member. Events up to it may lack `prev_kv`.
     pub compacted: Revision,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 #[expect(clippy::large_enum_variant, reason = "a fault comes alone, in a box")]
 pub enum Fault {
-    /// Two saw different changes at one revision.
+    /// Two observers reported different changes for one revision.
     Differs {
         revision: Revision,
         first: Vec<Event>,
         second: Vec<Event>,
     },
-    /// The revision before it was never seen.
+    /// The previous revision was never recorded.
     Gap { last: Revision, revision: Revision },
-    /// The event does not follow what the key was before.
+    /// The event's version or revisions do not follow from the key's previous state.
     Impossible { before: Option<KeyValue>, event: Event },
 }
 
 impl Timeline {
-    /// Takes what a revision changed.
+    /// Records a revision's changes.
     ///
     /// # Errors
-    /// It contradicts what was recorded before.
+    /// If they contradict the timeline.
     pub fn record(&mut self, revision: Revision, events: Vec<Event>) -> Result<(), Box<Fault>> {
         if let Some(first) = self.changes.get(&revision) {
             if *first == events {
@@ -92,7 +92,8 @@ impl Timeline {
         Ok(())
     }
 
-    /// The history of a store that was restored from a snapshot of one revision, and goes on behind another one.
+    /// The timeline of a store that was restored from a snapshot at revision `snapshot`, with its revision bumped to
+    /// `last`.
     #[must_use]
     pub fn restored(&self, snapshot: Revision, last: Revision) -> Timeline {
         let as_saved = |(key, lives): (&Bytes, &Vec<Life>)| {
@@ -112,19 +113,19 @@ impl Timeline {
         self.restored + 1
     }
 
-    /// The newest revision; every store begins with revision 1.
+    /// The newest revision. An empty store is at revision 1.
     pub fn last(&self) -> Revision {
         self.changes
             .last_key_value()
             .map_or(self.restored.max(1), |(revision, _)| *revision)
     }
 
-    /// What a revision changed.
+    /// The events of a revision. Empty if it is not recorded.
     pub fn changes(&self, revision: Revision) -> &[Event] {
         self.changes.get(&revision).map_or(&[], Vec::as_slice)
     }
 
-    /// What these revisions changed, both included.
+    /// The events of each revision in `from..=to`.
     pub fn between(&self, from: Revision, to: Revision) -> impl Iterator<Item = (Revision, &[Event])> {
         let range = if from <= to { Some(self.changes.range(from..=to)) } else { None };
         range.into_iter().flatten().map(|(revision, events)| (*revision, events.as_slice()))
@@ -144,7 +145,7 @@ impl Timeline {
     }
 }
 
-/// Whether a key is in a range as etcd's requests name it.
+/// Whether `key` is in a range, by etcd's rules: an empty `range_end` means `from` alone, and `\0` all keys from it on.
 pub fn is_in_range(key: &[u8], from: &[u8], range_end: &[u8]) -> bool {
     match range_end {
         [] => key == from,

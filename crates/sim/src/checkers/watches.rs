@@ -1,15 +1,16 @@
-//! Every watch shows the history: complete between its first and its last revision, in order, each event once.
+//! Checks that every watch delivers the history between its first and last revision: completely, in order and without
+//! duplicates.
 //!
-//! The history is what the writers were told. An event that no acknowledged write explains must be an unanswered
-//! write's, which then happened exactly once. Versions and create revisions tie each key's events together, so that a
-//! missing event shows even where no writer was answered.
+//! The history consists of the acknowledged writes. Any other event must come from a write with an unknown outcome,
+//! which may take effect only once. Versions and create revisions chain each key's events, so a missing event is
+//! detected even if its write was never acknowledged.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 
 use super::{Action, Key, Operation, Revision, Value};
 
-/// One event. `value`: `None` for a deletion.
+/// A watch event. `value` is `None` for a deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Event {
     pub key: Key,
@@ -21,12 +22,12 @@ pub struct Event {
     pub create_revision: Revision,
 }
 
-/// What one watcher was shown, over all its streams, in the order in which it came.
+/// The events that one watcher received over all its streams, in order of arrival.
 #[derive(Clone, Debug, Default)]
 pub struct Watch {
-    /// Asked for from this revision on.
+    /// The requested start revision.
     pub first: Revision,
-    /// Everything up to this revision must have come.
+    /// All events up to this revision must have arrived.
     pub last: Revision,
     pub events: Vec<Event>,
 }
@@ -37,39 +38,42 @@ pub enum Fault {
         before: Event,
         after: Event,
     },
+    /// Two events have the same revision.
     Twice(Event),
+    /// The event is older than the start revision.
     Outside(Event),
+    /// The watch lacks the event of this acknowledged write.
     Missing(Operation),
-    /// The write of that revision was another one.
+    /// Another write was acknowledged with the event's revision.
     Different {
         event: Event,
         write: Operation,
     },
-    /// Nobody sent this.
+    /// No client sent this write.
     FromNowhere(Event),
-    /// An unanswered write that happened twice.
+    /// A write with an unknown outcome took effect twice.
     Again {
         first: Event,
         second: Event,
     },
-    /// The event before it in its key's life did not come.
+    /// The key's versions or create revisions show that an event is missing before `after`.
     Torn {
         before: Option<Event>,
         after: Event,
     },
-    /// Another watch was shown this.
+    /// Another watch received this event, and this one did not.
     Withheld(Event),
-    /// Another watch was shown something else at this revision.
+    /// Another watch received a different event for this revision.
     Disagree(Event, Event),
 }
 
-/// The number of the watch and what is wrong with it.
+/// The index of a watch, and its violation.
 pub type WatchFault = (usize, Box<Fault>);
 
-/// What the writers know.
+/// The writes of a history, indexed for matching with events.
 struct Book<'a> {
     acknowledged: HashMap<Revision, &'a Operation>,
-    /// By key and value; a deletion has none.
+    /// Writes with an unknown outcome, by key and value. A deletion has no value.
     unanswered: HashSet<(Key, Option<Value>)>,
 }
 
@@ -92,10 +96,10 @@ impl Book<'_> {
     }
 }
 
-/// Checks all watches of all keys against the history and each other; gives how many events there were.
+/// Checks watches of all keys against the history and against each other. Returns the number of events.
 ///
 /// # Errors
-/// The first fault.
+/// The first violation.
 pub fn check(operations: &[Operation], watches: &[Watch]) -> Result<usize, WatchFault> {
     let book = Book::of(operations);
     let mut shown: HashMap<Revision, Event> = HashMap::new();
@@ -116,7 +120,7 @@ pub fn check(operations: &[Operation], watches: &[Watch]) -> Result<usize, Watch
             }
         }
     }
-    // What one watch was shown is owed to all others that cover its revision.
+    // An event that one watch received must reach every watch that covers its revision.
     for (number, watch) in watches.iter().enumerate() {
         let has: HashSet<Revision> = watch.events.iter().map(|event| event.revision).collect();
         let owed = shown
@@ -129,7 +133,7 @@ pub fn check(operations: &[Operation], watches: &[Watch]) -> Result<usize, Watch
     Ok(watches.iter().map(|watch| watch.events.len()).sum())
 }
 
-/// The writes of a history each change one key, so a revision comes once.
+/// Each write in a history changes one key, so revisions must increase strictly.
 fn check_order(watch: &Watch) -> Result<(), Box<Fault>> {
     if let Some(event) = watch.events.iter().find(|event| event.revision < watch.first) {
         return Err(Box::new(Fault::Outside(*event)));
@@ -153,7 +157,8 @@ fn check_lives(watch: &Watch) -> Result<(), Box<Fault>> {
     for event in &watch.events {
         let before = lives.insert(event.key, *event);
         let follows = match before {
-            // What came before the watch began is not known; a life that began in it is.
+            // The state before the watch is unknown, but a generation that began during the watch must start at version
+            // 1.
             None if event.value.is_none() => true,
             None => event.create_revision < watch.first || event.version == 1,
             Some(before) if event.value.is_none() => before.value.is_some(),

@@ -1,4 +1,4 @@
-//! What is going to happen, in the order of its times.
+//! The simulation's events, and the queue that orders them by virtual time.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
@@ -10,35 +10,45 @@ use super::Micros;
 use super::life::{Image, Work};
 use super::requests::{Reply, Request};
 
+/// A variant that concerns one member starts with its host index and, if it must not outlive the process, the
+/// incarnation number.
 pub(super) enum Event {
     Start(usize),
     Tick(usize, u64),
     Work(usize, u64, Work),
+    /// A Raft message arrives: the sender's host, the receiver's host, and the message.
     Message(usize, usize, Box<raftpb::Message>),
-    /// The state of one member on its way to another: from whom, in which life.
+    /// A snapshot arrives: the sender's host and incarnation, the receiver's host, and the snapshot.
     Image(usize, u64, usize, Box<Image>),
-    /// A message to this member was lost, and the transport noticed.
+    /// The transport reports that a message to the peer with this ID was lost.
     Unreachable(usize, u64, u64),
-    /// A proposal that was not sent.
+    /// The transport returns a forwarded proposal as never sent.
     Unsent(usize, u64, Box<raftpb::Message>),
-    /// Whether a snapshot was received by this member.
+    /// The sender of a snapshot learns whether the peer with this ID received it.
     SnapshotSent(usize, u64, u64, bool),
     /// A removal detector's probe reaches its address.
     Probe(usize, u64, Probe),
-    /// The peers hash their data for a round of a corruption check, up to a revision.
+    /// The peers hash their stores for this round of a corruption check, up to this revision.
     Hashes(usize, u64, u64, i64),
+    /// The request of the call with this ID arrives at a host.
     Request(usize, u64, Request),
     Reply(u64, Reply),
+    /// A client starts its next call.
     Client(usize),
+    /// A client stops waiting for the call with this ID.
     GiveUp(u64),
+    /// A watcher polls its stream, or reconnects.
     Poll(usize),
+    /// The operator takes its next step.
     Operate,
-    /// The time of a removed member is over.
+    /// A removed member's grace period ends.
     Gone(usize, u64),
     Fault,
-    /// A member has just voted or taken a snapshot, and is killed.
+    /// A member is killed and restarted, right after it has voted or taken a snapshot.
     Restart(usize, u64),
+    /// Partitions end, and full disks get free space.
     Mend,
+    /// Fault injection ends, and the cluster must recover.
     Calm,
     Look,
 }
@@ -46,7 +56,7 @@ pub(super) enum Event {
 struct Planned {
     at: Micros,
     number: u64,
-    /// In its own place: the heap moves what it holds, again and again.
+    /// Boxed, because the heap moves its elements often.
     event: Box<Event>,
 }
 
@@ -84,11 +94,12 @@ impl Agenda {
         self.heap.push(Reverse(Planned { at, number, event }));
     }
 
-    /// Drops what is not to happen any more.
+    /// Cancels the events for which `keep` returns false.
     pub fn retain(&mut self, keep: impl Fn(&Event) -> bool) {
         self.heap.retain(|Reverse(planned)| keep(&planned.event));
     }
 
+    /// Removes the earliest event. Events with equal times leave in the order in which they were pushed.
     pub fn next(&mut self) -> Option<(Micros, Event)> {
         self.heap.pop().map(|Reverse(planned)| (planned.at, *planned.event))
     }

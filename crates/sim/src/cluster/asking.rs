@@ -1,4 +1,4 @@
-//! Between clients and members: calls, replies, watches.
+//! Carries calls and replies between clients and members, and polls the watchers.
 
 use super::agenda::Event;
 use super::clients::Call;
@@ -18,6 +18,8 @@ impl Cluster {
         self.at(host, None, |l, out| l.request(id, request, out));
     }
 
+    /// Starts a client's next call. The clients after the first `options.clients` are the recovery probes, one per
+    /// host.
     pub(super) fn client(&mut self, client: usize) {
         if let Some(host) = client.checked_sub(self.options.clients as usize) {
             if !self.hosts[host].is_member {
@@ -73,7 +75,8 @@ impl Cluster {
         match client.checked_sub(self.options.clients as usize) {
             Some(host) if well => {
                 self.probed[host] = true;
-                // Who holds a lost history may notice only when the others' log has become as long as its own.
+                // After a disk rollback, a member with the lost history may notice only once the others' Raft log is as
+                // long as its own, so keep writing.
                 if self.has_forgotten && !self.all_are_probed() {
                     self.think(client);
                 }

@@ -1,16 +1,16 @@
-//! Chance from a seed, and the few questions that are put to it.
+//! The simulator's seeded random number generator.
 
 use world::Rng;
 use world::os::SplitMix;
 
-/// All chance of a run comes from one of these; the same seed asks the same questions and gets the same answers.
+/// The source of all randomness in a run. The same seed and the same sequence of calls yield the same values.
 #[derive(Clone, Debug)]
 pub struct Chance(SplitMix);
 
 impl Chance {
     pub fn new(seed: u64) -> Chance {
         let mut chance = Chance(SplitMix(seed));
-        // Neighbouring seeds begin far from each other.
+        // Mix the seed once, so that consecutive seeds start from unrelated states.
         chance.0 = SplitMix(chance.number());
         chance
     }
@@ -19,12 +19,12 @@ impl Chance {
         self.0.next_u64()
     }
 
-    /// A number below `bound`, which is not 0.
+    /// A number in `0..bound`. `bound` must not be 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.number() % bound
     }
 
-    /// A number of `from..=to`.
+    /// A number in `from..=to`.
     pub fn between(&mut self, from: u64, to: u64) -> u64 {
         from + self.below(to - from + 1)
     }

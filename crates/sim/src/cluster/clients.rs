@@ -1,5 +1,4 @@
-//! Clients: what they ask for, what they are told, what they remember of it. Their memory is all that the checkers go
-//! by.
+//! Simulated clients: they generate calls, and record the histories that the checkers verify.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +15,7 @@ use super::{Micros, nanos};
 use crate::checkers::leases::Leases;
 use crate::checkers::{Action, Answer, Done, Expect, Key, Operation, Revision, Seen, Value, answers};
 
-/// A call on its way to a member.
+/// A call in flight to a member.
 #[derive(Debug)]
 pub struct Call {
     pub id: u64,
@@ -24,16 +23,18 @@ pub struct Call {
     pub request: Request,
 }
 
+/// Determines how a call's result is recorded.
 #[derive(Debug)]
 enum Asked {
-    /// Of a key that is a register, for the search for an order.
+    /// An operation on a register key, for the linearizability checker.
     Key(Key, Action, Op),
+    /// Any other KV request, checked against the timeline.
     Free(Op),
-    /// A read that may show the past, but nothing that never was.
+    /// A serializable read. It may return an old state, but only one that existed.
     Stale(Op),
-    /// A lease is granted or renewed.
+    /// A grant, renewal or time-to-live request for this lease.
     Lease(i64),
-    /// Of this only the effect is checked.
+    /// A compaction or revocation. Only its effect is checked.
     Other,
 }
 
@@ -47,7 +48,7 @@ struct Pending {
 
 #[derive(Debug, Default)]
 struct Client {
-    /// It stays with a member for a while.
+    /// The member that the client uses. It changes occasionally.
     host: usize,
     seen: BTreeMap<Key, Option<Seen>>,
     user: User,
@@ -67,16 +68,16 @@ pub struct Clients {
     leases: i64,
     pub lease_ends: Leases,
     pub history: Vec<Operation>,
-    /// What was asked for before disks were put back.
+    /// The history before a disk rollback or a restore.
     pub forgotten: Vec<Operation>,
-    /// Every answered call in etcd's own words.
+    /// Every completed KV call, as etcd's request and response messages.
     pub told: Vec<answers::Call>,
-    /// Answered calls.
+    /// The number of completed KV and lease calls.
     pub answered: u64,
 }
 
 impl Clients {
-    /// Beside the clients of the options there is one for each member, who writes through it in the end.
+    /// Creates the workload's clients, plus one per host that probes its member with a write after the faults.
     pub fn new(options: &Options) -> Clients {
         let count = options.clients as usize + options.hosts();
         let value_bytes = if options.quota > 0 { 3_000 } else { 0 };
@@ -103,7 +104,7 @@ impl Clients {
         }
     }
 
-    /// What a client asks for next, and whom.
+    /// Generates a client's next call, and chooses the member for it.
     pub fn call(&mut self, client: usize, now: Micros, chance: &mut Chance) -> Call {
         if chance.one_in(12) {
             self.list[client].host = chance.below(self.hosts) as usize;
@@ -142,7 +143,7 @@ impl Clients {
         self.begin_action(client, host, now, key, action)
     }
 
-    /// The write that shows that a member is well again.
+    /// Generates the write that shows that a member has recovered.
     pub fn probe(&mut self, client: usize, host: usize, now: Micros) -> Call {
         let (key, action) = (Key(self.keys.start), Action::Put(Value(self.calls + 1)));
         self.begin_action(client, host, now, key, action)
@@ -154,7 +155,7 @@ impl Clients {
         self.begin(client, host, now, Asked::Key(key, action, op), request)
     }
 
-    /// The newest revision that anybody was told.
+    /// The highest revision that any client has seen.
     pub fn newest(&self) -> Revision {
         self.list.iter().map(|client| client.user.newest).max().unwrap_or(0)
     }
@@ -170,7 +171,7 @@ impl Clients {
     }
 
     fn about_leases(&mut self, client: usize, host: usize, now: Micros, chance: &mut Chance) -> Call {
-        // Mostly one of the newest: others have ended.
+        // Prefer recent leases, because most older ones have expired.
         let oldest = if chance.one_in(4) { 1 } else { (self.leases - 3).max(1) };
         let lease = chance.between(oldest as u64, self.leases.max(1) as u64) as i64;
         let request = match chance.below(8) {
@@ -183,7 +184,7 @@ impl Clients {
                 let query = chance.pick(&[Query::Renew, Query::Renew, Query::Renew, Query::TimeToLive { keys: false }]);
                 return self.begin(client, host, now, Asked::Lease(lease), Request::Lease(lease, query));
             }
-            // A lease has many keys.
+            // Attach one of several keys to the lease.
             2..=4 => {
                 let put = pb::PutRequest {
                     key: Bytes::from(format!("lease/{lease}/{}", chance.below(8))),
@@ -211,7 +212,7 @@ impl Clients {
         Call { id, host, request }
     }
 
-    /// The lease of a pending call, if it existed when the call began and has not ended.
+    /// The lease of a pending call, if it existed when the call started and has not been revoked.
     pub fn live_lease(&self, id: u64) -> Option<i64> {
         let pending = self.pending.get(&id)?;
         match pending.asked {
@@ -220,8 +221,8 @@ impl Clients {
         }
     }
 
-    /// A reply has come. Gives the client, who is free again, and whether it got what it wanted; `None` if it waits no
-    /// longer.
+    /// Records a reply. Returns the client, which can start its next call, and whether it got a KV response. Returns
+    /// `None` if the call has already timed out.
     pub fn replied(&mut self, id: u64, reply: &Reply, now: Micros) -> Option<(usize, bool)> {
         let pending = self.pending.remove(&id)?;
         let client = pending.client;
@@ -267,7 +268,7 @@ impl Clients {
         Some((client, true))
     }
 
-    /// The client waits no longer: whether its call has had or will have an effect, nobody knows.
+    /// Records a timeout and returns the client. The call's outcome is unknown: it may still take effect.
     pub fn gave_up(&mut self, id: u64) -> Option<usize> {
         let pending = self.pending.remove(&id)?;
         if let Asked::Key(key, action, _) = pending.asked {
@@ -276,21 +277,21 @@ impl Clients {
         Some(pending.client)
     }
 
-    /// Nobody waits any longer: what was not answered never will be.
+    /// Times out all pending calls.
     pub fn finish(&mut self) {
         for id in self.pending.keys().copied().collect::<Vec<_>>() {
             self.gave_up(id);
         }
     }
 
-    /// The cluster may be about to forget what it has answered: what was written may be there, and what was read shows
-    /// nothing.
+    /// Weakens the history because the cluster may lose acknowledged writes: each write's outcome becomes unknown, and
+    /// reads are dropped.
     pub fn doubt(&mut self) {
         self.history.retain(|operation| operation.action != Action::Get);
         self.history.iter_mut().for_each(|operation| operation.done = None);
     }
 
-    /// The cluster may have forgotten what it was told. What comes now is about other keys.
+    /// Starts a new history on fresh keys, because the cluster may have lost acknowledged writes.
     pub fn begin_again(&mut self) {
         self.finish();
         self.forgotten = std::mem::take(&mut self.history);
@@ -298,7 +299,7 @@ impl Clients {
         self.keys = self.keys.end..self.keys.end + count;
     }
 
-    /// The keys that are asked for now.
+    /// The register keys of the current history.
     pub fn keys(&self) -> impl Iterator<Item = Key> + use<> {
         self.keys.clone().map(Key)
     }

@@ -1,8 +1,8 @@
-//! Disks that lose what rests on them: a bit flips, or a write goes to a wrong place. Whoever starts from such a
-//! disk refuses to, or has all that was there. Then the operator puts back what the disk had.
+//! Corruption of data at rest: bit flips and misdirected writes. A member must either refuse to start from such a disk,
+//! or recover all of its data. If it refuses, the operator restores the disk's previous content.
 //!
-//! Values in the database have no checksum in bbolt's format: members only notice them when they compare their
-//! hashes. So of the database just the two pages are damaged that have one.
+//! bbolt's format has no checksum for values, so members detect corrupt ones only by comparing hashes. In the database,
+//! only the two meta pages are therefore corrupted, which have a checksum.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,22 +16,23 @@ use world::sim::{Fate, SimDisk};
 use super::chance::Chance;
 use super::run::Cluster;
 
-/// What a disk writes whole.
+/// The unit that a disk writes atomically.
 const SECTOR: usize = 512;
 const PAGE: usize = 4096;
-/// What the checksum of such a page covers, and the checksum.
+/// The bytes of a meta page that its checksum covers, and the checksum itself.
 const META: std::ops::Range<usize> = 16..80;
 
-/// What a start finds in a log.
+/// The Raft state that startup recovers from a data directory.
 pub(super) struct Found {
     pub hard_state: HardState,
-    /// Index and term before the first entry.
+    /// The index and term of the snapshot that precedes `entries`.
     pub before: (u64, u64),
     pub entries: Vec<Entry>,
 }
 
 impl Found {
-    /// Only the commit index may be that of an earlier moment: others tell it again, and nothing is answered for it.
+    /// Whether nothing of `before` is lost. The commit index may be lower: the leader sends it again, and no
+    /// acknowledgement depends on it.
     fn is_as_whole_as(&self, before: &Found) -> bool {
         let mut hard_state = self.hard_state;
         if hard_state.commit() <= before.hard_state.commit() {
@@ -41,7 +42,7 @@ impl Found {
     }
 }
 
-/// Reads it from a copy: the disk is left as it is.
+/// Runs startup on a copy, so that `disk` stays unchanged.
 pub(super) fn found(disk: &SimDisk, config: &Config) -> Result<Found, OpenError> {
     let copy = copy(disk);
     let start = uncounted(|| bootstrap::open(&copy.dyn_disk(), config, Duration::ZERO, 0))?.start;
@@ -57,7 +58,7 @@ pub(super) fn copy(disk: &SimDisk) -> SimDisk {
 }
 
 impl Cluster {
-    /// The power goes, and the disk is not what it was.
+    /// Cuts the host's power, corrupts one file, and checks what startup would make of it.
     pub(super) fn damage(&mut self, host: usize, is_misplaced: bool) {
         if self.hosts[host].life.is_none() {
             return;
@@ -103,8 +104,8 @@ impl Cluster {
         }
     }
 
-    /// A start reads the old WAL segments only if it has to search for its snapshot. If one has failed, the operator
-    /// puts back the damaged ones. Returns whether there were any.
+    /// Restores the host's corrupt old WAL segments after a failed startup, and returns whether there were any. Startup
+    /// reads old segments only if it must search for its snapshot, so their corruption can surface late.
     pub(super) fn repair_old_segments(&mut self, host: usize) -> bool {
         let host = &mut self.hosts[host];
         if host.unread_damage.is_empty() || host.is_dead() || host.is_sick() {
@@ -121,7 +122,7 @@ impl Cluster {
         true
     }
 
-    /// What a power cut would leave of a member's database at this moment has to be whole.
+    /// Checks that a power cut at this moment would leave a random member's database intact.
     pub(super) fn look_through_a_database(&mut self) {
         let host = self.chance.below(self.hosts.len() as u64) as usize;
         let copy = self.hosts[host].disk.crash(self.chance.number());
@@ -129,7 +130,7 @@ impl Cluster {
         if !copy.exists(&path).unwrap_or(false) {
             return;
         }
-        // As the next start does: it makes a file anew whose making was cut off.
+        // Open it as startup does, which re-creates a file whose creation was interrupted.
         let faults = match uncounted(|| bolt::Db::open(&copy.dyn_disk(), &path, bolt::Options::default())) {
             Ok(db) => db.begin_read().check().faults.first().map(ToString::to_string),
             Err(error) => Some(error.to_string()),
@@ -141,7 +142,7 @@ impl Cluster {
     }
 }
 
-/// The files that rest: of the log and beside it, with their content.
+/// The files in the WAL and snapshot directories that hold data, with their content.
 fn files(disk: &SimDisk, config: &Config) -> Vec<(PathBuf, Vec<u8>)> {
     let mut files = Vec::new();
     for folder in [config.wal_dir(), config.snap_dir()] {
@@ -153,11 +154,12 @@ fn files(disk: &SimDisk, config: &Config) -> Vec<(PathBuf, Vec<u8>)> {
     files
 }
 
-/// Up to the last byte that is not zero.
+/// The length up to and including the last nonzero byte.
 fn used(content: &[u8]) -> usize {
     content.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
 
+/// The corrupted file's number and path, and the offset in it.
 type Place = ((usize, PathBuf), usize);
 
 fn rot(disk: &SimDisk, config: &Config, chance: &mut Chance) -> Option<Place> {
@@ -173,7 +175,7 @@ fn rot(disk: &SimDisk, config: &Config, chance: &mut Chance) -> Option<Place> {
     Some(((number, path.clone()), offset))
 }
 
-/// Sectors of some file stand in the log or in a snapshot file.
+/// Overwrites a sector or page of a WAL segment or snapshot file with one from a random file.
 fn misplace(disk: &SimDisk, config: &Config, chance: &mut Chance) -> Option<Place> {
     let files = files(disk, config);
     let from = &files.get(chance.below(files.len().max(1) as u64) as usize)?.1;
@@ -183,7 +185,7 @@ fn misplace(disk: &SimDisk, config: &Config, chance: &mut Chance) -> Option<Plac
     let sector = |content: &[u8], chance: &mut Chance| chance.below(used(content).div_ceil(len) as u64) as usize * len;
     let (source, target) = (sector(from, chance), sector(content, chance));
     let written = from.get(source..(source + len).min(from.len()))?;
-    // Zeros are what a power cut leaves, too.
+    // A sector of zeros is indistinguishable from a torn write.
     if written.chunks(SECTOR).any(|sector| sector.iter().all(|byte| *byte == 0)) {
         return None;
     }

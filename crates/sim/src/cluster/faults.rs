@@ -1,4 +1,4 @@
-//! What goes wrong, and the end of it.
+//! Injects faults, and ends the fault phase.
 
 use api::pb::raftpb;
 use member::propose::Body;
@@ -14,7 +14,7 @@ use super::run::Cluster;
 use super::trace::NONE;
 
 impl Cluster {
-    /// One fault, and the time of the next.
+    /// Injects one random fault and schedules the next.
     pub(super) fn fault(&mut self) {
         if self.calm_since.is_some() {
             return;
@@ -57,7 +57,7 @@ impl Cluster {
         }
     }
 
-    /// A new leader's followers, or one of them, take seconds to catch up.
+    /// Delays appends for some seconds after an election, to one follower or to all.
     pub(super) fn slow_catch_up(&mut self) {
         if !self.options.slow_catch_up || self.calm_since.is_some() || self.laws.terms() < 2 {
             return;
@@ -70,7 +70,7 @@ impl Cluster {
         }
     }
 
-    /// Gives a leader that is cut off more entries than its successor will overwrite.
+    /// Gives a partitioned leader more entries than its successor will overwrite.
     fn burst(&mut self, host: usize) {
         for _ in 0..if self.options.has_idle_periods { 12 } else { 0 } {
             let (body, raw) = (Body::AuthStatus, Vec::new());
@@ -78,7 +78,7 @@ impl Cluster {
         }
     }
 
-    /// Leaves the end of the Raft log as it is for some seconds.
+    /// Pauses the clients, so that the end of the Raft log stays unchanged for some seconds.
     pub(super) fn begin_idle_period(&mut self, is_due: bool) {
         if is_due && self.options.has_idle_periods && self.options.fault_every > 0 && self.now >= self.idle_until {
             self.idle_until = self.now + self.chance.between(SECOND, 6 * SECOND);
@@ -87,7 +87,7 @@ impl Cluster {
         }
     }
 
-    /// Every second time the leader, where somebody knows it.
+    /// Picks a random host or, half of the time, the leader if there is one.
     fn victim(&mut self) -> usize {
         let host = self.chance.below(self.hosts.len() as u64) as usize;
         let leads = |host: &super::host::Host| host.life.as_ref().is_some_and(super::life::Life::leads);
@@ -102,7 +102,7 @@ impl Cluster {
         self.plan(after, Event::Mend);
     }
 
-    /// Cuts these off from all others, in both directions.
+    /// Partitions `group` from all other hosts, in both directions.
     pub(super) fn cut_off(&mut self, group: &[usize]) {
         for host in 0..self.hosts.len() {
             for member in group.iter().filter(|_| !group.contains(&host)) {
@@ -119,7 +119,7 @@ impl Cluster {
         self.mend_later();
     }
 
-    /// Others are not heard here, or do not hear from here.
+    /// Cuts some of the host's links in one direction: either inbound or outbound.
     fn one_way(&mut self, host: usize) {
         let deaf = self.chance.one_in(2);
         self.refuse_connections(host);
@@ -140,7 +140,7 @@ impl Cluster {
         self.cut_off(&group);
     }
 
-    /// Of one machine, or of the room.
+    /// Cuts the power of one host, or sometimes of all.
     fn power_cut(&mut self, host: usize) {
         let all = self.chance.one_in(4);
         for host in (0..self.hosts.len()).filter(|other| all || *other == host) {
@@ -170,7 +170,8 @@ impl Cluster {
         }
     }
 
-    /// Killed right after a vote or a snapshot, and back while others still ask for its vote, or before the next entry.
+    /// Kills a member right after a vote or a snapshot. It is back while candidates still request its vote, or before
+    /// the next entry.
     pub(super) fn restart(&mut self, host: usize, life: u64) {
         if self.hosts[host].life.as_ref().is_some_and(|l| l.number == life) {
             self.trace.mark(self.now, host, "is killed, and restarts at once", [0; 4]);
@@ -191,7 +192,7 @@ impl Cluster {
         );
     }
 
-    /// A process that is stopped, or a machine that sleeps: then its clock knows nothing of that time.
+    /// Pauses a member, like SIGSTOP or like a suspended host, whose monotonic clock also stops.
     pub(super) fn pause(&mut self, host: usize) {
         let time = self.chance.between(100_000, 4 * SECOND);
         let sleeps = self.chance.one_in(3);
@@ -204,7 +205,7 @@ impl Cluster {
         self.hosts[host].pause(self.now, time, sleeps);
     }
 
-    /// Right after it has answered, and before anybody else knows.
+    /// Pauses a member right after it has replied to a client.
     pub(super) fn pause_after_answer(&mut self, host: usize) {
         let leads = self.hosts[host].life.as_ref().is_some_and(super::life::Life::leads);
         self.reach(if leads {
@@ -227,7 +228,7 @@ impl Cluster {
         self.hosts[host].slow_apply_until = self.now + time;
     }
 
-    /// Asks whoever is there to hand leadership over; only the leader can.
+    /// Transfers leadership to this host's member.
     fn transfer(&mut self, host: usize) {
         let Some(member) = self.hosts[host].life.as_ref().map(|life| life.member) else {
             return;
@@ -260,7 +261,7 @@ impl Cluster {
         self.mend_later();
     }
 
-    /// Space is given back while all goes on.
+    /// Starts an online defragmentation.
     pub(super) fn defragment(&mut self, host: usize) {
         self.trace.mark(self.now, host, "is defragmented", [0; 4]);
         self.at(host, None, |life, _| {
@@ -269,7 +270,7 @@ impl Cluster {
         });
     }
 
-    /// A clean stop and a start.
+    /// Shuts the member down gracefully, and schedules its restart.
     pub(super) fn leave(&mut self, host: usize) {
         let Some(life) = self.hosts[host].life.take() else { return };
         self.trace.mark(self.now, host, "stops cleanly", [0; 4]);
@@ -289,7 +290,7 @@ impl Cluster {
         self.start_again(host);
     }
 
-    /// The faults are over: from here on all has to become well.
+    /// Ends the fault phase, and starts the probes and checks for recovery.
     pub(super) fn calm(&mut self) {
         self.trace.mark(self.now, NONE, "all faults are over", [0; 4]);
         self.calm_since = Some(self.now);
@@ -309,7 +310,7 @@ impl Cluster {
     }
 }
 
-/// Whether a member gives its vote with it.
+/// Whether the message grants a vote.
 pub(super) fn is_vote(message: &raftpb::Message) -> bool {
     message.r#type == Some(raftpb::MessageType::MsgVoteResp as i32) && !message.reject.unwrap_or(false)
 }

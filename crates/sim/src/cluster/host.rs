@@ -1,4 +1,4 @@
-//! One machine: its disk, its clock, and the life of the member that runs on it, if any.
+//! A simulated host: its disk, its clock, and the member process that runs on it, if any.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,34 +13,36 @@ use super::disks;
 use super::life::{Life, Stop};
 use super::options::Options;
 
-/// The wall clock when the run begins.
+/// The wall-clock time at the start of a run.
 const BEGAN_UNIX_MS: u64 = 1_700_000_000_000;
 
 const HOUR_MS: u64 = 3_600_000;
 
 pub struct Host {
-    /// Whether a member of the cluster is to run here.
+    /// Whether a member should be running on this host.
     pub is_member: bool,
-    /// It is of the release before.
+    /// Whether the host runs the previous minor version.
     pub is_old: bool,
     pub config: Config,
     pub disk: SimDisk,
-    /// Old WAL segments that are damaged, with what they held.
+    /// Old WAL segments whose corruption startup has not noticed yet, with their intact content.
     pub unread_damage: BTreeMap<PathBuf, Vec<u8>>,
     pub life: Option<Life>,
+    /// The number of starts so far.
     pub lives: u64,
+    /// The virtual time at which the incarnation's monotonic clock reads zero.
     began: Micros,
-    /// Millionths that its clock runs fast.
+    /// How fast the clock runs, in parts per million. Negative if it is slow.
     drift: i64,
-    /// Nothing happens here until then.
+    /// The member handles no event before this time.
     paused_until: Micros,
-    /// Its clock does not count that time.
+    /// Whether the monotonic clock stands still during the pause.
     sleeps: bool,
     pub slow_log_until: Micros,
     pub slow_apply_until: Micros,
-    /// The process was killed, the machine was not.
+    /// The process was killed, but the host stayed up.
     killed: bool,
-    /// The call of the disk that fails, and whether it has no room left.
+    /// The number of the first disk call that will fail with EIO.
     fails_at: Option<u64>,
     is_full: bool,
 }
@@ -68,10 +70,10 @@ impl Host {
         }
     }
 
-    /// The next life begins.
+    /// Starts the member's next incarnation.
     ///
     /// # Errors
-    /// As [`Life::open`].
+    /// As for [`Incarnation::open`].
     pub fn start(&mut self, now: Micros, options: &Options, chance: &mut Chance) -> Result<(), Stop> {
         assert!(self.life.is_none(), "one life at a time");
         if options.settings_change && self.lives > 0 {
@@ -83,17 +85,16 @@ impl Host {
         self.lives += 1;
         self.wake(now);
         self.began = now;
-        // The wall clock may have been set, in either direction.
+        // The wall clock may have stepped in either direction.
         let wall = unix_ms(now) + chance.pick(&[0, 0, 0, HOUR_MS]) - chance.pick(&[0, 0, 0, HOUR_MS]);
         let life = Life::open(self.disk.dyn_disk(), &self.config, number, wall, options.policies, options.planted)?;
         self.life = Some(life);
-        // Whoever was forced to be alone is.
+        // `--force-new-cluster` is needed for one successful start only.
         self.config.force_new_cluster = false;
         Ok(())
     }
 
-    /// Term and index of the last entry in the log of a member that is down, as a start finds it. The disk is left as
-    /// it is.
+    /// The term and index of the last entry that a stopped member would recover at startup. The disk stays unchanged.
     pub fn log_end(&self) -> Option<(u64, u64)> {
         let found = disks::found(&self.disk, &self.config).ok()?;
         let (index, term) = found.before;
@@ -101,7 +102,7 @@ impl Host {
         Some(last.map_or((term, index), |entry| (entry.term.unwrap_or(0), entry.index.unwrap_or(0))))
     }
 
-    /// Stands still for so long; `sleeps`: with its clock.
+    /// Pauses the member for `duration`. With `clock_stopped`, its monotonic clock pauses too.
     pub fn pause(&mut self, now: Micros, time: Micros, sleeps: bool) {
         self.wake(now);
         self.paused_until = now + time;
@@ -109,7 +110,7 @@ impl Host {
         self.began += if sleeps { time } else { 0 };
     }
 
-    /// Goes on now, if it has not before.
+    /// Ends the current pause, if any.
     pub fn wake(&mut self, now: Micros) {
         if std::mem::take(&mut self.sleeps) {
             self.began -= self.still_paused(now);
@@ -117,12 +118,11 @@ impl Host {
         self.paused_until = 0;
     }
 
-    /// For how long it will stand still.
     pub fn still_paused(&self, now: Micros) -> Micros {
         self.paused_until.saturating_sub(now)
     }
 
-    /// Time since the life began, by the machine's clock.
+    /// The time since the incarnation started, by the host's drifting clock.
     pub fn clock(&self, now: Micros) -> Duration {
         let passed = (now - self.began) as i64;
         Duration::from_micros(
@@ -130,36 +130,36 @@ impl Host {
         )
     }
 
-    /// How long a tick of its clock takes.
+    /// The virtual time between two Raft ticks on this host.
     pub fn tick(&self, options: &Options) -> Micros {
         (options.tick as i64 * 1_000_000 / (1_000_000 + self.drift)) as Micros
     }
 
-    /// Whether the disk answers no more: the end of a life is its doing.
+    /// Whether every disk call fails, as after an injected power cut or kill. That explains the member's exit.
     pub fn is_dead(&self) -> bool {
         use world::Disk;
         self.disk.exists(Path::new("/data")).is_err()
     }
 
-    /// Whether the disk has given an error that may end the member.
+    /// Whether the disk may have returned an error that makes the member exit.
     pub fn is_sick(&self) -> bool {
         self.is_full || self.disk.is_off() || self.fails_at.is_some_and(|call| self.disk.calls() >= call)
     }
 
-    /// One of the next calls fails.
+    /// Makes one of the next `calls` disk calls fail with EIO.
     pub fn fail_within(&mut self, calls: u64, chance: &mut Chance) {
         let at = self.disk.calls() + 1 + chance.below(calls);
         self.disk.fault_at(at, Fault::Errno(world::sim::EIO));
         self.fails_at = Some(self.fails_at.map_or(at, |before| before.min(at)));
     }
 
-    /// Nearly no room is left.
+    /// Leaves only `free` bytes on the disk.
     pub fn fill_disk(&mut self, free: u64) {
         self.disk.set_free_bytes(Some(free));
         self.is_full = true;
     }
 
-    /// Nothing that was planned happens any more.
+    /// Cancels all scheduled disk faults, and lifts the space limit.
     pub fn heal_disk(&mut self) {
         self.disk.clear_faults();
         self.free_disk();
@@ -170,19 +170,18 @@ impl Host {
         self.is_full = false;
     }
 
-    /// The end of a life by a fault of the disk that has happened already.
+    /// Ends an incarnation that a power cut or kill has already hit during a disk call.
     pub fn bury(&mut self, chance: &mut Chance) {
         self.killed = !self.disk.is_off();
         self.end(chance);
     }
 
-    /// The power goes.
     pub fn power_cut(&mut self, chance: &mut Chance) {
         self.disk.power_off();
         self.end(chance);
     }
 
-    /// SIGKILL.
+    /// Kills the process as SIGKILL does: unsynced writes survive in the page cache.
     pub fn kill(&mut self, chance: &mut Chance) {
         self.killed = true;
         self.end(chance);
@@ -190,7 +189,7 @@ impl Host {
 
     fn end(&mut self, chance: &mut Chance) {
         let killed = std::mem::replace(&mut self.killed, false) && !self.disk.is_off();
-        // The disk first: what the life still does while it is taken apart reaches it no more.
+        // Replace the disk first, so that writes by the incarnation's destructors do not reach it.
         self.disk = if killed {
             self.disk.kill()
         } else {
@@ -199,7 +198,7 @@ impl Host {
         self.life = None;
         self.disk.clear_faults();
         if !killed {
-            // Mounted anew, and with room.
+            // The reboot remounts the file system, which clears I/O errors and the space limit.
             self.fails_at = None;
             self.is_full = false;
         }
@@ -207,7 +206,7 @@ impl Host {
         self.sleeps = false;
     }
 
-    /// A new member of a running cluster is to start here.
+    /// Configures this host for a new member that joins a running cluster.
     pub fn join(&mut self, existing: ExistingCluster) {
         let named = |member: &member::cluster::Member| {
             let url = member.peer_urls.first().cloned().unwrap_or_default();
@@ -221,7 +220,7 @@ impl Host {
         self.is_old = false;
     }
 
-    /// The member is gone for good, and its data with it.
+    /// Removes the member permanently and wipes its disk.
     pub fn clear(&mut self, number: usize) {
         self.disk.power_off();
         self.life = None;
@@ -231,20 +230,20 @@ impl Host {
         self.config.peer_urls = vec![peer_url(number)];
     }
 
-    /// The power goes, and an older copy of the disk takes the place of this one.
+    /// Cuts the power, and replaces the disk with an older copy.
     pub fn put_back(&mut self, copy: SimDisk, chance: &mut Chance) {
         self.power_cut(chance);
         self.disk = copy;
     }
 
-    /// Plans the end for one of the next calls of the disk.
+    /// Schedules a power cut or a kill for one of the next `calls` disk calls.
     pub fn end_within(&mut self, calls: u64, fault: Fault, chance: &mut Chance) {
         let at = self.disk.calls() + 1 + chance.below(calls);
         self.disk.fault_at(at, fault);
     }
 }
 
-/// The wall clock.
+/// The wall-clock time at virtual time `now`.
 pub fn unix_ms(now: Micros) -> u64 {
     BEGAN_UNIX_MS + now / 1_000
 }
@@ -253,7 +252,7 @@ pub fn peer_url(number: usize) -> String {
     format!("http://10.0.0.{}:2380", number + 1)
 }
 
-/// The second address of a machine, to which its member may move.
+/// A host's second peer URL, to which a member update can move its member.
 pub fn other_peer_url(number: usize) -> String {
     format!("http://10.0.1.{}:2380", number + 1)
 }
@@ -269,7 +268,7 @@ fn config(number: usize, options: &Options) -> Config {
     config.pre_vote = options.pre_vote;
     config.catch_up_entries = options.catch_up_entries;
     config.snapshot_count = options.snapshot_count;
-    // Some entries are large enough to come to this first.
+    // Low enough that runs with large entries reach this threshold before the entry count.
     config.snapshot_bytes = options.snapshot_count * 200;
     config.compaction_batch_limit = options.compaction_batch;
     config.quota_backend_bytes = options.quota as i64;

@@ -1,6 +1,8 @@
-//! What an operator does now and then, whatever else happens: has authentication switched on, makes room in a full
-//! database, replaces old members by newer ones, begins a downgrade and thinks better of it. Each step is looked up
-//! at the newest member, and asked for until it is done.
+//! Routine operator tasks, which run during any faults: enabling authentication, recovering from NOSPACE, rolling
+//! upgrades, starting and cancelling a downgrade, and setting prefix quotas.
+//!
+//! Each task reads its progress from the member with the highest applied index, and repeats its request until it has
+//! taken effect.
 
 use std::sync::LazyLock;
 
@@ -15,13 +17,13 @@ use super::requests::{self, Request};
 use super::run::Cluster;
 use super::trace::NONE;
 
-/// The version of members that are not old. Asked for at every event, and made from a text.
+/// The version of upgraded members. Cached, because it is parsed from a string and needed for every event.
 static NEWEST: LazyLock<Version> = LazyLock::new(Version::server_minor);
 
-/// Nobody waits for the answer.
+/// The call ID of a request for whose reply no client waits.
 pub(super) const NOBODY: u64 = 0;
 
-/// How far a downgrade has come.
+/// The progress of the run's downgrade.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Downgrade {
     #[default]
@@ -69,7 +71,7 @@ impl Cluster {
         self.propose(vec![(Body::Put, put.encode_to_vec())]);
     }
 
-    /// Has some member propose this.
+    /// Proposes the requests through one random member.
     fn propose(&mut self, requests: Vec<(Body, Vec<u8>)>) {
         let through = self.chance.below(self.hosts.len() as u64) as usize;
         for (body, raw) in requests {
@@ -105,7 +107,7 @@ impl Cluster {
         self.reach("authentication was switched on");
     }
 
-    /// The lowest version of all members; `None` if one of them can't be asked.
+    /// The lowest version of all members, or `None` if one of them is down.
     pub(super) fn lowest_version(&self) -> Option<Version> {
         let now = *NEWEST;
         let mut members = self.hosts.iter().filter(|host| host.is_member);
@@ -113,7 +115,7 @@ impl Cluster {
         Some(if is_old { Version::new(now.major, now.minor - 1, 0) } else { now })
     }
 
-    /// One member after the other, while all others are well. The cluster's version follows the last one.
+    /// Upgrades one member at a time, while all are healthy. The cluster version rises after the last one.
     fn upgrade(&mut self) {
         if self.options.upgrade_from.is_none_or(|from| self.now < from) || !self.is_complete() {
             return;
@@ -128,7 +130,7 @@ impl Cluster {
         }
     }
 
-    /// Begins, and is cancelled before any member is replaced.
+    /// Enables a downgrade, and cancels it before any member is replaced.
     fn downgrade(&mut self) {
         let cluster = self.newest().map(|life| life.parts.cluster.clone());
         let Some((cluster, version)) = cluster.and_then(|cluster| cluster.version().map(|version| (cluster, version)))
@@ -140,7 +142,7 @@ impl Cluster {
                 self.downgrade = Downgrade::Begun;
                 return;
             }
-            // It follows the members still.
+            // The cluster version has not reached the members' version yet.
             (Downgrade::Wanted, false) if version < Version::server_minor() => return,
             (Downgrade::Wanted, false) => Some(Version::new(version.major, version.minor - 1, 0)),
             (Downgrade::Begun, true) => None,
@@ -160,9 +162,9 @@ impl Cluster {
         self.propose(vec![(Body::DowngradeInfoSet, member::duties::set_downgrade(wanted))]);
     }
 
-    /// A full database: history goes, the space is given back, and the alarms too.
+    /// Recovers from a NOSPACE alarm: compacts, defragments, and disarms the alarm once the databases have shrunk.
     fn make_room(&mut self) {
-        // Clients may know of later revisions, from before disks were put back.
+        // Use a member's revision: clients may have seen higher ones before a disk rollback.
         let state = |life: &Life| (life.parts.alarms.list(pb::AlarmType::Nospace), life.parts.store.revision());
         let Some((alarms, newest)) = self.newest().map(state) else { return };
         if alarms.is_empty() {

@@ -1,4 +1,5 @@
-//! What must hold in the end: all members well and equal, and a history that an etcd can have made.
+//! The checks at the end of a run: all members have recovered and are identical, and the clients' histories are valid
+//! for etcd.
 
 use std::collections::HashMap;
 
@@ -9,7 +10,8 @@ use super::run::Cluster;
 use crate::checkers::{Action, Answer, Key, Seen, answers, durable, linearizable, revisions, watches};
 
 impl Cluster {
-    /// Whether every member is up, has applied the same, and served a write; and nobody waits for anything.
+    /// Whether every member is up, has applied the same entries and has served a write, all leases have expired, and no
+    /// work is pending.
     pub(super) fn is_well(&self) -> bool {
         let lives: Vec<&Life> = self.hosts.iter().filter_map(|host| host.life.as_ref()).collect();
         let members = self.hosts.iter().filter(|host| host.is_member).count();
@@ -17,7 +19,7 @@ impl Cluster {
             return false;
         }
         if !self.has_quorum() {
-            // The others have stopped for good: these have had the time to stop as well.
+            // Too many members have exited permanently. Give the remaining ones time to exit too.
             return self.calm_since.is_some_and(|since| self.now > since + 20 * super::SECOND);
         }
         if self.options.upgrade_from.is_some() {
@@ -32,13 +34,13 @@ impl Cluster {
             && (self.has_forgotten || applied == self.laws.last())
     }
 
-    /// Whether a write went through each member since the faults.
+    /// Whether each member has served a write since the faults ended.
     pub(super) fn all_are_probed(&self) -> bool {
         self.hosts.iter().zip(&self.probed).all(|(host, probed)| *probed || !host.is_member)
     }
 
-    /// Whether enough members are left to serve. It is lost when disks were put back, and too many members contradict
-    /// each other.
+    /// Whether enough members remain to serve. After a disk rollback, members that contradict their leader exit, which
+    /// can cost the quorum.
     fn has_quorum(&self) -> bool {
         let members = self.hosts.iter().filter(|host| host.is_member).count();
         !self.has_forgotten || members > self.options.members / 2
@@ -67,7 +69,7 @@ impl Cluster {
         text + &format!(" clients idle: {}", self.clients.is_idle())
     }
 
-    /// Judges a run that has come to its end.
+    /// Checks a run that has recovered from its faults.
     pub(super) fn judge(&mut self) -> Result<Report, String> {
         let stop = |Stop(reason)| reason;
         self.clients.finish();
@@ -98,14 +100,14 @@ impl Cluster {
         Ok(Report::of(self))
     }
 
-    /// Judges a run that was cut short: only what clients were told must hold at any time.
+    /// Checks a run that `--until` cut short. Only the clients' histories must be valid at every point in time.
     pub(super) fn judge_so_far(&mut self) -> Result<Report, String> {
         self.clients.finish();
         self.check_histories()?;
         Ok(Report::of(self))
     }
 
-    /// What clients were told.
+    /// Runs the history checkers on the responses that clients received.
     pub(super) fn check_histories(&self) -> Result<(), String> {
         for history in [&self.clients.forgotten, &self.clients.history] {
             linearizable::check(history).map_err(|fault| format!("not linearizable: {fault}"))?;
@@ -128,7 +130,7 @@ impl Cluster {
         checked.map(drop).map_err(|(_, fault)| format!("the history: {fault}"))
     }
 
-    /// The keys as they are in the end.
+    /// The final content of the register keys.
     fn content(&self, life: &Life) -> Result<HashMap<Key, Seen>, String> {
         let mut last = HashMap::new();
         for key in self.clients.keys() {

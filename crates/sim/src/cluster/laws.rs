@@ -1,4 +1,4 @@
-//! What must hold of the members themselves at every moment: one leader a term, one entry an index, one state an index.
+//! Invariants that hold across members at all times: one leader per term, and one entry and one state per index.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use member::maintenance::compaction::Mode;
 use super::Micros;
 use super::life::StateHash;
 
-/// What was seen first, and by whom.
+/// The first observation of each fact. Where a host index is stored, it is that of the observer.
 #[derive(Debug, Default)]
 pub struct Laws {
     leaders: BTreeMap<u64, (u64, usize)>,
@@ -19,13 +19,13 @@ pub struct Laws {
     compactions: BTreeMap<(i64, i64), (u32, usize)>,
     /// When each revision was first applied.
     revisions: BTreeMap<i64, Micros>,
-    /// What stands in the log from terms up to this one, some members may have forgotten.
+    /// The term of a disk rollback, or 0. Members may disagree about entries of terms up to it.
     forgotten: u64,
 }
 
 impl Laws {
-    /// Whether this is the first term behind those that some members may have forgotten. Until it has a leader, the one
-    /// of before may still tell what the cluster is about to lose.
+    /// Whether `term` is after the rollback's term, and no such term has had a leader yet. Until one has, the old
+    /// leader may still acknowledge writes that the cluster is about to lose.
     pub fn parts(&self, term: u64) -> bool {
         let behind = self.forgotten + 1;
         self.forgotten > 0 && term >= behind && self.leaders.range(behind..).next().is_none()
@@ -35,10 +35,10 @@ impl Laws {
         self.leaders.contains_key(&term)
     }
 
-    /// A member knows this leader of this term; 0: none.
+    /// Records the leader that a member knows for `term`. 0 means none.
     ///
     /// # Errors
-    /// Another one was known before.
+    /// If the term already had another leader.
     pub fn leader(&mut self, host: usize, term: u64, leader: u64) -> Result<(), String> {
         if leader == 0 {
             return Ok(());
@@ -51,10 +51,10 @@ impl Laws {
         }
     }
 
-    /// A member was handed this committed entry.
+    /// Records a committed entry that a member passed to its applier.
     ///
     /// # Errors
-    /// Another entry was committed there before.
+    /// If a different entry was committed at that index.
     pub fn committed(&mut self, host: usize, (index, term, sum): (u64, u64, u32)) -> Result<(), String> {
         if term <= self.forgotten {
             return Ok(());
@@ -70,10 +70,10 @@ impl Laws {
         }
     }
 
-    /// A member was handed this request.
+    /// Records the request ID of a committed entry.
     ///
     /// # Errors
-    /// It was committed before, at another index.
+    /// If the request was already committed at another index.
     pub fn request(&mut self, (id, index, term): (u64, u64, u64)) -> Result<(), String> {
         if term <= self.forgotten {
             return Ok(());
@@ -84,10 +84,10 @@ impl Laws {
         }
     }
 
-    /// A member's state once this index is applied.
+    /// Records a member's state after it has applied an index.
     ///
     /// # Errors
-    /// Another member, or another life of this one, had another state there.
+    /// If another member, or an earlier incarnation of this one, had a different state at that index.
     pub fn state(&mut self, host: usize, (index, term): (u64, u64), state: StateHash) -> Result<(), String> {
         if term <= self.forgotten {
             return Ok(());
@@ -100,10 +100,10 @@ impl Laws {
         }
     }
 
-    /// A member has finished a compaction, which hashed what it read.
+    /// Records the hash of a compaction that a member has finished.
     ///
     /// # Errors
-    /// Another member found something else.
+    /// If another member computed a different hash.
     pub fn compacted(&mut self, host: usize, hash: mvcc::HashKv) -> Result<(), String> {
         if self.forgotten > 0 {
             return Ok(());
@@ -124,10 +124,10 @@ impl Laws {
         self.revisions.entry(revision).or_insert(now);
     }
 
-    /// A leader, whose clock may run fast by `drift` millionths, compacts automatically to this revision.
+    /// Checks an automatic compaction to `revision` by a leader whose clock may run fast by `drift` parts per million.
     ///
     /// # Errors
-    /// That deletes history within the retention.
+    /// If it deletes revisions that the retention setting must keep.
     pub fn retention(&self, mode: Mode, revision: i64, now: Micros, drift: u64) -> Result<(), String> {
         let age = self.revisions.get(&revision).map(|applied| now - applied);
         let newest = self.revisions.last_key_value().map_or(revision, |(newest, _)| *newest);
@@ -146,7 +146,7 @@ impl Laws {
         }
     }
 
-    /// Disks were put back: from terms up to this one, members may have committed different things.
+    /// Records a disk rollback in `term`. Members may have committed different entries up to that term.
     pub fn begin_again(&mut self, term: u64) {
         self.forgotten = term;
         self.entries.clear();
@@ -154,12 +154,12 @@ impl Laws {
         self.states.clear();
     }
 
-    /// A cluster was begun anew by one member: its terms may have been others' before.
+    /// Resets the leaders after `--force-new-cluster`, because the survivor may reuse terms that other members led.
     pub fn forget_leaders(&mut self) {
         self.leaders.clear();
     }
 
-    /// Terms that had a leader.
+    /// The number of terms that had a leader.
     pub fn terms(&self) -> usize {
         self.leaders.len()
     }

@@ -1,8 +1,8 @@
-//! Members come and go: added as voters or as learners that are promoted, removed, moved to another address.
+//! Membership changes: adding voters and learners, promoting, removing, and updating peer URLs.
 //!
-//! One at a time, and without `--strict-reconfig-check` none while a member is down.
-//! What a call was answered does not matter: what
-//! came of it is looked up at a living member, and what is missing is asked for again.
+//! The operator makes one change at a time, and without `--strict-reconfig-check` starts none while a member is down.
+//! It ignores responses: it reads the membership from a running member, and repeats the request until the change
+//! appears.
 
 use api::MemberId;
 use member::bootstrap::ExistingCluster;
@@ -14,17 +14,17 @@ use super::host::{other_peer_url, peer_url, unix_ms};
 use super::life::Life;
 use super::run::Cluster;
 
-/// How long a member goes on after its removal.
+/// How long a member keeps running after its removal.
 const REMOVED_GRACE: super::Micros = SECOND;
 
-/// A change of the members that is under way.
+/// A membership change in progress.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Change {
     Remove(MemberId),
-    /// The machine of the new member, and whether it learns first.
+    /// The new member's host, and whether it joins as a learner.
     Add(usize, bool),
     Promote(MemberId),
-    /// To the other address of its machine.
+    /// Moves the member to its host's other peer URL.
     Move(MemberId, usize),
 }
 
@@ -56,13 +56,13 @@ impl Cluster {
         }
     }
 
-    /// The life that has applied most.
+    /// The running member with the highest applied index.
     pub(super) fn newest(&self) -> Option<&Life> {
         let lives = self.hosts.iter().filter_map(|host| host.life.as_ref());
         lives.max_by_key(|life| life.applied())
     }
 
-    /// Whether every member is up and has a leader.
+    /// Whether every member is running, has published its attributes and knows a leader.
     pub(super) fn is_complete(&self) -> bool {
         let well = |life: &Life| life.parts.duties.is_published() && life.leader().1 != 0;
         let mut members = self.hosts.iter().filter(|host| host.is_member);
@@ -79,7 +79,7 @@ impl Cluster {
             return Some(change(learner.id()));
         }
         let spare = self.hosts.iter().position(|host| !host.is_member);
-        // Of two, one alone may know that the other is removed, and must not be lost before it has said so.
+        // With two voters, one alone may know of a removal, and a fault could lose it before it tells the other.
         let least = if self.options.fault_every == 0 { 1 } else { 2 };
         if let Some(host) = spare.filter(|_| voters.len() <= least || self.chance.one_in(2)) {
             return Some(Change::Add(host, self.chance.one_in(2)));
@@ -102,7 +102,7 @@ impl Cluster {
         lives.any(|life| life.member == member && life.leads())
     }
 
-    /// Has the change proposed through some member, or starts the new one if the others know it.
+    /// Proposes the change through some member. Starts an added member once it appears in the membership.
     fn ask_for(&mut self, change: Change) {
         let mut through = self.chance.below(self.hosts.len() as u64) as usize;
         let asked = match change {
@@ -125,7 +125,8 @@ impl Cluster {
             Change::Add(host, is_learner) => {
                 let url = peer_url(host);
                 let known = self.newest().map(|life| (life.parts.cluster_id, life.parts.cluster.members()));
-                // Who lags may still name the one that had this address before, and a new member would refuse to be it.
+                // A lagging member may still list the previous owner of this URL, and the new member would refuse to
+                // start as that one.
                 let waits = |member: &Member| !member.is_started() && member.peer_urls.contains(&url);
                 match known {
                     Some((cluster_id, members)) if members.iter().any(waits) => {
@@ -159,18 +160,19 @@ impl Cluster {
         }
     }
 
-    /// Whether another member than this one knows that it is removed.
+    /// Whether any other running member has applied this member's removal.
     pub(super) fn is_removed(&self, member: MemberId) -> bool {
         let mut lives = self.hosts.iter().filter_map(|host| host.life.as_ref());
         lives.any(|life| life.member != member && life.parts.cluster.is_removed(member))
     }
 
-    /// A member has applied its removal, or was told by another one: it has a second left.
+    /// Starts the grace period of a member that has applied its removal, or learned of it from its peers.
     pub(super) fn goes(&mut self, host: usize, life: u64) {
         self.plan(REMOVED_GRACE, Event::Gone(host, life));
     }
 
-    /// A removed member that too few peers can tell keeps running, until the operator stops it.
+    /// Schedules the operator's stop of a removed member, which keeps running if too few peers can tell it of its
+    /// removal.
     pub(super) fn stop_by_operator(&mut self, host: usize, life: u64) {
         self.plan(3 * SECOND, Event::Gone(host, life));
     }
@@ -182,12 +184,12 @@ impl Cluster {
         if self.is_removed(member) {
             self.clear(host, member);
         } else {
-            // It alone knows of it: a cluster of two would lose its quorum with it.
+            // No other member knows of the removal yet, so stopping this one would cost a cluster of two its quorum.
             self.goes(host, life);
         }
     }
 
-    /// The machine is free for another member.
+    /// Wipes the host, so that another member can use it.
     pub(super) fn clear(&mut self, host: usize, member: MemberId) {
         self.trace.mark(self.now, host, "is gone: it was member {x}", [member.0, 0, 0, 0]);
         self.places.remove(&member.0);

@@ -1,22 +1,22 @@
-//! A whole cluster in one thread, from one seed: the real machines of 1, 3 or 5 members on simulated disks, clocks and
-//! links.
+//! Deterministic simulation of a cluster in one thread: the product's state machines for 1 to 7 members, on simulated
+//! disks, clocks and links.
 //!
-//! Whatever can happen between a client and its answer is an event with a time; the run takes one after the other. Two
-//! runs of one seed are the same run, so a failure is found again by its number.
+//! Everything between a client's request and its response is an event with a virtual time, and a run handles events in
+//! that order. The seed determines the entire run, so it is enough to reproduce a failure.
 //!
-//! | file | what |
+//! | Module | Contents |
 //! | --- | --- |
-//! | `options`, `policies`, `parts` | what a run is like, drawn from the seed; what can be left out of it |
-//! | `run`, `agenda` | the events, and who gets them |
-//! | `host`, `life` | a machine; one life of the member on it, with actors where the server has threads |
-//! | `network`, `traffic`, `peers` | what goes between members |
-//! | `faults`, `disks` | what goes wrong, and when; what rests on a disk |
-//! | `operator`, `members`, `restoring`, `housekeeping` | what those who run the cluster do to it |
-//! | `planted` | faults of the driver's own, which have to be found |
-//! | `clients`, `users`, `watchers`, `requests`, `asking` | who asks, and in what words |
-//! | `laws`, `observe` | what must hold of the members at every moment |
-//! | `judge` | what must hold in the end |
-//! | `trace`, `story` | the log hash, and the last events; how a failure is told |
+//! | `options`, `policies`, `parts` | a run's parameters, drawn from the seed; the parts that can be disabled |
+//! | `run`, `events`, `rng` | the event loop, its queue, and the source of randomness |
+//! | `host`, `incarnation` | a host; the member process on it, with actors in place of threads |
+//! | `network`, `transport`, `peers` | links; Raft messages and snapshots; other peer traffic |
+//! | `faults`, `disks` | fault injection; corruption of data at rest |
+//! | `operator`, `membership`, `restore`, `housekeeping` | the operator's actions |
+//! | `injected` | bugs in the driver that the checks must catch |
+//! | `clients`, `generator`, `watchers`, `requests`, `calls` | the workload, and its delivery to members |
+//! | `invariants`, `observe`, `replay` | the checks after each step and each start |
+//! | `final_checks` | the checks at the end of a run |
+//! | `trace`, `display` | the log hash and recent events; the text of a failure |
 
 mod agenda;
 mod asking;
@@ -67,31 +67,34 @@ fn nanos(at: Micros) -> crate::checkers::Nanos {
     at * 1_000
 }
 
-/// What a run without a failure did.
+/// The statistics of a run that passed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// Equal for two runs of one seed.
     pub log_hash: u64,
     pub events: u64,
+    /// Client calls that completed.
     pub answered: u64,
+    /// Register operations whose outcome is unknown.
     pub unanswered: u64,
+    /// Events that watchers received.
     pub watched: u64,
     pub entries: u64,
     pub terms: u64,
-    /// Lives of members beyond their first.
+    /// Starts of members, other than the first on each host.
     pub restarts: u64,
-    /// Members that were added and that ran, and members that were removed.
+    /// Members that were added and started.
     pub joined: u64,
     pub removed: u64,
-    /// Members that stopped because others had lost what they had committed.
+    /// Members that exited after a disk rollback, because their committed entries contradicted the leader's.
     pub contradicted: u64,
-    /// Virtual time.
+    /// The run's duration in virtual time.
     pub took: Micros,
-    /// How often paths were taken that are seldom taken.
+    /// How often each rare code path was reached.
     pub reached: BTreeMap<&'static str, u64>,
-    /// How often members recovered in which way.
+    /// How often each recovery path was taken.
     pub recoveries: BTreeMap<Way, u64>,
-    /// How often each thing was done to the cluster, or (true) to a member of it.
+    /// How often each fault or operation occurred. The flag is true if it affected one member, not the cluster.
     pub happened: BTreeMap<(bool, &'static str), u64>,
 }
 
@@ -118,12 +121,13 @@ impl Report {
     }
 }
 
-/// A run that broke a law.
+/// A run that violated an invariant.
 pub struct Failure {
+    /// The description of the violation.
     pub what: String,
     pub options: Options,
     pub log_hash: u64,
-    /// When it showed.
+    /// The virtual time at which it was detected.
     at: Micros,
     trace: String,
 }
@@ -131,7 +135,7 @@ pub struct Failure {
 /// Runs a seed to its end.
 ///
 /// # Errors
-/// The first law that was broken; a panic of a member counts as one.
+/// The first violated invariant. A member's panic counts as one.
 pub fn run(seed: u64, settings: &Settings) -> Result<Report, Box<Failure>> {
     run::run(Options::of(seed, settings))
 }

@@ -1,15 +1,16 @@
-//! The links between members: late, lossy, out of order, cut in one direction or in both.
+//! The links between members. They delay, drop, duplicate and reorder messages, and can be cut in one or both
+//! directions.
 
 use super::chance::Chance;
 use super::options::Options;
 use super::{Micros, SECOND};
 
-/// Every link is one way.
+/// Each ordered pair of hosts has its own link.
 #[derive(Debug)]
 pub struct Network {
     members: usize,
     cut: Vec<bool>,
-    /// Until when the last message of a link is under way, where links keep their order.
+    /// Per link, the arrival time of the latest message. Used only if links preserve order.
     last: Vec<Micros>,
     delay: (Micros, Micros),
     loss_percent: u64,
@@ -17,7 +18,7 @@ pub struct Network {
     late_permille: u64,
     held_back: bool,
     long_delay_permille: u64,
-    /// When the last of the late messages comes.
+    /// When the last held-back or stalled message arrives.
     pub last_late: Micros,
     in_order: bool,
     /// Per host, until when appends to it are delayed.
@@ -43,7 +44,8 @@ impl Network {
         }
     }
 
-    /// When copies of a message sent now arrive; none if it is lost. `once`: there is at most one copy.
+    /// The arrival times of the copies of a message that is sent now. Empty if it is lost. With `once`, it is never
+    /// duplicated.
     pub fn arrivals(
         &mut self,
         now: Micros,
@@ -88,7 +90,7 @@ impl Network {
         stall
     }
 
-    /// Whether a message that is under way still gets through.
+    /// Whether the link drops all messages, including those in flight.
     pub fn is_cut(&self, from: usize, to: usize) -> bool {
         self.cut[from * self.members + to]
     }
@@ -97,12 +99,12 @@ impl Network {
         self.cut[from * self.members + to] = true;
     }
 
-    /// Mends all links; messages already lost stay so.
+    /// Restores all cut links.
     pub fn mend(&mut self) {
         self.cut.fill(false);
     }
 
-    /// The faults are over: nothing is lost any more.
+    /// Restores all links, and stops dropping, duplicating and stalling new messages.
     pub fn calm(&mut self) {
         self.mend();
         self.loss_percent = 0;

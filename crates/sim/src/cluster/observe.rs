@@ -1,4 +1,4 @@
-//! Checks what a member showed of itself in one step against the invariants.
+//! Checks the output of each step of a member against the invariants.
 
 use api::pb::mvccpb::event::EventType;
 
@@ -10,7 +10,7 @@ use crate::checkers::follow::Follower;
 impl Cluster {
     pub(super) fn look_at(&mut self, host: usize, out: &mut Out) {
         if self.has_forgotten {
-            // Two histories: neither is the timeline's.
+            // After a disk rollback there are two histories, and the timeline cannot represent both.
             out.changes.clear();
             out.revoked.clear();
             out.glimpses.clear();
@@ -37,7 +37,7 @@ impl Cluster {
         }
         for (revision, events) in out.changes.drain(..) {
             self.laws.revision(revision, self.now);
-            // A member that stays at a revision without keys, while the others compact past it.
+            // Hold the member at a revision without keys, while the others compact past it.
             let has_emptied = self.options.is_sparse && events.iter().any(|event| event.r#type() == EventType::Delete);
             if has_emptied && self.calm_since.is_none() && self.chance.one_in(6) {
                 self.network.appends_held[host] = self.now + 3 * SECOND;
@@ -88,7 +88,7 @@ impl Cluster {
         if let Some(violation) = out.violation.take() {
             self.fail(format!("m{host} {violation}"));
         }
-        // With two histories, members do differ, and revisions have no single age.
+        // After a disk rollback, members really do differ, and a revision number has no single age.
         if self.has_forgotten {
             return;
         }

@@ -1,4 +1,4 @@
-//! Whoever runs the cluster: what is to be done next, and disks that are put back to an older copy.
+//! The simulated operator: its periodic step, forced new clusters, and disk rollbacks.
 
 use api::MemberId;
 use world::sim::SimDisk;
@@ -9,7 +9,7 @@ use super::disks;
 use super::options::Operations;
 use super::run::Cluster;
 
-/// Copies of some members' disks, all of one moment.
+/// Copies of some members' disks, all taken at the same moment.
 pub(super) struct Copies {
     disks: Vec<(usize, SimDisk)>,
     term: u64,
@@ -41,8 +41,8 @@ impl Cluster {
         }
     }
 
-    /// All machines but one are gone for good: the member whose log goes furthest goes on alone. It has all that was
-    /// acknowledged, and the cluster grows again from there.
+    /// Destroys all members but the one with the most up-to-date Raft log, and restarts that with
+    /// `--force-new-cluster`. It has every acknowledged write, and the cluster then grows again from it.
     fn force_new_cluster(&mut self) {
         let members: Vec<(MemberId, usize)> = self.places.iter().map(|(id, host)| (MemberId(*id), *host)).collect();
         for (_, host) in &members {
@@ -65,8 +65,8 @@ impl Cluster {
         let lives = self.hosts.iter().filter_map(|host| host.life.as_ref());
         let term = lives.map(|life| life.leader().0).max().unwrap_or(0);
         match self.copies.take() {
-            // Of a later term the copies would have forgotten for whom they voted, and two leaders could have the
-            // same term: no member can notice that before it is too late.
+            // Roll back only within a term. Otherwise members would forget their votes and could elect two leaders in
+            // one term, which no member can detect in time.
             Some(copies) if copies.term == term => {
                 if self.chance.one_in(3) {
                     self.put_back(copies);
@@ -79,7 +79,8 @@ impl Cluster {
                 let first = self.chance.below(self.hosts.len() as u64) as usize;
                 let hosts = (0..count).map(|nth| (first + nth) % self.hosts.len());
                 let disks: Vec<_> = hosts.map(|host| (host, self.hosts[host].disk.crash(host as u64))).collect();
-                // A term that is not on the disk yet would be a later one. So would a vote that may still decide it.
+                // For the same reason, each copy must hold the current term, and its vote if that may still decide the
+                // election.
                 let is_decided = self.laws.has_leader(term);
                 let found = |(host, disk): &(usize, SimDisk)| disks::found(disk, &self.hosts[*host].config).ok();
                 let states: Option<Vec<_>> = disks.iter().map(|copy| Some(found(copy)?.hard_state)).collect();
@@ -100,7 +101,7 @@ impl Cluster {
         let others: Vec<usize> = (0..self.hosts.len())
             .filter(|host| copies.disks.iter().all(|(put_back, _)| put_back != host))
             .collect();
-        // The others hear of it at once, later, or when they wake up.
+        // The other members meet the rolled-back ones after a partition, after a pause, or at once.
         match self.chance.below(3) {
             0 => self.cut_off(&others),
             1 => others.iter().for_each(|host| self.pause(*host)),
@@ -112,7 +113,7 @@ impl Cluster {
             self.hosts[host].put_back(disk, &mut self.chance);
             self.start_again(host);
         }
-        // What the cluster knows from here on is another history, and is judged for itself.
+        // The cluster now has a new history, which is checked separately.
         self.has_forgotten = true;
         self.clients.begin_again();
         self.laws.begin_again(copies.term);

@@ -1,4 +1,4 @@
-//! What a run is like: all of it drawn from the seed, but what the caller fixes.
+//! A run's parameters. Each is drawn from the seed, unless the caller sets it.
 
 use member::maintenance::corruption::Kind;
 
@@ -7,40 +7,41 @@ use super::planted::Planted;
 use super::policies::Policies;
 use super::{Micros, SECOND};
 
-/// What those who run the cluster do to it.
+/// The operator's main activity in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operations {
     None,
     /// Members are removed and added.
     ChangeMembers,
-    /// Some disks are put back to an older copy, once. What was written after it may be lost; but the two histories
-    /// must not be served side by side, and what comes later must hold.
+    /// Some disks are rolled back to an older copy, once. Later writes may be lost, but the two histories must never be
+    /// served side by side, and the new one must be consistent.
     PutDisksBack,
-    /// All members but one are lost for good, once; that one begins a new cluster with what it has.
+    /// All members but one are lost, once, and the survivor restarts with `--force-new-cluster`.
     ForceNewCluster,
-    /// All members are given up, once, for a new cluster that begins with a snapshot saved before.
+    /// All members are replaced, once, by a cluster that is restored from an earlier snapshot.
     Restore,
 }
 
-/// What the caller decides.
+/// The caller's overrides of the options that a seed would draw.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
     pub members: Option<usize>,
-    /// How long clients and faults are at work, in virtual seconds.
+    /// The duration of the workload and the faults, in virtual seconds.
     pub seconds: Option<u64>,
-    /// The run ends there, and what clients were told until then is judged.
+    /// Ends the run at this time, and checks only the clients' histories up to it.
     pub until: Option<Micros>,
+    /// The bug to inject.
     pub planted: Option<Planted>,
     pub operations: Option<Operations>,
-    /// The most bytes that a database may have.
+    /// The database quota in bytes.
     pub quota: Option<u64>,
     /// Every run delays some messages for seconds.
     pub long_delays: bool,
-    /// Of [`super::parts::PARTS`].
+    /// The parts to disable, from [`super::parts::PARTS`].
     pub without: Vec<&'static str>,
 }
 
-/// How likely each kind of fault is, as weights; 0: never in this run.
+/// The relative probability of each kind of fault. 0 disables it for the run.
 #[derive(Clone, Debug, Default)]
 pub struct Weights {
     pub cut_off: u64,
@@ -62,81 +63,89 @@ pub struct Weights {
     pub misplaced_write: u64,
 }
 
+/// All parameters of a run. A pair of times is a range from which each use draws.
 #[derive(Clone, Debug)]
 pub struct Options {
     pub seed: u64,
+    /// The bug to inject.
     pub planted: Option<Planted>,
     pub until: Option<Micros>,
     pub members: usize,
+    /// The duration of the workload and the faults.
     pub busy: Micros,
     pub clients: u32,
     pub keys: u32,
     pub watchers: usize,
-    /// Between two calls of a client.
+    /// A client's pause between two calls.
     pub think: (Micros, Micros),
+    /// A client's timeout for a call.
     pub give_up: Micros,
-    /// Of 100 calls, those that make leases or puts with them.
+    /// The percentage of calls that are lease requests or puts with a lease.
     pub lease_percent: u64,
-    /// Of the others, those that have history deleted, and those of all kinds on other keys.
+    /// The percentage of the remaining calls that are compactions.
     pub compact_percent: u64,
+    /// The percentage of the calls remaining after that which come from a [`super::RequestGenerator`]. The rest use the
+    /// register keys.
     pub user_percent: u64,
     /// Clients are idle at times, often after an election. Members may restart meanwhile.
     pub has_idle_periods: bool,
     /// There is one key. It is often deleted, and history is often compacted to the newest revision.
     pub is_sparse: bool,
-    /// At times, appends take longer than a lease's TTL while heartbeats pass, as on a link that is full of backlog.
+    /// At times, appends take longer than a lease's TTL while heartbeats pass, as on a congested link.
     pub slow_catch_up: bool,
     pub tick: Micros,
     pub election_ticks: u32,
     pub pre_vote: bool,
-    /// Each clock runs fast or slow by up to so many millionths.
+    /// The maximum clock drift in either direction, in parts per million.
     pub drift: u64,
     pub delay: (Micros, Micros),
     pub loss_percent: u64,
+    /// The percentage of messages that are duplicated.
     pub twice_percent: u64,
-    /// Of 1000 messages, those that come once more, long after.
+    /// Per 1000 messages, how many arrive a second time, up to 30 s later.
     pub late_permille: u64,
-    /// Those come once, and up to five minutes late. When all is well again, the cluster goes on until the last one has
-    /// come.
+    /// Late messages instead arrive only once, up to five minutes late. After recovery, the run continues until the
+    /// last one has arrived.
     pub held_back: bool,
-    /// Of 1000 messages, those whose only copy is delayed for up to eight seconds, past an election. Forwarded proposals
-    /// are ten times as likely to be.
+    /// Per 1000 messages, how many are delayed for up to 8 s, past an election. The rate for forwarded proposals is ten
+    /// times as high.
     pub long_delay_permille: u64,
-    /// Messages of one link keep their order, as on a stream.
+    /// Each link preserves message order, as a stream does.
     pub in_order: bool,
+    /// The latency of a WAL sync.
     pub log_delay: (Micros, Micros),
     pub apply_delay: (Micros, Micros),
     pub commit_every: Micros,
     pub snapshot_count: u64,
     pub catch_up_entries: u64,
     pub segment_bytes: u64,
-    /// Revisions that one slice of a compaction looks at.
+    /// The number of revisions that one slice of a compaction visits.
     pub compaction_batch: usize,
-    /// Each start may have other settings.
+    /// Each restart draws new snapshot and compaction settings.
     pub settings_change: bool,
-    /// The most bytes that a database may have; 0: more than it gets.
+    /// The database quota in bytes. 0 selects the default, which no run reaches.
     pub quota: u64,
     /// An operator sets tight prefix quotas, and changes them now and then.
     pub prefix_quotas: bool,
-    /// When authentication is switched on.
+    /// When authentication is enabled.
     pub auth_from: Option<Micros>,
-    /// When a downgrade begins, which is cancelled soon after.
+    /// When a downgrade starts. It is cancelled soon after.
     pub downgrade_from: Option<Micros>,
-    /// When members of the release before begin to be replaced, one after the other.
+    /// When a rolling upgrade from the previous minor version starts.
     pub upgrade_from: Option<Micros>,
-    /// Between two faults, at most; 0: none.
+    /// The mean time between faults; the maximum is twice that. 0 disables faults.
     pub fault_every: Micros,
     pub weights: Weights,
     pub policies: Policies,
     /// How long a member stays down.
     pub down: (Micros, Micros),
     pub operations: Operations,
-    /// Machines beside those of the first members, for those that are added.
+    /// The number of extra hosts for members that are added.
     pub spares: usize,
 }
 
 impl Options {
-    /// The options of a seed.
+    /// Draws the options for a seed.
     pub fn of(seed: u64, settings: &Settings) -> Options {
         let mut chance = Chance::new(seed ^ 0x6f70_7469_6f6e_7321);
         let c = &mut chance;
@@ -181,7 +190,7 @@ impl Options {
             compaction_batch: c.pick(&[3, 20, 1_000]),
             settings_change: c.one_in(3),
             quota: settings.quota.unwrap_or(c.pick(&[0, 0, 0, 0, 0, 0, 256 << 10])),
-            // Not drawn, so that the other seeds keep their runs.
+            // Derived without the RNG, because an extra draw would change the runs of all other seeds.
             prefix_quotas: seed % 8 == 5,
             auth_from: c.one_in(6).then(|| c.between(2, 8) * SECOND),
             downgrade_from: c.one_in(8).then(|| c.between(2, 8) * SECOND),
@@ -218,7 +227,8 @@ impl Options {
         options
     }
 
-    /// The shapes of a run in which the end of the Raft log, an empty store or a new leader lasts long enough to matter.
+    /// Draws the variants in which the end of the Raft log, an empty store or a new leader's catch-up lasts long enough
+    /// to matter.
     fn vary(&mut self, settings: &Settings, c: &mut Chance) {
         let mut has = |part: &str, one_in: u64| c.one_in(one_in) && !settings.without.contains(&part);
         (self.has_idle_periods, self.slow_catch_up) = (has("idle", 3), has("slow-catch-up", 4));
@@ -235,12 +245,12 @@ impl Options {
 
     fn operate(&mut self, operations: Operations) {
         match operations {
-            // Nobody is left to disagree.
+            // Both need a second member.
             Operations::PutDisksBack | Operations::ForceNewCluster if self.members == 1 => {}
             Operations::ForceNewCluster | Operations::Restore => self.operations = operations,
             Operations::PutDisksBack => {
                 self.operations = operations;
-                // They would follow two histories.
+                // A watch would span two histories.
                 self.watchers = 0;
             }
             Operations::ChangeMembers => {
@@ -251,19 +261,19 @@ impl Options {
         }
     }
 
-    /// All machines.
+    /// The number of hosts, including spares.
     pub fn hosts(&self) -> usize {
         self.members + self.spares
     }
 
-    /// How long after the last fault everything has to be well again.
+    /// The time within which the cluster must recover after the faults end.
     pub fn recovery(&self) -> Micros {
         90 * SECOND
     }
 }
 
 impl Weights {
-    /// Some kinds are left out, so that others are seen alone.
+    /// Disables some kinds of fault, so that the others also occur without them.
     fn drawn(c: &mut Chance) -> Weights {
         let mut weight = || c.pick(&[0, 1, 1, 4]);
         Weights {

@@ -1,10 +1,10 @@
-//! What can be left out of a run, and the smallest run that still fails.
+//! The parts of a run that `--without` can disable, and the shrinking of a failing run.
 
 use super::options::{Operations, Options, Settings, Weights};
 use super::policies::{FastFailover, Policies};
 use super::{Failure, run};
 
-/// Parts that a run can do without, the coarse ones first.
+/// The parts that can be disabled. The broadest come first, because [`shrink`] tries them in this order.
 pub const PARTS: [&str; 44] = [
     "faults",
     "operations",
@@ -53,7 +53,6 @@ pub const PARTS: [&str; 44] = [
 ];
 
 impl Options {
-    /// Leaves a part out.
     pub(super) fn leave_out(&mut self, part: &str) {
         let weights = &mut self.weights;
         match part {
@@ -102,12 +101,12 @@ impl Options {
     }
 }
 
-/// Seeds that are tried beside the failing one: without a part, all that is left to chance comes out differently, and
-/// what a seed led to another one leads to.
+/// How many further seeds each attempt tries. Disabling a part changes all later random draws, so the same failure may
+/// now need another seed.
 const OTHERS: u64 = 25;
 
-/// Leaves out of a failing run what it can fail without, and has it end as early as can be: in the best case with the
-/// answer that gives the fault away. Gives the settings, and how it fails with them, maybe from another seed.
+/// Minimizes a failing run: disables every part that the failure does not need, and ends the run as early as possible,
+/// ideally at the first wrong response. Returns the final settings and their failure, which may have another seed.
 pub fn shrink(seed: u64, settings: &Settings, failure: Box<Failure>) -> (Settings, Box<Failure>) {
     let mut smallest = Smallest {
         seed,
@@ -139,7 +138,7 @@ struct Smallest {
 }
 
 impl Smallest {
-    /// Whether it fails with this change, too, which is kept then. One that changes nothing is not tried.
+    /// Applies `change` and keeps it if a run still fails. Returns false without running if the options stay the same.
     fn attempt(&mut self, change: impl FnOnce(&mut Settings)) -> bool {
         let mut settings = self.settings.clone();
         change(&mut settings);
@@ -157,7 +156,8 @@ impl Smallest {
         }
     }
 
-    /// What clients were told is only judged in the end: looks for the moment from which on it is wrong.
+    /// Finds the earliest time at which the clients' histories are invalid. That takes a search, because they are
+    /// checked only at the end of a run.
     fn cut_short(&mut self) {
         let (mut holds, mut fails) = (0, self.failure.at.saturating_sub(1));
         if !self.attempt(|settings| settings.until = Some(fails)) {

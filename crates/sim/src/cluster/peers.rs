@@ -1,5 +1,5 @@
-//! What members learn of each other outside Raft: which connections are up, whether they are said to be removed,
-//! forwarded lease requests, and hashes.
+//! Peer traffic other than Raft: connection state, removal claims, forwarded lease requests, and hashes for corruption
+//! checks.
 
 use api::MemberId;
 use member::lessor::call;
@@ -26,7 +26,8 @@ impl Cluster {
         self.chance.between(self.options.delay.0, self.options.delay.1)
     }
 
-    /// Replaces a member, for the others, with a copy that says that they were removed. Ends when links are mended.
+    /// Makes a member's address respond like a `--force-new-cluster` copy, which tells all other members that they were
+    /// removed. Lasts until the partitions heal.
     pub(super) fn start_impostor(&mut self) {
         let Some(host) = self.options.policies.impostor.filter(|_| self.options.fault_every > 0) else {
             return;
@@ -58,7 +59,7 @@ impl Cluster {
         }
     }
 
-    /// Runs at each tick of a member, as its transport keeps dialling all peers.
+    /// Updates a member's connections. It runs at each tick, because the real transport keeps dialling all peers.
     pub(super) fn dial_peers(&mut self, host: usize) {
         let Some(member) = self.hosts[host].life.as_ref().map(|life| life.member) else {
             return;

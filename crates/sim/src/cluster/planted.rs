@@ -1,7 +1,7 @@
-//! Faults built into the driver, never into the product, to show that the simulator would notice them.
+//! Bugs that are injected into the driver, never into the product, to prove that the checks would catch them.
 //!
-//! Each is switched on by [`super::Settings::planted`]. Where a fault is one of what a disk holds, the database is
-//! changed as that fault would have left it.
+//! [`super::Settings::planted`] enables one. To simulate a bug in what is written to disk, the driver edits the
+//! database into the state that the bug would leave.
 
 use std::path::Path;
 
@@ -14,21 +14,28 @@ use world::sim::SimDisk;
 
 use super::life::{Life, Stop, stop};
 
+/// [`InjectedBug::ALL`] describes each bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
     AckBeforeSync,
     ApplyTwice,
+    /// The consistent index is not committed atomically with its data.
     IndexApart,
+    /// A member that believes it leads serves linearizable reads without a read index.
     ReadOfTheDeposed,
+    /// A removed member serves linearizable reads without a read index.
     ReadOfTheRemoved,
     LostHistory,
     VoteForgotten,
+    /// A membership change is applied one entry early.
     ChangeEarly,
     ProposalTwice,
+    /// A snapshot lacks the effect of its last entry.
     SnapshotBehind,
     PagesReused,
     CompactedTooMuch,
     WatchLate,
+    /// A former leader keeps expiring leases.
     LeaseOfTheDeposed,
     ForwardFailureIsNotFound,
     CheckpointKept,
@@ -52,7 +59,7 @@ pub enum Planted {
 }
 
 impl Planted {
-    /// With the names that the command line takes, and what each is.
+    /// Each bug with its name for `--planted` and its description.
     pub const ALL: [(&str, Planted, &str); 33] = [
         (
             "ack",
@@ -209,7 +216,7 @@ impl Planted {
         ),
     ];
 
-    /// The fault of a name.
+    /// Looks up a bug by its command-line name.
     pub fn named(name: &str) -> Option<Planted> {
         Planted::ALL
             .iter()
@@ -219,7 +226,7 @@ impl Planted {
 }
 
 impl Life {
-    /// [`Planted::ApplyTwice`]: the newest put that the database holds has its effect again.
+    /// [`InjectedBug::ApplyTwice`]: applies the newest put in the database a second time.
     pub(super) fn apply_once_more(&mut self) -> Result<(), Stop> {
         let held = self.held;
         let entries = self.parts.start.entries.iter().rev();
@@ -238,7 +245,7 @@ impl Life {
         Ok(())
     }
 
-    /// [`Planted::CompactedTooMuch`]: the newest revision goes with the next entry.
+    /// [`InjectedBug::CompactedTooMuch`]: deletes the newest revision in the next entry's batch.
     pub(super) fn forget_newest(&mut self) -> Result<(), Stop> {
         let mut newest = None;
         let view = self.parts.backend.view();
@@ -252,7 +259,7 @@ impl Life {
     }
 }
 
-/// [`Planted::ChangeEarly`]: a change of the members and the entry before it change places.
+/// [`InjectedBug::ChangeEarly`]: swaps each membership change with the entry before it.
 pub(super) fn change_early(entries: &mut [Committed]) {
     for at in 1..entries.len() {
         if entries[at].kind == member::replicate::EntryKind::ConfChange {
@@ -263,8 +270,8 @@ pub(super) fn change_early(entries: &mut [Committed]) {
     }
 }
 
-/// [`Planted::VoteForgotten`]: a batch without entries takes only the commit index to the disk, and owes the rest to
-/// the next one.
+/// [`InjectedBug::VoteForgotten`]: a batch without entries persists only the commit index, and defers the term and vote
+/// to the next batch with entries.
 pub(super) fn without_vote(batch: &LogBatch, kept: &HardState, owed: &mut Option<HardState>) -> Option<HardState> {
     let newest = batch.hard_state.or(owed.take())?;
     if !batch.entries.is_empty() || batch.snapshot.is_some() {
@@ -275,7 +282,8 @@ pub(super) fn without_vote(batch: &LogBatch, kept: &HardState, owed: &mut Option
     Some(HardState { commit, ..*kept })
 }
 
-/// [`Planted::IndexApart`]: the file holds the data of its last entry, and the index before it.
+/// [`InjectedBug::IndexApart`]: lowers the consistent index by one, so that the database holds the data of an entry
+/// beyond it.
 pub(super) fn set_index_back(disk: &DynDisk, db: &Path) -> Result<(), Stop> {
     if !disk.exists(db).unwrap_or(false) {
         return Ok(());
@@ -297,7 +305,7 @@ pub(super) fn set_index_back(disk: &DynDisk, db: &Path) -> Result<(), Stop> {
     })
 }
 
-/// [`Planted::SnapshotBehind`]: the image without the newest revision.
+/// [`InjectedBug::SnapshotBehind`]: returns the image without its newest revision.
 pub(super) fn without_newest(image: &[u8]) -> Result<Vec<u8>, Stop> {
     let (disk, path) = (SimDisk::new(), Path::new("/db"));
     disk.install_file(path, image).map_err(stop)?;
@@ -322,7 +330,7 @@ pub(super) fn without_newest(image: &[u8]) -> Result<Vec<u8>, Stop> {
     disk.read_file(path).map_err(stop)
 }
 
-/// [`Planted::PagesReused`]: what a reader finds who is half through when the pages behind are written.
+/// [`InjectedBug::PagesReused`]: the image that a reader gets if the file changes when it has read the first half.
 pub(super) fn torn(before: &[u8], after: &[u8]) -> Vec<u8> {
     let half = before.len() / 2;
     let rest = after.get(half..before.len().min(after.len())).unwrap_or_default();

@@ -1,5 +1,5 @@
-//! The settings of a run's decision state machines. Limits and intervals are scaled down, so that a run of some seconds
-//! with a small database reaches them.
+//! The settings of a run's decision state machines. Limits and intervals are scaled down, so that a run of a few
+//! seconds with a small database reaches them.
 
 use std::time::Duration;
 

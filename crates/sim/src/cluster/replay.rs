@@ -1,4 +1,4 @@
-//! What must hold of a WAL at every start: it yields one Raft log, and the same one for etcd after a rollback.
+//! Checks the WAL at every start: it must yield one Raft log, and the same one for etcd after a rollback to etcd.
 
 use std::path::Path;
 
@@ -11,8 +11,8 @@ use world::recovery::uncounted;
 use super::disks;
 use super::run::Cluster;
 
-/// The entries after a snapshot by etcd's rule, which ignores the records up to it. etcd reads from the last segment
-/// whose name is not above the snapshot, unless `all_segments`.
+/// The entries after a snapshot, by etcd's replay, which ignores records up to the snapshot's index. etcd starts at the
+/// last segment whose name's index is not above that; `all_segments` starts at the first instead.
 pub(super) fn as_etcd(disk: &DynDisk, dir: &Path, snapshot: u64, all_segments: bool) -> Result<Vec<Entry>, WalError> {
     let names = wal::segments(disk, dir)?;
     let first = names.iter().rposition(|name| name.index <= snapshot && !all_segments);
@@ -36,7 +36,7 @@ impl Cluster {
         if !terms.is_sorted() {
             return self.fail(format!("m{host} starts with overwritten entries: their terms decrease"));
         }
-        // A copy, because planned faults count the calls of the disk.
+        // Use a copy, because scheduled faults count the disk's calls.
         let (disk, dir) = (disks::copy(&self.hosts[host].disk).dyn_disk(), self.hosts[host].config.wal_dir());
         let compared = uncounted(|| {
             let snapshots = wal::valid_snapshots(&disk, &dir)?;
@@ -49,7 +49,7 @@ impl Cluster {
             Ok((true, true)) => self.reach("a member started with overwritten entries after its snapshot"),
             Ok((true, false)) => {}
             Ok((false, _)) => self.fail(format!("m{host} has a WAL from which etcd would replay overwritten entries")),
-            // A start does not read the old segments, so it does not meet their damage.
+            // Startup does not read old segments, so it can succeed although they are corrupt.
             Err(_) if self.options.weights.rot + self.options.weights.misplaced_write > 0 => {}
             Err(error) => self.fail(format!("m{host} has started, and its WAL cannot be read: {error}")),
         }

@@ -1,4 +1,4 @@
-//! What clients ask a member for, and the answers in the words of the checkers.
+//! The requests and replies between simulated clients and members, and their conversion to the checkers' types.
 
 use api::Status;
 use api::pb::etcdserverpb as pb;
@@ -24,7 +24,7 @@ pub enum Request {
 }
 
 impl Request {
-    /// For the story of a run.
+    /// The trace line for sending this request.
     pub fn title(&self) -> &'static str {
         match self {
             Request::Propose { body: Body::Put, .. } => "will be asked to put: call {} of client {}",
@@ -43,19 +43,19 @@ impl Request {
     }
 }
 
-/// What a member says to it.
+/// A member's reply to a [`Request`].
 #[derive(Clone, Debug)]
 pub enum Reply {
     Applied(Result<Response, Status>),
-    /// A read, and in which life it was answered.
+    /// A read's response, and the number of the incarnation that served it.
     Read(OpResponse, u64),
-    /// The lease lives on for so many seconds.
+    /// The lease's remaining TTL in seconds.
     Renewed(i64),
     /// The lease does not exist.
     NoLease,
     /// The write timed out, and may still be applied.
     Unknown,
-    /// It had no effect and will have none.
+    /// The request was rejected: it had no effect, and never will.
     NotDone,
 }
 
@@ -99,7 +99,7 @@ fn range(key: Key) -> pb::RangeRequest {
     }
 }
 
-/// The request for an action.
+/// The KV request for an action.
 pub fn of_action(key: Key, action: Action) -> Op {
     match action {
         Action::Get => Op::RequestRange(range(key)),
@@ -113,7 +113,7 @@ pub fn of_action(key: Key, action: Action) -> Op {
     }
 }
 
-/// How an operation reaches a member: what only reads does not go through the log.
+/// Routes an operation as the server does: writes are proposed, and read-only operations bypass the Raft log.
 pub fn sent(op: &Op, linearizable: bool) -> Request {
     let propose = |body, raw| Request::Propose { body, raw };
     match op {
@@ -152,7 +152,6 @@ fn swap(key: Key, expect: Expect, value: Value) -> pb::TxnRequest {
     }
 }
 
-/// Grants a lease.
 pub fn grant(id: i64, ttl: i64) -> Request {
     Request::Propose {
         body: Body::LeaseGrant,
@@ -167,7 +166,7 @@ pub fn revoke(id: i64) -> Request {
     }
 }
 
-/// Has history below a revision deleted; `physical`: answered when it is.
+/// A compaction to `revision`. With `physical`, the client asks to wait until the old revisions are deleted.
 pub fn compact(revision: Revision, physical: bool) -> Request {
     Request::Propose {
         body: Body::Compaction,
@@ -175,7 +174,7 @@ pub fn compact(revision: Revision, physical: bool) -> Request {
     }
 }
 
-/// Answers a read from the store, in this life.
+/// Serves a read from the store. The reply is tagged with `incarnation`.
 pub fn read(store: &Store, request: &Request, life: u64) -> Result<Reply, MvccError> {
     let Request::Read { what, .. } = request else {
         return Ok(Reply::NotDone);
@@ -195,13 +194,14 @@ pub fn read(store: &Store, request: &Request, life: u64) -> Result<Reply, MvccEr
     }
 }
 
-/// Whether a failed write may have taken effect. One that makes the database exceed its quota is applied and fails.
+/// Whether a failed write may have taken effect. A write that exceeds the database quota is applied, yet returns an
+/// error.
 pub fn may_be_done(reply: &Reply) -> bool {
     matches!(reply, Reply::Unknown)
         || matches!(reply, Reply::Applied(Err(status)) if *status == Status::from(api::Error::NoSpace))
 }
 
-/// How long a lease has to live, if the reply says so.
+/// The lease's TTL in seconds, if the reply has one.
 pub fn lives(reply: &Reply) -> Option<i64> {
     match reply {
         Reply::Renewed(seconds) => Some(*seconds),
@@ -210,7 +210,7 @@ pub fn lives(reply: &Reply) -> Option<i64> {
     }
 }
 
-/// A reply as the answer to an operation; `None` for one that says nothing about keys.
+/// The KV response in a reply, or `None` for an error or another kind of reply.
 pub fn response(reply: &Reply) -> Option<OpResponse> {
     Some(match reply {
         Reply::Read(response, _) => response.clone(),
@@ -221,7 +221,7 @@ pub fn response(reply: &Reply) -> Option<OpResponse> {
     })
 }
 
-/// The same in the words of the checkers that know numbers only; `None` for one that says nothing about a key.
+/// Converts a response for the register checkers. Returns `None` for a failed transaction without a range response.
 pub fn answer(response: &OpResponse) -> Option<Answer> {
     let revision = crate::checkers::answers::revision(response);
     Some(match response {
@@ -249,7 +249,7 @@ pub fn answer(response: &OpResponse) -> Option<Answer> {
     })
 }
 
-/// A change in the words of the checkers; `None` for keys that they do not look at.
+/// Converts an event for the register checkers. Returns `None` unless it is for a register key.
 pub fn event(event: &mvccpb::Event) -> Option<Event> {
     let pair = event.kv.as_ref()?;
     let is_put = event.r#type == mvccpb::event::EventType::Put as i32;

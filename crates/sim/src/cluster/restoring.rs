@@ -1,7 +1,7 @@
-//! A snapshot is saved, and later all members are given up for a new cluster that begins with it.
+//! Saves a snapshot, and later replaces all members with a cluster that is restored from it.
 //!
-//! What was written in between is lost, as everybody knows who restores. But revisions must not go back for those who
-//! have seen newer ones: they are raised, and all before counts as compacted.
+//! Writes between the two are lost, as with any restore. Revisions must not go backwards for clients that saw newer
+//! ones, so the restore bumps the revision and marks all earlier ones as compacted.
 
 use std::path::{Path, PathBuf};
 
@@ -18,10 +18,9 @@ use super::run::Cluster;
 use super::trace::NONE;
 use crate::checkers::Revision;
 
-/// More than anybody has written since.
+/// More revisions than a run can create after the snapshot.
 const BUMP: u64 = 1_000_000;
 
-/// A snapshot file.
 pub(super) struct Saved {
     image: Vec<u8>,
     revision: Revision,
@@ -53,7 +52,7 @@ impl Cluster {
     }
 
     fn restore(&mut self, saved: &Saved) -> Result<(), String> {
-        // What clients were told until now can only be judged by the history until now.
+        // Check the histories now, because the restore replaces the timeline that they refer to.
         self.clients.finish();
         self.check_histories()?;
         self.clients.begin_again();
@@ -91,7 +90,7 @@ impl Cluster {
             self.hosts[number].disk = disk;
             self.start_again(number);
         }
-        // Who was connected is not any more.
+        // Requests in flight are lost with their connections.
         self.agenda.retain(|event| !matches!(event, Event::Request(..)));
         self.places.clear();
         self.laws = Laws::default();

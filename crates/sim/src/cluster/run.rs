@@ -1,4 +1,4 @@
-//! A run from its start to its end: the events one after the other, and who gets them.
+//! The event loop: the state of a simulated cluster, and the dispatch of each event.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,6 @@ use super::watchers::Watcher;
 use super::{Failure, Micros, Report, SECOND};
 use crate::checkers::timeline::Timeline;
 
-/// Between two looks whether all is well again.
 const LOOK: Micros = 200_000;
 
 pub(super) struct Cluster {
@@ -35,28 +34,28 @@ pub(super) struct Cluster {
     pub now: Micros,
     pub agenda: Agenda,
     pub hosts: Vec<Host>,
-    /// Which machine a member is on.
+    /// The host of each member, by member ID.
     pub places: BTreeMap<u64, usize>,
     pub network: Network,
     pub clients: Clients,
     pub watchers: Vec<Watcher>,
-    /// What each revision changed, as the first member that made it showed it.
+    /// Each revision's changes, as reported by the first member that applied it.
     pub timeline: Timeline,
     pub laws: Laws,
     pub trace: Trace,
-    /// The faults are over since then.
+    /// `None` during the fault phase. It moves to the arrival of the last late message, if that comes after recovery.
     pub calm_since: Option<Micros>,
-    /// Clients begin no call before then.
+    /// Clients start no call before this time.
     pub idle_until: Micros,
-    /// Members through which a write went after the faults.
+    /// Per host, whether its member has served a write since the faults ended.
     pub probed: Vec<bool>,
     pub change: Option<Change>,
     pub copies: Option<Copies>,
     pub saved: Option<Saved>,
     pub downgrade: Downgrade,
-    /// There was an alarm when it was last looked for.
+    /// A NOSPACE alarm was active at the last check.
     pub was_full: bool,
-    /// Disks have been put back.
+    /// Disks have been rolled back, so acknowledged writes may be lost.
     pub has_forgotten: bool,
     /// The host whose address a forced copy has taken.
     pub impostor: Option<usize>,
@@ -65,14 +64,14 @@ pub(super) struct Cluster {
     pub joined: u64,
     pub removed: u64,
     pub contradicted: u64,
-    /// How often a path was taken that is seldom taken.
+    /// How often each rare code path was reached.
     pub reached: BTreeMap<&'static str, u64>,
     failure: Option<String>,
 }
 
-/// Runs to the end, and makes a panic on the way a failure like any other.
+/// Runs the simulation to its end. A panic is reported like any other failure.
 pub(super) fn run(options: Options) -> Result<Report, Box<Failure>> {
-    // What was counted before belongs to others.
+    // Discard the counts of earlier runs on this thread.
     let _ = world::recovery::take_counts();
     let mut cluster = Cluster::new(options);
     let result = catch_unwind(AssertUnwindSafe(|| {
@@ -143,7 +142,7 @@ impl Cluster {
         cluster
     }
 
-    /// What happens without anybody's doing.
+    /// Schedules the events from which all others follow.
     fn plan_all(&mut self) {
         for host in 0..self.options.members {
             let after = self.chance.below(200_000);
@@ -167,7 +166,7 @@ impl Cluster {
         self.agenda.add(self.now + after, event);
     }
 
-    /// Until all is well again after the faults.
+    /// Handles events until the cluster has recovered from its faults, or until `options.until`.
     fn live(&mut self) -> Result<(), String> {
         while let Some((at, event)) = self.agenda.next() {
             if self.options.until.is_some_and(|until| at > until) {
@@ -193,7 +192,8 @@ impl Cluster {
         Err("the run has no events any more".into())
     }
 
-    /// Whether no message is held back any more. If one is, each member has to serve once more when it has come.
+    /// Whether all held-back messages have arrived. If not, each member must serve another write after the last one
+    /// has.
     fn has_heard_all(&mut self) -> bool {
         let last = std::mem::take(&mut self.network.last_late);
         if last <= self.now {
@@ -252,7 +252,7 @@ impl Cluster {
         }
     }
 
-    /// What happens to a paused member happens when it goes on.
+    /// Reschedules an event for a paused member to the end of its pause. Returns any other event.
     fn postponed(&mut self, event: Event) -> Option<Event> {
         let host = match &event {
             Event::Tick(host, _) | Event::Work(host, ..) | Event::Message(_, host, _) | Event::Request(host, ..) => {
@@ -314,7 +314,8 @@ impl Cluster {
         }
     }
 
-    /// Lets a life do something, and carries out what it asks for. Whoever stands still is not reached.
+    /// Runs `action` on the host's member, then checks and dispatches its output. Does nothing if the member is down or
+    /// paused, or if `number` names another incarnation.
     pub fn at(&mut self, host: usize, number: Option<u64>, act: impl FnOnce(&mut Life, &mut Out) -> Result<(), Stop>) {
         if self.hosts[host].life.is_none() || self.hosts[host].still_paused(self.now) > 0 {
             return;
@@ -350,7 +351,7 @@ impl Cluster {
         }
     }
 
-    /// Counts a path that is seldom taken.
+    /// Counts a rare code path for the report.
     pub fn reach(&mut self, path: &'static str) {
         *self.reached.entry(path).or_default() += 1;
     }
@@ -399,7 +400,7 @@ impl Cluster {
         }
     }
 
-    /// How long an actor needs.
+    /// Draws the time that an actor's next task takes.
     fn takes(&mut self, host: usize, actor: Actor) -> Micros {
         let now = self.now;
         let Host {
@@ -420,14 +421,14 @@ impl Cluster {
         }
     }
 
-    /// A life has ended by itself.
+    /// Handles a member's exit or failed startup. The run fails unless a removal or an injected fault explains it.
     fn ended(&mut self, host: usize, stop: &Stop) {
         let place = self.places.iter().find(|(_, at)| **at == host).map(|(member, _)| MemberId(*member));
         if let Some(member) = place.filter(|member| self.is_removed(*member)) {
             return self.clear(host, member);
         }
         if stop.0.contains("permanently removed") {
-            // The others will hear of it too.
+            // The other members will learn of the removal too.
             return self.start_again(host);
         }
         if !self.hosts[host].is_dead() {
@@ -439,7 +440,7 @@ impl Cluster {
                     [self.hosts[host].disk.calls(), 0, 0, 0],
                 );
                 self.reach("a member ended on an error of its disk");
-                // A folder that could not be synced can't be before its file system is mounted anew.
+                // After a failed directory sync, syncs keep failing until the file system is remounted.
                 if self.calm_since.is_some() || self.chance.one_in(3) {
                     self.hosts[host].power_cut(&mut self.chance);
                 } else {
@@ -450,7 +451,7 @@ impl Cluster {
             if !self.has_forgotten || !stop.is_contradiction() {
                 return self.fail(format!("m{host} stops: {}", stop.0));
             }
-            // It waits for somebody who decides which history counts.
+            // The member stays down, because an operator must decide which history is valid.
             self.trace.mark(self.now, host, "stops, contradicted by its leader", [0; 4]);
             self.contradicted += 1;
             self.hosts[host].life = None;

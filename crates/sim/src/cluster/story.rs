@@ -1,5 +1,4 @@
-//! What somebody who knows etcd has to read to understand a failure: what the cluster was like, what was done to it,
-//! and what led to it.
+//! Formats a failure for a reader who knows etcd: the cluster's parameters, the injected faults, and the last events.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! What happened in a run: a running hash of everything, and what is needed to tell its story when something failed.
+//! A run's trace: a running hash of all events, and the recent ones for the report of a failure.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -7,18 +7,18 @@ use api::pb::raftpb::MessageType;
 
 use super::Micros;
 
-/// In the place of a machine, for what concerns all of them or a client.
+/// The host index of a line that concerns the whole cluster or a client.
 pub const NONE: usize = usize::MAX;
 
-/// Lines kept for the report of a failure.
+/// The capacity of each list of lines that a failure prints.
 const KEPT: usize = 400;
 
-/// One event, as numbers: they are cheap to keep and only made into text when something failed.
+/// One event. It holds only numbers and a static template, and is formatted only if the run fails.
 #[derive(Clone, Copy, Debug)]
 pub struct Line {
     pub at: Micros,
     pub host: usize,
-    /// What the machine does or what is done to it, up to a colon; behind it, details with places for the numbers.
+    /// The event's name, optionally followed by a colon and details with placeholders for `numbers`.
     pub what: &'static str,
     pub numbers: [u64; 4],
 }
@@ -28,20 +28,20 @@ pub struct Trace {
     hash: u64,
     count: u64,
     last: VecDeque<Line>,
-    /// Lines that end up in the report however long ago they were: starts, crashes, faults.
+    /// Starts, crashes and faults. They are kept separately, so that ordinary events do not evict them.
     marked: VecDeque<Line>,
-    /// How often each of those has happened; true: to a member.
+    /// How often each marked event occurred, by name. The flag is true if it concerned one member.
     pub happened: BTreeMap<(bool, &'static str), u64>,
 }
 
 impl Trace {
-    /// Adds a line. The order and content of all lines is the run's log hash.
+    /// Adds a line. The log hash covers the order and content of all lines.
     pub fn line(&mut self, at: Micros, host: usize, what: &'static str, numbers: [u64; 4]) {
         self.count(at, host, what, numbers);
         keep(&mut self.last, Line { at, host, what, numbers });
     }
 
-    /// The same for what comes all the time and explains nothing: no report tells it.
+    /// Adds a frequent event, such as a heartbeat, to the hash without keeping its line.
     pub fn count(&mut self, at: Micros, host: usize, what: &'static str, numbers: [u64; 4]) {
         self.mix(at);
         self.mix(host as u64);
@@ -54,7 +54,7 @@ impl Trace {
         self.count += 1;
     }
 
-    /// The same for what is rare and explains much.
+    /// Adds a line for a rare and significant event, and also keeps it among the marked ones.
     pub fn mark(&mut self, at: Micros, host: usize, what: &'static str, numbers: [u64; 4]) {
         self.line(at, host, what, numbers);
         keep(&mut self.marked, Line { at, host, what, numbers });
@@ -72,7 +72,7 @@ impl Trace {
         self.hash
     }
 
-    /// Lines so far.
+    /// The number of events so far.
     pub fn lines(&self) -> u64 {
         self.count
     }
@@ -85,8 +85,8 @@ fn keep(list: &mut VecDeque<Line>, line: Line) {
     list.push_back(line);
 }
 
-/// `{}`: as it is; `{y}`: yes or no; `{s}`: microseconds as seconds; `{x}`: an id or a hash; `{m}`: a kind of message;
-/// `{f}`: the sender, in the lowest byte.
+/// Formats one placeholder. `{}` is decimal, `{y}` yes or no, `{s}` microseconds as seconds, `{x}` hexadecimal, `{m}` a
+/// Raft message type, and `{f}` the sender's host from the lowest byte.
 fn put_number(out: &mut fmt::Formatter<'_>, kind: &str, number: u64) -> fmt::Result {
     match kind {
         "y" => out.write_str(if number == 0 { "no" } else { "yes" }),

@@ -1,4 +1,4 @@
-//! Between members: messages, and the whole state for those that are too far behind.
+//! The simulated Raft transport: messages, and snapshots for followers that are too far behind.
 
 use api::MemberId;
 use api::pb::raftpb;
@@ -35,8 +35,8 @@ impl Cluster {
         }
     }
 
-    /// Whoever was removed is told so, and not listened to; and what is for a member that was here before concerns
-    /// nobody.
+    /// Whether the receiver rejects a message: it comes from a removed member, or is addressed to another member, such
+    /// as this host's previous one.
     fn turns_away(&mut self, to: usize, message: &raftpb::Message) -> bool {
         let sender = MemberId(message.from.unwrap_or(0));
         let knows = |life: &Life| life.parts.cluster.is_removed(sender);
@@ -57,8 +57,8 @@ impl Cluster {
         true
     }
 
-    /// Whether another member tells this one that it was removed. Who is sent nothing any more, and as a learner asks
-    /// nobody, would not hear of it otherwise; but members keep trying to connect to each other.
+    /// Whether a reachable peer knows that this member was removed. A removed learner neither receives nor sends Raft
+    /// messages, so it can learn that only because members keep dialling each other.
     pub(super) fn is_turned_away(&self, host: usize) -> bool {
         let Some(member) = self.hosts[host].life.as_ref().map(|life| life.member) else {
             return false;
@@ -73,8 +73,8 @@ impl Cluster {
     pub(super) fn send(&mut self, host: usize, life: u64, message: raftpb::Message) {
         let peer = message.to.unwrap_or(0);
         let Some(to) = self.places.get(&peer).copied() else { return };
-        // Raft does not mind messages that come twice, but for one: a proposal that is sent on would be proposed twice.
-        // The connections between members, and those who send on them, never do that.
+        // Raft tolerates duplicates, except that a duplicated MsgProp would be appended twice. The real transport never
+        // duplicates one.
         let is_proposal = message.r#type == Some(raftpb::MessageType::MsgProp as i32);
         let once = is_proposal && self.options.planted != Some(Planted::ProposalTwice);
         let arrivals = self.network.arrivals(self.now, (host, to), once, &mut self.chance);
@@ -95,12 +95,13 @@ impl Cluster {
         }
     }
 
-    /// A large thing on a connection of its own: it takes its time.
+    /// Sends a snapshot. It has its own connection, and can take much longer than a message.
     pub(super) fn send_image(&mut self, host: usize, life: u64, image: Image) {
         let peer = image.message.to.unwrap_or(0);
         let arrival = self.places.get(&peer).copied().and_then(|to| {
             let arrivals = self.network.arrivals(self.now, (host, to), true, &mut self.chance);
-            // A message may be held back for minutes; a connection that stands still so long breaks, and the sender knows.
+            // Unlike a message, a snapshot is not held back for minutes: its connection would break, and the sender
+            // would notice.
             let after = arrivals.first()? - self.now;
             (after < SECOND).then_some((to, after))
         });

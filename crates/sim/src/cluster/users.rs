@@ -1,6 +1,6 @@
-//! Requests of all kinds, as etcd's users make them: what one of them asks for next.
+//! Generates KV requests of all kinds: puts, deletes, paged and historical reads, and nested transactions.
 //!
-//! Every value is sent once, so that a write that took effect twice shows.
+//! Each value is sent only once, so a write that takes effect twice can be detected.
 
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -14,24 +14,24 @@ use crate::checkers::Revision;
 use crate::checkers::answers;
 
 const KEYS: u64 = 7;
-/// All their keys, and whoever watches them.
+/// The key and range end that cover all generated keys.
 pub const RANGE: (&[u8], &[u8]) = (b"u/", b"u0");
 
 fn key(number: u64) -> Bytes {
     Bytes::from(format!("u/{number}"))
 }
 
-/// What a user remembers.
+/// One client's request generator. Its requests depend on earlier responses.
 #[derive(Debug, Default)]
 pub struct User {
-    /// The newest revision that it was told.
+    /// The highest revision that the client has seen.
     pub newest: Revision,
-    /// A key with the revision that it was read at, for a guarded update.
+    /// A key and the mod revision that was read for it, for the next guarded update.
     seen: Option<(Bytes, Revision)>,
-    /// A long list, read in pages: the next key, and the revision of all pages.
+    /// A paged list in progress: the next key, and the revision of all its pages.
     page: Option<(Bytes, Revision)>,
     values: u64,
-    /// Bytes that each value has at least.
+    /// The number of padding bytes in each value.
     value_bytes: usize,
 }
 
@@ -77,7 +77,7 @@ impl User {
         }
     }
 
-    /// As Kubernetes writes: only if nobody has written since it was read; else it reads again.
+    /// An update as Kubernetes makes it: puts the key if its mod revision is unchanged, and otherwise reads it.
     fn guarded(&mut self, client: usize, chance: &mut Chance) -> Op {
         let (key, revision) = self.seen.take().unwrap_or_else(|| (key(chance.below(KEYS)), 0));
         let put = pb::PutRequest {
@@ -117,7 +117,7 @@ impl User {
         }
     }
 
-    /// Of now, or of a revision some time ago.
+    /// A read of the current revision, or of a recent one.
     fn range(&mut self, chance: &mut Chance) -> pb::RangeRequest {
         let old = chance.one_in(2) && self.newest > 1;
         let number = chance.below(KEYS);
@@ -140,7 +140,8 @@ impl User {
         }
     }
 
-    /// With comparisons of every kind; each of the keys is written at most once, also by the transactions in it.
+    /// A transaction with comparisons of any kind. It writes each of `keys` at most once, including its nested
+    /// transactions.
     fn txn(&mut self, client: usize, depth: u32, keys: std::ops::Range<u64>, chance: &mut Chance) -> pb::TxnRequest {
         let compare = (0..1 + chance.below(2)).map(|_| self.compare(chance)).collect();
         let middle = keys.start + (keys.end - keys.start) / 2;
@@ -201,7 +202,7 @@ impl User {
         }
     }
 
-    /// What it keeps of an answer.
+    /// Records a response, for later requests to build on.
     pub fn told(&mut self, request: &Op, response: &Response) {
         let revision = answers::revision(response);
         self.newest = self.newest.max(revision);
@@ -218,7 +219,7 @@ impl User {
     }
 }
 
-/// A page of the whole list.
+/// One page of a list of all generated keys.
 fn page(from: Bytes, revision: Revision) -> pb::RangeRequest {
     pb::RangeRequest {
         key: from,

@@ -1,5 +1,5 @@
-//! Watchers of all kinds: each follows a range from some revision on, at one member and then at another. Some list the
-//! range first, as Kubernetes does, and once more when what they wanted next is compacted.
+//! Simulated watchers. Each watches a range from some revision on, and moves between members. Some list the range
+//! first, as Kubernetes does, and list it again after a compaction cancels their watch.
 
 use std::sync::Arc;
 
@@ -20,18 +20,18 @@ use crate::checkers::follow::Follower;
 use crate::checkers::timeline::{Timeline, is_in_range};
 
 pub struct Watcher {
-    /// The member and its life.
+    /// The host and incarnation that serve the stream.
     at: Option<(usize, u64)>,
     stream: Option<WatchStream>,
     pub follower: Follower,
-    /// It has to list its range before it watches.
+    /// The watcher must list its range before its next watch.
     has_to_list: bool,
     lists: bool,
-    /// [`super::Planted::WatchLate`]: so many revisions behind a compaction are skipped.
+    /// [`super::InjectedBug::WatchLate`]: the number of revisions to skip when resuming after a compaction.
     pub skips: Revision,
 }
 
-/// All that is ready on a stream, as it comes over the wire.
+/// Returns all responses that are ready on a stream, after a round trip through their wire encoding.
 pub(super) fn responses(stream: &WatchStream, store: &mvcc::Store) -> Result<Vec<WatchResponse>, String> {
     let (header, mut answers) = (ResponseHeader::default(), Vec::new());
     while stream.poll(store, &header, &mut answers).map_err(|error| error.to_string())? == Polled::More {}
@@ -44,7 +44,7 @@ pub(super) fn responses(stream: &WatchStream, store: &mvcc::Store) -> Result<Vec
 }
 
 impl Watcher {
-    /// The first one follows everything from the beginning.
+    /// Creates a random watcher. Watcher 0 always watches all keys from revision 1.
     pub fn new(number: usize, chance: &mut Chance) -> Watcher {
         let all: (&[u8], &[u8]) = (&[0], &[0]);
         let (key, range_end) = if number == 0 {
@@ -79,7 +79,6 @@ impl Watcher {
         }
     }
 
-    /// Whether its stream is at this life of this member.
     pub fn is_at(&self, host: usize, life: u64) -> bool {
         self.at == Some((host, life))
     }
@@ -88,10 +87,10 @@ impl Watcher {
         self.at.map(|(host, _)| host)
     }
 
-    /// Goes on at this member from where it was.
+    /// Resumes the watch on this member, after listing the range if that is due.
     ///
     /// # Errors
-    /// What no etcd may answer.
+    /// If the list differs from the timeline.
     pub fn attach(&mut self, host: usize, life: &Life, timeline: &Timeline) -> Result<(), String> {
         if self.has_to_list && !self.list(life, timeline)? {
             return Ok(());
@@ -110,8 +109,8 @@ impl Watcher {
         Ok(())
     }
 
-    /// Reads the range in pages, all of one revision, and is to be shown what comes behind it. False if this member is
-    /// not as far as it.
+    /// Lists the range in pages at one revision, and makes the watch start after it. Returns false if this member is
+    /// behind the watcher.
     fn list(&mut self, life: &Life, timeline: &Timeline) -> Result<bool, String> {
         let wants = self.follower.request();
         let mut request = RangeRequest {
@@ -147,13 +146,13 @@ impl Watcher {
         Ok(true)
     }
 
-    /// The connection is gone.
+    /// Drops the stream, as a lost connection does.
     pub fn detach(&mut self) {
         self.stream = None;
         self.at = None;
     }
 
-    /// Asks how far it is, or has the member say so.
+    /// Sends a progress request, or triggers a periodic progress notification.
     pub fn disturb(&self, chance: &mut Chance) {
         let Some(stream) = &self.stream else { return };
         match chance.below(3) {
@@ -164,10 +163,10 @@ impl Watcher {
         }
     }
 
-    /// Takes all answers that are ready.
+    /// Checks all responses that are ready.
     ///
     /// # Errors
-    /// What no etcd may answer.
+    /// If a response violates etcd's watch guarantees.
     pub fn poll(&mut self, life: &Life, timeline: &Timeline) -> Result<(), String> {
         let Some(stream) = &self.stream else { return Ok(()) };
         for answer in responses(stream, &life.parts.store)? {
@@ -184,12 +183,12 @@ impl Watcher {
         Ok(())
     }
 
-    /// Reads the rest at this member: all up to the last revision has to come.
+    /// Reads the remaining events from this member. All of them up to revision `last` must arrive.
     ///
     /// # Errors
-    /// As [`Watcher::poll`], and what is missing.
+    /// As for [`Watcher::poll`], or if an event is missing.
     pub fn finish(&mut self, host: usize, life: &Life, timeline: &Timeline, last: Revision) -> Result<(), String> {
-        // The first stream may end behind a compaction.
+        // A compaction may cancel the first stream.
         for _ in 0..2 {
             self.attach(host, life, timeline)?;
             self.poll(life, timeline)?;

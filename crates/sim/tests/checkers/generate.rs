@@ -1,10 +1,11 @@
-//! Histories that a real register made: each operation takes effect at one moment between its call and its answer.
+//! Generates linearizable histories: each operation takes effect on a model store at one instant between its call and
+//! its response.
 
 use std::collections::HashSet;
 
 use sim::checkers::{Action, Answer, Done, Expect, Key, Nanos, Operation, Revision, Seen, Value};
 
-/// A small generator of numbers (splitmix64), so that a seed is a history.
+/// SplitMix64, so that a seed determines a history.
 pub struct Chance(pub u64);
 
 impl Chance {
@@ -25,14 +26,14 @@ impl Chance {
     }
 }
 
-/// What a history is like.
+/// The parameters of a history.
 pub struct Shape {
     pub operations: usize,
     pub clients: u32,
     pub keys: u32,
-    /// One in so many has no answer.
+    /// One in this many operations gets no response.
     pub unanswered: u64,
-    /// Swaps may expect revisions that no answer showed.
+    /// Whether swaps may expect revisions that no response has reported.
     pub riddles: bool,
 }
 
@@ -93,14 +94,14 @@ pub fn history(chance: &mut Chance, shape: &Shape, values: Option<u64>) -> Vec<O
         revision: 1,
     };
     let mut free_at: Vec<Nanos> = (0..shape.clients).map(|client| u64::from(client) + 1).collect();
-    // First when and what, then the effects in their order.
+    // Schedule all operations first, then apply them in the order of their effects.
     let mut plan: Vec<(Nanos, Nanos, Operation)> = Vec::new();
     for number in 0..shape.operations {
         let client = chance.below(u64::from(shape.clients)) as usize;
         let call = free_at[client] + chance.below(20);
         let end = call + 1 + chance.below(60);
         let is_answered = !chance.one_in(shape.unanswered);
-        // Without an answer the effect may come long after.
+        // An operation without a response may take effect much later.
         let effect = if is_answered {
             call + chance.below(end - call + 1)
         } else {
@@ -140,7 +141,7 @@ pub fn history(chance: &mut Chance, shape: &Shape, values: Option<u64>) -> Vec<O
     for (_, at, mut operation) in plan {
         let key = operation.key.0 as usize;
         if operation.done.is_none() && chance.one_in(3) {
-            operations.push(operation); // never happened
+            operations.push(operation); // It never takes effect.
             continue;
         }
         if let Action::Swap { value, .. } = operation.action {

@@ -1,4 +1,4 @@
-//! Linearizability: planted faults, brute force on small histories, and size.
+//! Tests the linearizability checker with known violations, against brute force on small histories, and on large ones.
 
 use proptest::prelude::*;
 use sim::checkers::linearizable::{Fault, Violation, check};
@@ -55,7 +55,7 @@ fn concurrent_operations_are_ordered_as_their_answers_ask_for() {
         get(4, 50, 90, seen(1, 3)),
     ];
     assert!(check(&history).is_ok());
-    // The same reads the other way round ask for the order that the revisions forbid.
+    // With the reads swapped, they require an order that the revisions forbid.
     let history = [
         put(1, 0, 100, 1, 3),
         put(2, 0, 100, 2, 2),
@@ -69,7 +69,7 @@ fn concurrent_operations_are_ordered_as_their_answers_ask_for() {
 fn a_stale_read_is_found_with_the_shortest_beginning() {
     let mut history = vec![put(1, 0, 10, 1, 2), put(1, 20, 30, 2, 3), get(2, 40, 50, seen(1, 2))];
     let stale = history[2];
-    // What comes later is not needed to see it.
+    // Later operations must not be part of the counterexample.
     history.extend((0..50).map(|n| put(1, 100 + 10 * n, 105 + 10 * n, 10 + n, 4 + n as i64)));
     let violation = violation(&history);
     assert_eq!((violation.until, violation.answers), (50, 3));
@@ -84,7 +84,7 @@ fn a_stale_read_is_found_with_the_shortest_beginning() {
 
 #[test]
 fn a_read_of_two_minds_is_found() {
-    // Two reads one after the other see a concurrent write, then not.
+    // The first read sees a concurrent write, and a later read does not.
     let history = [
         put(1, 0, 5, 1, 2),
         put(1, 10, 100, 2, 3),
@@ -104,7 +104,7 @@ fn an_unanswered_write_may_happen_late_or_never_but_once() {
     ];
     assert!(check(&late).is_ok());
     assert!(check(&late[..3]).is_ok());
-    // Overwritten and then back again: it happened twice.
+    // The value returns after being overwritten, so the write took effect twice.
     let twice = [
         lost_put(2, 10, 2),
         get(3, 20, 30, seen(2, 2)),
@@ -112,7 +112,7 @@ fn an_unanswered_write_may_happen_late_or_never_but_once() {
         get(3, 60, 70, seen(2, 4)),
     ];
     assert_eq!(violation(&twice).until, 70);
-    // Before it was sent it can't be seen.
+    // A write cannot be seen before it is sent.
     let early = [get(3, 20, 30, seen(2, 2)), lost_put(2, 40, 2)];
     assert_eq!(violation(&early).until, 30);
 }
@@ -145,7 +145,7 @@ fn a_swap_sees_what_it_expected() {
     let by_revision = swap(3, 10, 20, Expect::ModRevision(2), 3, Answer::Swapped { revision: 4 });
     assert!(check(&[first, by_value]).is_ok());
     assert!(check(&[first, by_revision]).is_ok());
-    // Both can't have found the same.
+    // Both swaps cannot have succeeded on the same state.
     assert!(check(&[first, by_value, by_revision]).is_err());
     let refused = swap(
         3,
@@ -171,7 +171,7 @@ fn a_swap_sees_what_it_expected() {
         },
     );
     assert!(check(&[first, by_value, wrongly]).is_err());
-    // A swap that nobody answered, on a write that nobody answered and nobody read: both are needed.
+    // A timed-out swap depends on a timed-out write that no client read. The linearization needs both.
     let chain = operation(
         5,
         10,
@@ -192,7 +192,7 @@ fn keys_are_apart() {
     assert_eq!(check(&[put(1, 0, 5, 1, 2), other]).map(|counts| counts.keys), Ok(2));
 }
 
-/// All orders, without memo and without making the history smaller.
+/// Tries all orders, without memoization or simplification.
 fn brute_force(state: &State, left: &[Operation]) -> bool {
     let first_end = left.iter().filter_map(|operation| operation.done.map(|done| done.at)).min();
     let Some(first_end) = first_end else { return true };
@@ -205,7 +205,7 @@ fn brute_force(state: &State, left: &[Operation]) -> bool {
     })
 }
 
-/// Bends one answer.
+/// Changes one random response, which may make the history invalid.
 fn bend(chance: &mut Chance, operations: &mut [Operation]) {
     let place = chance.below(operations.len() as u64) as usize;
     let other = operations[chance.below(operations.len() as u64) as usize];
@@ -239,7 +239,7 @@ proptest! {
             Err(Fault::GaveUp(key)) => prop_assert!(false, "gave up on {key:?}"),
             Err(Fault::Violation(violation)) => {
                 prop_assert!(!expected, "has an order: {history:#?}\n{violation:?}");
-                // The beginning named has no order, and the one that is an answer shorter has.
+                // The reported prefix is not linearizable, but the one without its last response is.
                 let known = |until: Nanos| -> Vec<Operation> {
                     let called = history.iter().filter(|operation| operation.call <= until);
                     called.map(|operation| Operation { done: operation.done.filter(|done| done.at <= until),
@@ -253,7 +253,7 @@ proptest! {
     }
 }
 
-/// 100 000 operations of 32 clients on many keys and on few, 20 000 on one.
+/// Checks 100,000 operations of 32 clients on many keys and on few, and 20,000 on one key.
 #[test]
 fn large_histories() {
     for (keys, unanswered) in [(1000, 50), (16, 50), (1, 2000)] {
@@ -275,8 +275,8 @@ fn large_histories() {
             begun.elapsed()
         );
         assert_eq!(counts.operations, operations);
-        // A stale read at the end of it is found. (Of one key alone it takes half a minute: all else has to be ruled
-        // out.)
+        // A stale read at the end must be detected. With one key that takes half a minute, because the search must rule
+        // out every other order.
         if keys == 1 {
             continue;
         }

@@ -1,4 +1,4 @@
-//! The checkers against histories that must pass, histories that must fail, and brute force.
+//! Tests the checkers against valid histories, invalid histories and brute force.
 
 mod generate;
 mod linearizable;

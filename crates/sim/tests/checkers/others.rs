@@ -1,4 +1,4 @@
-//! Revisions, watches and durability: what must pass, and each fault planted once.
+//! Tests the revision, watch and durability checkers with a valid history, and with each kind of violation.
 
 use std::collections::HashMap;
 
@@ -8,7 +8,7 @@ use sim::checkers::{Action, Answer, Key, Operation, Seen, Value, durable, revisi
 use crate::generate::{Chance, Shape, history};
 use crate::linearizable::{get, operation, put, seen};
 
-/// The events of a history: what really happened, also where nobody was told.
+/// The watch events of a history's acknowledged writes.
 fn events(operations: &[Operation]) -> Vec<Event> {
     let mut lives: HashMap<Key, Event> = HashMap::new();
     let mut writes: Vec<(i64, &Operation)> = operations
@@ -74,7 +74,7 @@ fn revisions_that_contradict_time_are_found() {
     // A read may see the revision of the write before it, and no older one.
     assert!(!backwards(&[put(1, 0, 5, 1, 3), get(2, 6, 9, seen(1, 3))]));
     assert!(backwards(&[put(1, 0, 5, 1, 3), get(2, 6, 9, seen(1, 2))]));
-    // A write after a read is newer than what the read was told.
+    // A write that follows a read must have a higher revision than the read saw.
     assert!(backwards(&[get(2, 0, 5, seen(1, 3)), put(1, 6, 9, 1, 3)]));
 }
 
@@ -107,7 +107,7 @@ fn an_unanswered_write_may_show_once() {
     assert_eq!(watches::check(&[lost], &[watch(vec![event(2, 1)])]), Ok(1));
     assert!(fault(&[lost], &[watch(vec![event(2, 1), event(3, 2)])]).contains("happened twice"));
     assert!(fault(&[], &[watch(vec![event(2, 1)])]).contains("nobody wrote"));
-    // Shown to one watcher, it is owed to the others.
+    // If one watcher receives the event, all others must too.
     assert!(fault(&[lost], &[watch(vec![event(2, 1)]), watch(vec![])]).contains("another watch"));
     let other = Event {
         revision: 3,
@@ -131,7 +131,7 @@ fn watches_that_do_not_show_the_history_are_found() {
     assert!(bent(&|events| events[10].key = Key(99)).contains("something is missing"));
     assert!(bent(&|events| events[0].value = Some(Value(1_000_000))).contains("should be"));
     assert!(bent(&|events| events[0].revision = 1).contains("before the first"));
-    // A hole shows by the versions alone, when the writer was never answered.
+    // The versions alone reveal a gap, even if no write was acknowledged.
     let hole = watch
         .events
         .iter()
@@ -173,7 +173,7 @@ fn writes_that_are_not_there_in_the_end_are_found() {
     );
     let lost = durable::lost(&operations, &rolled_back);
     assert_eq!(lost.first().and_then(|lost| lost.write.acknowledged()), Some(newest.revision));
-    // Absence without a deletion.
+    // The key is absent, although no client deleted it.
     let lone = [put(1, 0, 5, 1, 2)];
     assert_eq!(durable::lost(&lone, &HashMap::new()).len(), 1);
     let deleted = operation(
@@ -190,7 +190,7 @@ fn writes_that_are_not_there_in_the_end_are_found() {
     );
     assert_eq!(durable::lost(&[lone[0], deleted], &HashMap::new()), []);
     assert_eq!(durable::lost(&[put(1, 20, 25, 5, 4), deleted], &HashMap::new()).len(), 1);
-    // Another value at the write's revision.
+    // The key has another value at the write's revision.
     let other = HashMap::from([(
         Key(1),
         Seen {

@@ -1,4 +1,4 @@
-//! Answers, watches and leases, held against a small history: what must pass, and each fault planted once.
+//! Tests the timeline, response, watch stream and lease checkers with a small history, and with each kind of violation.
 
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -42,7 +42,7 @@ fn a_again() -> KeyValue {
     kv("a", "3", (2, 4, 2))
 }
 
-/// 2: a=1. 3: b=2. 4, in one transaction: a=3, b deleted.
+/// Revision 2 puts a=1, and 3 puts b=2. Revision 4 is a transaction that puts a=3 and deletes b.
 fn timeline() -> Timeline {
     let mut timeline = Timeline::default();
     timeline.record(2, vec![event(EventType::Put, a())]).unwrap();
@@ -102,7 +102,7 @@ fn read(times: (u64, u64), asked: i64, at: i64, kvs: Vec<KeyValue>) -> Call {
     call(times, Request::RequestRange(request), Response::ResponseRange(response))
 }
 
-/// If a was never written again then a=3 and b goes, else a is read.
+/// A transaction: if a's version is less than 2, put a=3 and delete b; otherwise read a.
 fn txn(succeeded: bool, at: i64, responses: Vec<Response>) -> Call {
     let op = |request| pb::RequestOp { request: Some(request) };
     let put = pb::PutRequest {

@@ -1,5 +1,5 @@
-//! The actor that owns the applier: entries, reads and received snapshots in the order of the log, and what follows
-//! from them.
+//! The actor that owns the applier. It processes entries, reads and received snapshots in Raft log order, and handles
+//! the resulting effects.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,13 +20,13 @@ use super::super::planted::{self, Planted};
 use super::super::requests::Reply;
 use super::{Actor, Life, Out, Stop, Work, stop};
 
-/// The state hash is taken at each multiple of this index.
+/// Members hash their state at each index that is a multiple of this.
 const HASH_EVERY: u64 = 16;
 
 pub(super) struct ApplyActor {
     waiting: VecDeque<ApplyCommand>,
     is_busy: bool,
-    /// Shows every change, as soon as it is made.
+    /// A watch of all keys, which feeds the timeline.
     changes: WatchStream,
 }
 
@@ -44,7 +44,7 @@ impl ApplyActor {
     }
 }
 
-/// A watch of everything that comes from now on.
+/// Watches all keys from the next revision on.
 fn watch_changes(store: &Store) -> WatchStream {
     let stream = store.watch_hub().open_stream(Arc::new(|| ()));
     let create = WatchCreateRequest {
@@ -70,7 +70,7 @@ fn revoked(entry: &Committed) -> Option<i64> {
     }
 }
 
-/// Any encoding of a message but the canonical one is longer, apart from the order of its fields.
+/// Compares lengths: apart from field order, every non-canonical encoding is longer than the canonical one.
 fn is_canonical(entry: &Committed) -> bool {
     let request = || api::pb::etcdserverpb::InternalRaftRequest::decode(entry.data.clone());
     entry.kind != EntryKind::Normal || request().is_ok_and(|request| request.encoded_len() == entry.data.len())
@@ -120,7 +120,8 @@ impl Life {
         Ok(())
     }
 
-    /// Applies, with stops where all members take the hash of their state.
+    /// Applies entries in chunks that end at multiples of [`HASH_EVERY`], so that all members hash their state at the
+    /// same indexes.
     fn apply_entries(&mut self, entries: &[Committed], out: &mut Out) -> Result<(), Stop> {
         for part in entries.chunk_by(|a, _| !a.index.0.is_multiple_of(HASH_EVERY)) {
             self.run_stage(ApplyCommand::Entries(part.to_vec()), out)?;
@@ -197,7 +198,8 @@ impl Life {
         {}
         for answer in answers {
             if answer.canceled {
-                // A snapshot came from behind a compaction: what it skipped, others have shown.
+                // An installed snapshot was compacted past this watch. Other members have reported the skipped
+                // revisions.
                 self.apply.changes = watch_changes(store);
                 out.reached.push("a watch ended behind a compaction");
                 continue;

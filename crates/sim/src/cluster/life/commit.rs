@@ -1,5 +1,5 @@
-//! The actor that owns the database file: commits, disk snapshots, the state for members that are too far behind, space
-//! given back.
+//! The actor that owns the database file: commits, disk snapshots, snapshots for lagging followers, and
+//! defragmentation.
 
 use std::collections::VecDeque;
 
@@ -12,10 +12,10 @@ use member::snapshot::{DiskSnapshot, Outgoing};
 use super::super::planted::{self, Planted};
 use super::{Image, Life, Out, Stop, stop};
 
-/// Pages that one step of giving space back moves.
+/// The number of pages that one defragmentation step moves.
 pub(super) const RECLAIM_PAGES: usize = 4;
 
-/// Commits that come while a slow reader reads one snapshot, where that is a fault.
+/// [`InjectedBug::PagesReused`]: the number of commits between the two halves of a snapshot's read.
 const READ_COMMITS: u32 = 5;
 
 #[derive(Default)]
@@ -24,7 +24,7 @@ pub(super) struct CommitActor {
     to_send: VecDeque<raftpb::Message>,
     defragments: bool,
     pacer: CommitPacer,
-    /// [`Planted::PagesReused`]: a snapshot that is being read, and how many commits have come meanwhile.
+    /// [`InjectedBug::PagesReused`]: a half-read snapshot, and the number of commits since its read started.
     half_read: Option<(Image, u32)>,
 }
 
@@ -39,12 +39,12 @@ impl CommitActor {
 }
 
 impl Life {
-    /// Has space given back, a piece at each commit.
+    /// Starts a defragmentation, which advances by one step per commit.
     pub fn defragment(&mut self) {
         self.commit.defragments = true;
     }
 
-    /// What `snapshot save` gives, without the hash behind it, and its revision.
+    /// Returns the image that `etcdctl snapshot save` writes, without the trailing hash, and its revision.
     pub fn save_snapshot(&mut self) -> Result<(Vec<u8>, i64), Stop> {
         self.parts.committer.commit().map_err(stop)?;
         let mut bytes = Vec::new();
@@ -107,7 +107,7 @@ impl Life {
         out.images.push(Image { message, bytes });
         Ok(())
     }
-    /// [`Planted::PagesReused`]: the second half is read when the pages that were free then have been written to.
+    /// [`InjectedBug::PagesReused`]: reads the second half of the snapshot after later commits have reused its pages.
     fn read_on(&mut self, out: &mut Out) -> Result<(), Stop> {
         let Some((mut image, commits)) = self.commit.half_read.take() else {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The actor that compacts: slice by slice, one compaction after another. Of those that wait only the newest counts.
+//! The actor that runs compactions, one at a time and in slices. A newer compaction replaces one that is still waiting.
 
 use mvcc::CompactJob;
 
@@ -33,7 +33,7 @@ impl Life {
         out.reached.push("a compaction came to its end");
         let revision = current.revision();
         self.compact.current = None;
-        // The hash of this one, if what was before it was complete.
+        // A compaction has a hash only if the previous one was complete.
         let hashes = self.parts.store.compaction_hashes();
         out.compacted.extend(hashes.into_iter().find(|hash| hash.revision == revision));
         if self.planted == Some(Planted::CompactedTooMuch) {

@@ -1,4 +1,4 @@
-//! Readers and watchers between the steps of a snapshot's installation, as the server's other threads run there.
+//! Runs readers and watchers between the steps of a snapshot installation, as the server's other threads can.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -15,7 +15,7 @@ use super::super::planted::Planted;
 use super::super::watchers::responses;
 use super::{Life, Out, Stop};
 
-/// What a reader and a watcher of all keys were shown, both begun at one step.
+/// The responses to a read and a watch of all keys that both started at one step of an installation.
 pub struct Glimpse {
     pub range: RangeResponse,
     pub watch: WatchCreateRequest,

@@ -17,11 +17,11 @@ use super::{Actor, Life, Out, Stop, Waiter, Work};
 /// A step that has no result after this long has failed.
 const STEP_TIMEOUT: u64 = 2 * SECOND;
 
-/// A request on its way to the leader.
+/// A lease request that a follower forwards to the leader.
 #[derive(Clone, Copy, Debug)]
 pub struct Forward {
     pub from: MemberId,
-    /// The wait that it belongs to at that member, in this life.
+    /// The forwarding member's incarnation number, and the token of its waiting call.
     pub token: (u64, u64),
     pub lease: LeaseId,
     pub query: Query,
@@ -36,15 +36,15 @@ enum Caller {
 pub(super) struct ActiveCall {
     call: LeaseCall,
     caller: Caller,
-    /// It was confirmed as part of a batch, without waiting for the applier.
+    /// The renewal is confirmed as part of a batch, without waiting for the applier.
     is_batched: bool,
 }
 
-/// This member's latest time as the leader.
+/// This member's latest term as the leader.
 #[derive(Default)]
 pub(super) struct Office {
     elected: Duration,
-    /// When it had applied an entry of its term, and so could renew leases.
+    /// When it first applied an entry of its term, and so could renew leases.
     serving: Option<Duration>,
     is_backdated: bool,
 }
@@ -80,7 +80,7 @@ impl Life {
         }
     }
 
-    /// A lease's holder must have had time to renew it with this leader.
+    /// Checks that no lease expires before its client has had time to renew it with this leader.
     pub(super) fn check_expiries(&self, proposals: &[Proposal], out: &mut Out) {
         let is_expiry = |proposal: &Proposal| {
             let request = member::request::decode(proposal.data.clone()).map(|entry| entry.request);
@@ -95,7 +95,8 @@ impl Life {
         }
     }
 
-    /// [`Planted::LeaseOfTheDeposed`].
+    /// [`InjectedBug::LeaseOfTheDeposed`]: remembers expiry times while leading, and revokes those leases after losing
+    /// leadership.
     pub(super) fn end_old_leases(&mut self, out: &mut Out) -> Result<(), Stop> {
         let lessor = self.parts.lessor.clone();
         if self.leads() && lessor.is_primary() {
@@ -144,7 +145,8 @@ impl Life {
         self.run_lease_step(active, step, out)
     }
 
-    /// The wait with this token has ended. Results of earlier waits find no call.
+    /// Resumes the call that waits with `token`. Each step has a new token, so late results of earlier steps are
+    /// ignored.
     pub(super) fn resume_lease_call(&mut self, token: u64, event: Event, out: &mut Out) -> Result<(), Stop> {
         let Some(mut active) = self.lease_calls.remove(&token) else {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The actor that owns the write-ahead log: writes all that waits, and is busy until its sync is over.
+//! The actor that owns the WAL. It writes all queued commands, and stays busy until their sync completes.
 
 use std::collections::VecDeque;
 
@@ -20,9 +20,9 @@ pub(super) struct LogActor {
     waiting: VecDeque<LogCommand>,
     is_busy: bool,
     has_overwritten: bool,
-    /// What the sync under way will cover.
+    /// The acknowledgement to deliver when the sync in flight completes.
     unsynced: Option<LogAck>,
-    /// [`Planted::VoteForgotten`].
+    /// [`InjectedBug::VoteForgotten`]: the hard state that has not been written yet.
     owed: Option<raftpb::HardState>,
 }
 
@@ -46,7 +46,8 @@ impl Life {
     pub(super) fn read_wal(&mut self, request: WalRead, out: &mut Out) -> Result<(), Stop> {
         let entries = self.wal_reader.read(request);
         match &entries {
-            // Only an error may cost a follower a snapshot.
+            // The follower falls back to a snapshot, which only a read error or a gap from an installed snapshot may
+            // cause.
             Ok(entries) if entries.is_empty() && self.held < request.from => {
                 out.violation = Some(format!("finds no entry {} in its WAL", request.from));
             }
@@ -56,7 +57,7 @@ impl Life {
         self.step(Input::WalRead(request, entries.unwrap_or_default()), out)
     }
 
-    /// Writes all that waits; the sync comes when the log's time is over.
+    /// Writes all queued commands, and schedules their sync after the simulated disk latency.
     fn write_log(&mut self, inputs: &mut VecDeque<Input>, out: &mut Out) -> Result<(), Stop> {
         if self.log.is_busy {
             return Ok(());
@@ -97,7 +98,7 @@ impl Life {
         let wal = &mut self.parts.wal;
         self.log.has_overwritten |= batch.entries.last().is_some_and(|last| last.index() < wal.last_index());
         match batch.snapshot {
-            // It takes the place of the whole log.
+            // A received snapshot replaces the entire Raft log.
             Some(snapshot) => {
                 let incoming = Incoming::new(snapshot);
                 incoming

@@ -20,9 +20,9 @@ pub(super) struct Maintenance {
     compactor: Option<AutoCompactor>,
     defrag: Option<AutoDefrag>,
     check: Option<CorruptionCheck>,
-    /// Each check abandons the one before it, whose results are then ignored.
+    /// The current round of the corruption check. Results of earlier rounds are ignored.
     round: u64,
-    /// [`Planted::EmptyRevisionCompared`]: the hashes that the peers are asked about, from the end.
+    /// [`InjectedBug::EmptyRevisionCompared`]: the hashes to compare with the peers, last one first.
     ambiguous: Vec<mvcc::HashKv>,
 }
 
@@ -107,7 +107,8 @@ impl Life {
         }
     }
 
-    /// Notes a compaction whose hash must not be compared. Returns whether [`Planted::EmptyRevisionCompared`] does so.
+    /// Notes a compaction whose hash must not be compared. Returns true if [`InjectedBug::EmptyRevisionCompared`]
+    /// compares it anyway, and so has consumed `event`.
     fn compare_ambiguous(&mut self, round: u64, event: &corruption::Event, out: &mut Out) -> bool {
         let store = &self.handles.store;
         let is_ambiguous = |hash: &mvcc::HashKv| {

@@ -1,8 +1,8 @@
-//! One life of a member: its machines, and actors with delays of their own where the server has threads.
+//! One incarnation of a member's process: the product's state machines, with actors in place of the server's threads.
 //!
-//! The replicator is stepped at once; the log, the applier and the committer are busy for a while with what they are
-//! given, and what comes meanwhile waits. Any error of theirs ends the life: whoever holds it finds out whether the
-//! disk was to blame.
+//! The replicator is stepped immediately. The WAL, the applier and the committer each take a simulated time for their
+//! work, and queue what arrives meanwhile. Any error ends the incarnation, and the cluster then decides whether an
+//! injected disk fault explains it.
 
 mod apply;
 mod commit;
@@ -58,12 +58,12 @@ pub use state::StateHash;
 
 const TIGHT_WRITE_BUDGET: u64 = 8 << 10;
 
-/// Why a life ends: an error of the disk, or a reason of the member's own.
+/// The error that ends an incarnation: a disk error, or the member's own decision to exit.
 #[derive(Debug)]
 pub struct Stop(pub String);
 
 impl Stop {
-    /// Whether the member has found that it and its leader have committed different things.
+    /// Whether the member exits because it and its leader have committed different entries.
     pub fn is_contradiction(&self) -> bool {
         self.0.contains("do not agree on what the cluster has committed")
     }
@@ -73,7 +73,7 @@ pub fn stop(error: impl std::fmt::Display) -> Stop {
     Stop(error.to_string())
 }
 
-/// What an actor will do when its time has come.
+/// A task that runs after its actor's delay.
 pub enum Work {
     Log,
     Apply,
@@ -84,17 +84,17 @@ pub enum Work {
     Step(Input),
     Prepare(wal::PrepareJob),
     ReadWal(WalRead),
-    /// A lease call's wait, by its token, has ended.
+    /// The result of the wait of the lease call with this token.
     Lease(u64, call::Event),
     Forwarded(Forward),
     AutoCompact,
-    /// A write is checked against the prefix quotas again.
+    /// Checks a write against the prefix quotas again.
     Quota(quotas::Unchecked),
     /// The next event of a round of the corruption check.
     Check(u64, corruption::Event),
 }
 
-/// Who is busy, for the delays.
+/// Selects the simulated delay before a [`Work`] runs. `Other` has a fixed one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Actor {
     Log,
@@ -103,37 +103,38 @@ pub enum Actor {
     Other(Micros),
 }
 
-/// What a step of a life asks of the world around it, and shows of itself.
+/// The output of one step: effects for the cluster to perform, and observations for its invariant checks.
 #[derive(Default)]
 pub struct Out {
     /// Hashes of finished compactions.
     pub compacted: Vec<mvcc::HashKv>,
     pub sends: Vec<raftpb::Message>,
-    /// The whole state for a member that is too far behind.
+    /// Snapshots for followers that are too far behind.
     pub images: Vec<Image>,
     pub replies: Vec<(u64, Reply)>,
     pub work: Vec<(Work, Actor)>,
-    /// Index, term and checksum of entries handed to the applier.
+    /// The index, term and checksum of each entry that was passed to the applier.
     pub committed: Vec<(u64, u64, u32)>,
-    /// Request ID, index and term of those that are requests.
+    /// The request ID, index and term of those entries that hold a request.
     pub requests: Vec<(u64, u64, u64)>,
-    /// Leases that are revoked by them.
+    /// The leases that those entries revoke.
     pub revoked: Vec<i64>,
-    /// With index and term.
+    /// State hashes, each with its applied index and term.
     pub hashes: Vec<(u64, u64, StateHash)>,
-    /// What each new revision changed.
+    /// The events of each new revision.
     pub changes: Vec<(i64, Vec<mvccpb::Event>)>,
     pub glimpses: Vec<Glimpse>,
     /// The WAL has recorded its first snapshot since entries were overwritten.
     pub has_snapshotted: bool,
     /// The member has applied its own removal.
     pub removed: bool,
-    /// Members whose removal it has applied.
+    /// The members whose removal it has applied.
     pub ousted: Vec<MemberId>,
-    /// What the member could not take, in its words.
+    /// Why the member rejected a peer's message or snapshot.
     pub refused: Option<String>,
-    /// Lease requests for this leader, and responses to those of other members.
+    /// Lease requests to forward, each with the leader's ID.
     pub forwards: Vec<(MemberId, Forward)>,
+    /// Responses to lease requests that other members forwarded.
     pub forwarded: Vec<(Forward, call::Event)>,
     /// The round of a corruption check, and the revision whose hashes it needs.
     pub hash_request: Option<(u64, i64)>,
@@ -142,7 +143,7 @@ pub struct Out {
     pub auto_compaction: Option<i64>,
     /// An invariant that the member broke.
     pub violation: Option<String>,
-    /// Paths that are seldom taken, and were.
+    /// The rare code paths that the step reached.
     pub reached: Vec<&'static str>,
 }
 
@@ -155,7 +156,7 @@ pub struct Life {
     disk: DynDisk,
     planted: Option<Planted>,
     pub now: Duration,
-    /// The lowest version of all members, as the leader's shell finds out by asking them.
+    /// The lowest version of all members, which the server's version monitor would get by polling them.
     pub lowest: Option<Version>,
     agreement: Agreement,
     effects: Effects,
@@ -173,31 +174,32 @@ pub struct Life {
     lease_calls: BTreeMap<u64, ActiveCall>,
     office: Office,
     maintenance: Maintenance,
-    /// Since when the connection to each peer is up.
+    /// When the connection to each connected peer was established.
     pub links: BTreeMap<MemberId, Duration>,
     pub detector: RemovalDetector,
-    /// A peer has said that this member was removed.
+    /// A peer has claimed that this member was removed.
     pub is_doubted: bool,
     pub is_probing: bool,
-    /// One false claim may stop it: it had no leader yet, or is one of two.
+    /// A single false claim may stop this member, because it had no leader yet or has at most one other voter.
     pub may_yield: bool,
     had_local_reads: bool,
-    /// The last applied index that the replicator was told.
+    /// The last applied index that was reported to the replicator.
     reported: u64,
-    /// What the database held at the start, or came with a snapshot: below it, states are not those of the entries.
+    /// The consistent index at startup, or of the last installed snapshot. The database is ahead of entries up to it,
+    /// so no state is hashed there.
     pub(super) held: u64,
-    /// [`Planted::LeaseOfTheDeposed`]: when each lease was to end, as this member last knew it as leader.
+    /// [`InjectedBug::LeaseOfTheDeposed`]: each lease's expiry time, as this member last knew it as the leader.
     ends: BTreeMap<i64, Duration>,
-    /// It has no fast failover, and ignores fenced proposals.
+    /// The member behaves like etcd: it has no fast failover, and ignores fenced proposals.
     is_etcd: bool,
-    /// [`Planted::RetryAcrossSnapshot`]: the writes that were submitted.
+    /// [`InjectedBug::RetryAcrossSnapshot`]: the writes that were submitted.
     submitted: Vec<Submission>,
     heard: bool,
     removed: bool,
 }
 
 impl Life {
-    /// Opens the member's directory; life number 0 is the first.
+    /// Starts a member from its data directory. `number` counts incarnations from 0.
     pub fn open(
         disk: DynDisk,
         config: &Config,
@@ -216,7 +218,7 @@ impl Life {
             start.entries.extend(all.into_iter().flatten().skip(start.entries.len()));
         }
         let mut replicator = Replicator::new(parts.start.clone(), parts.progress.clone()).map_err(stop)?;
-        // Simulated writes are small: only a small budget makes them queue.
+        // Simulated writes are small, so only a small budget makes them queue.
         if (parts.member_id.0 ^ number).is_multiple_of(3) {
             replicator.set_write_budget(TIGHT_WRITE_BUDGET);
         }
@@ -278,7 +280,7 @@ impl Life {
         Ok(life)
     }
 
-    /// The work that goes on by itself from the start.
+    /// Schedules the recurring background work.
     pub fn begin(&mut self, out: &mut Out) {
         out.work.push((Work::Commit, Actor::Commit));
         out.work.push((Work::Compact, Actor::Other(20_000)));
@@ -286,6 +288,7 @@ impl Life {
         self.begin_maintenance(out);
     }
 
+    /// The current term, and the leader's ID or 0.
     pub fn leader(&self) -> (u64, u64) {
         (self.parts.progress.term().0, self.parts.progress.leader())
     }
@@ -306,7 +309,7 @@ impl Life {
         self.apply.is_idle() && self.log.is_idle() && self.compact.is_idle() && self.parts.duties.is_published()
     }
 
-    /// Hands an input to the replicator and carries out what follows from it.
+    /// Steps the replicator with `input`, and handles all resulting effects.
     pub fn step(&mut self, input: Input, out: &mut Out) -> Result<(), Stop> {
         self.replicator.set_time(self.now);
         let mut inputs = VecDeque::from([input]);
@@ -340,7 +343,7 @@ impl Life {
         Ok(())
     }
 
-    /// A message of another member.
+    /// Handles a Raft message from a peer.
     pub fn hear(&mut self, mut message: raftpb::Message, out: &mut Out) -> Result<(), Stop> {
         if message.r#type() == raftpb::MessageType::MsgProp && message.term() != 0 {
             if self.is_etcd {
@@ -397,7 +400,7 @@ impl Life {
         Ok(())
     }
 
-    /// An actor's time has come.
+    /// Runs a task whose delay has passed.
     pub fn work(&mut self, work: Work, out: &mut Out) -> Result<(), Stop> {
         match work {
             Work::Log => self.sync_log(out),
@@ -452,7 +455,7 @@ impl Life {
         }
     }
 
-    /// A clean stop.
+    /// Shuts down gracefully, and records the clean stop.
     pub fn leave(mut self, out: &mut Out) -> Result<(), Stop> {
         self.step(Input::Leave, out)?;
         self.parts.committer.commit().map_err(stop)?;

@@ -63,7 +63,7 @@ impl Life {
         Ok(())
     }
 
-    /// The loaded quotas are those of the store, and their usage equals a scan.
+    /// Checks that the loaded quotas are those in the store, and that their metered usage equals a scan.
     pub(super) fn check_meters(&self, out: &mut Out) -> Result<(), Stop> {
         let (table, store) = (self.handles.prefix_quotas.table(), &self.parts.store);
         if table.revision != store.mod_revision(quotas::KEY.as_bytes()) {

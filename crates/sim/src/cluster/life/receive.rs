@@ -1,4 +1,4 @@
-//! The way of a leader's snapshot into a member: the image beside the database, looked through, then the message.
+//! Receives a snapshot from the leader: stores the image next to the database, verifies it, then delivers the MsgSnap.
 
 use api::pb::raftpb;
 use member::database::DatabaseFile;
@@ -6,23 +6,23 @@ use member::snapshot::Incoming;
 
 use super::{Life, Out, Stop, stop};
 
-/// A leader's message with the database that belongs to it.
+/// A MsgSnap with its database image.
 pub struct Image {
     pub message: raftpb::Message,
     pub bytes: Vec<u8>,
 }
 
-/// Pieces in which an image arrives.
 const PIECE: usize = 16 << 10;
 
 impl Life {
-    /// Takes a snapshot; `arrives`: so much of the image comes before the connection breaks. Whether it was received.
+    /// Receives a snapshot, and returns whether that succeeded. If `delivered_bytes` is less than the image's size, the
+    /// connection breaks there.
     pub fn receive(&mut self, image: Image, arrives: usize, out: &mut Out) -> Result<bool, Stop> {
         let incoming = Incoming::new(image.message.snapshot.clone().unwrap_or_default());
         let whole = arrives >= image.bytes.len();
         let stored = self.store_image(&incoming, &image.bytes[..arrives.min(image.bytes.len())], whole);
         if let Err(error) = stored {
-            // What is wrong with the image costs nothing; what is wrong with the disk shows with the next call.
+            // A failed transfer is not fatal. The member stops only if the next disk call fails too.
             let is_off = self.disk.exists(&self.config.snap_dir()).is_err();
             return if is_off { Err(error) } else { Ok(false) };
         }
@@ -51,7 +51,7 @@ impl Life {
         file.finish().map(drop).map_err(stop)
     }
 
-    /// What is wrong with a whole image was wrong before it was sent: links lose much, but they change nothing.
+    /// Simulated links never alter data, so a complete image that fails this check was corrupt at the sender.
     fn check_image(&self, incoming: &Incoming) -> Result<(), Stop> {
         let file = DatabaseFile {
             disk: self.disk.clone(),

@@ -1,4 +1,4 @@
-//! What the server's handlers do: writes pass `member::admission::gate`, reads wait for their confirmation, and
+//! Stands in for the server's request handlers: writes pass `member::admission::gate`, reads wait for a read index, and
 //! membership changes pass `member::cluster::guards`.
 
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub(super) enum Waiter {
 }
 
 impl Life {
-    /// A client's request has arrived.
+    /// Handles a client's request.
     pub fn request(&mut self, operation: u64, request: Request, out: &mut Out) -> Result<(), Stop> {
         let id = self.parts.ids.next();
         match request {
@@ -74,7 +74,8 @@ impl Life {
         }
     }
 
-    /// Has the replicator confirm a read, unless this member is the only voter.
+    /// Requests a read index or leadership confirmation from the replicator, unless this member is alone and can skip
+    /// it.
     pub(super) fn confirm(&mut self, id: u64, waiter: Waiter, input: Input, out: &mut Out) -> Result<(), Stop> {
         self.waiters.insert(id, waiter);
         let is_local = self.handles.progress.reads_are_local();
@@ -110,7 +111,7 @@ impl Life {
                     let reply = read(&self.parts.store, &request, self.number).map_err(stop)?;
                     out.replies.push((operation, reply));
                 }
-                // Handlers run on other threads, so the member may move on first.
+                // The server's handlers run on other threads, so the member's state may change before they resume.
                 Some(Waiter::Lease) => out.work.push((Work::Lease(id, Event::Continue), Actor::Apply)),
                 Some(Waiter::Quota(write)) => out.work.push((Work::Quota(write), Actor::Other(0))),
                 Some(Waiter::CorruptionCheck(round)) => {
@@ -165,14 +166,15 @@ impl Life {
         self.step(Input::Submit(vec![write]), out)
     }
 
-    /// [`Planted::RetryAcrossSnapshot`]: the writes that still wait after a snapshot count as lost.
+    /// [`InjectedBug::RetryAcrossSnapshot`]: resubmits the writes that still wait after a snapshot, as if they were
+    /// lost.
     pub(super) fn retry_unanswered(&mut self, out: &mut Out) -> Result<(), Stop> {
         let mut writes = std::mem::take(&mut self.submitted);
         writes.retain(|write| self.writes.contains_key(&write.id().0));
         self.step(Input::Submit(writes), out)
     }
 
-    /// Ends the waits that have timed out.
+    /// Fails and cancels the writes that have timed out.
     pub(super) fn check_writes(&mut self, out: &mut Out) -> Result<(), Stop> {
         let check = |(id, write): (&u64, &member::admission::gate::PendingWrite)| {
             Some((*id, write.check(self.now, &self.handles, &|id| self.uptime(id)).err()?))
@@ -191,7 +193,7 @@ impl Life {
         Ok(())
     }
 
-    /// A proposal has its result, or a read is refused.
+    /// Completes the waiter of a proposal, or of a rejected read.
     pub(super) fn finish(&mut self, id: u64, reply: Reply, out: &mut Out) {
         self.writes.remove(&id);
         let result: Option<&Result<Response, Status>> = match &reply {
@@ -220,11 +222,13 @@ impl Life {
         }
     }
 
+    /// How long the connection to a peer has been up, or `None` if it is down.
     pub fn uptime(&self, id: MemberId) -> Option<Duration> {
         Some(self.now - *self.links.get(&id)?)
     }
 
-    /// Proposes a membership change if the guards accept it. The operator looks up what came of it.
+    /// Proposes a membership change if the guards accept it. There is no reply: the operator polls the membership
+    /// instead.
     pub fn change_members(&mut self, change: &MemberChange, out: &mut Out) -> Result<(), Stop> {
         let ignores_links = self.planted == Some(Planted::GuardsIgnoreLinks);
         let uptime = |id| if ignores_links { Some(Duration::MAX) } else { self.uptime(id) };

@@ -1,4 +1,4 @@
-//! What a member's state is compared by.
+//! The hashes by which members' states are compared.
 
 use std::ops::ControlFlow;
 
@@ -6,13 +6,13 @@ use backend::Bucket;
 
 use super::{Life, Stop, stop};
 
-/// The state of a member at an index. Deletes of a compaction come at each member's own pace: neither hash counts them.
+/// A member's state at one index. Each member compacts at its own pace, so neither hash covers compacted revisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateHash {
     pub kv: u32,
     pub revision: i64,
     pub compacted: i64,
-    /// Of all else that members have in common: leases, users, alarms, members, versions.
+    /// The CRC of all other replicated data: leases, users, alarms, members and versions.
     pub others: u32,
 }
 
@@ -40,7 +40,7 @@ impl Life {
         })
     }
 
-    /// The hash of the whole database, once nothing is under way any more.
+    /// The hash of the entire database. It is comparable between members only when all are idle.
     pub fn database_hash(&self) -> Result<u32, Stop> {
         self.parts.backend.view().hash().map_err(stop)
     }
