@@ -3,13 +3,13 @@
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
-/// A port that nobody listens on, never the same one twice.
+/// Returns an unused port. A process gets the same port again only after it has tried all 22,000.
 ///
-/// It lies below those that the system hands to clients. Any connection could take one of these before the server
+/// The ports are below the kernel's ephemeral range. Otherwise an outgoing connection could take one before the server
 /// starts, or while it restarts.
 pub fn free_port() -> u16 {
     static GIVEN: AtomicU32 = AtomicU32::new(0);
-    // Other processes look for ports, too, so each begins elsewhere.
+    // Each process starts at a different offset, because others search concurrently.
     let first = std::process::id().wrapping_mul(97);
     loop {
         let port = 10_000 + (first.wrapping_add(GIVEN.fetch_add(1, Relaxed)) % 22_000) as u16;

@@ -1,11 +1,12 @@
-//! Which crate may use which. The table is the one in ARCHITECTURE.md; an edge that is not in it is an error.
+//! Architecture rules: the allowed dependencies in ARCHITECTURE.md, no OS access in core crates, and no module cycle in
+//! `service`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{read, root};
 
-/// Reads the "May use" block of ARCHITECTURE.md: lines `crate -> crate, crate`, several in a line apart by two or more
-/// spaces.
+/// Parses the `may-use` block of ARCHITECTURE.md. A rule is `crate -> crate, crate`. Rules on one line are separated by
+/// four spaces.
 fn may_use() -> BTreeMap<String, BTreeSet<String>> {
     let text = read("ARCHITECTURE.md");
     let block = text
@@ -31,8 +32,8 @@ fn may_use() -> BTreeMap<String, BTreeSet<String>> {
 
 #[derive(serde::Deserialize)]
 struct Manifest {
-    /// The folder's name, by which the table calls a crate: the package in `crates/server` is called `etcd`, as what it
-    /// installs.
+    /// The directory's name, which the table uses. It can differ from the package's: `crates/server` is the package
+    /// `etcd`.
     #[serde(skip)]
     folder: String,
     #[serde(default)]
@@ -83,7 +84,8 @@ fn crates_use_only_what_the_table_allows() {
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
 
-/// The core must run in one thread from one seed: no clocks, threads, sockets, files or runtimes of its own.
+/// The simulator runs the core in one thread from one seed, so the core must not use clocks, threads, sockets, files or
+/// runtimes.
 #[test]
 fn the_core_touches_no_operating_system() {
     const CORE: [&str; 6] = ["raft", "wal", "bolt", "backend", "mvcc", "member"];
@@ -104,7 +106,7 @@ fn the_core_touches_no_operating_system() {
         while let Some(folder) = folders.pop() {
             for entry in std::fs::read_dir(&folder).expect("a source folder") {
                 let path = entry.expect("an entry").path();
-                // What stands in test modules may use anything.
+                // Test code is exempt.
                 if path.file_stem().is_some_and(|stem| stem.to_string_lossy().contains("test")) {
                     continue;
                 }

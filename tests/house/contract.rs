@@ -17,7 +17,7 @@ fn is_etcds(package: &str) -> bool {
     !package.starts_with("quorate.")
 }
 
-/// Calls back with the package and the full name inside it of each message and enum.
+/// Visits each of etcd's messages and enums, with its file or package and its name within the package.
 fn walk(
     each_message: &mut dyn FnMut(&FileDescriptorProto, &str, &DescriptorProto),
     each_enum: &mut dyn FnMut(&str, &str, &EnumDescriptorProto),
@@ -46,7 +46,7 @@ fn every_field_is_etcds() {
         ["package", "message", "field", "number", "type", "label", "oneof", "json_name"],
     )
     .into_iter()
-    // versionpb holds options for Go's own build, which nobody sends.
+    // versionpb holds only options for etcd's build, which never appear on the wire.
         .filter(|row| row[0] != "versionpb")
         .map(|row| row.join(" "))
     .collect();

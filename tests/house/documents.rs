@@ -1,5 +1,5 @@
-//! ARCHITECTURE.md and README.md say only what is so: every path they name exists. So do the numbers of
-//! `docs/limits.md`.
+//! Checks the documentation against the source: the paths in ARCHITECTURE.md and README.md, the numbers in
+//! `docs/limits.md`, and the ignored flags in `docs/differences.md`.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -35,7 +35,7 @@ fn every_named_path_exists() {
     }
 }
 
-/// What a text like `256 MiB`, `5 s` or `1024 answers` begins with, in bytes, milliseconds or pieces.
+/// Parses the start of a text such as `256 MiB`, `5 s` or `1024 responses`, as bytes, milliseconds or a count.
 fn amount(text: &str) -> Option<u64> {
     let mut words = text.split_whitespace();
     let number: u64 = words.next()?.parse().ok()?;
@@ -47,7 +47,7 @@ fn amount(text: &str) -> Option<u64> {
     })
 }
 
-/// The value of a constant or field in a source, as far as it is products and shifts of numbers; times in ms.
+/// Evaluates a constant or field in `source` that is a product or shift of literals. Durations are in milliseconds.
 fn value(source: &str, name: &str) -> Option<u64> {
     let place = format!("{name}: ");
     let definitions = source.lines().filter_map(|line| line.split_once(&place));
@@ -90,8 +90,7 @@ fn limits_are_what_the_page_says() {
     assert!(checked >= 15, "the page has lost its tables");
 }
 
-/// Settings that nothing reads are taken all the same, for the sake of who has them in a script. The page on
-/// differences tells of them.
+/// Flags that no code reads are still accepted, so that existing scripts work. `docs/differences.md` must list them.
 #[test]
 fn settings_without_effect_are_told() {
     fn collect(folder: &Path, code: &mut String) {
@@ -119,7 +118,7 @@ fn settings_without_effect_are_told() {
     let names = settings.lines().filter_map(|line| line.strip_prefix("    pub ")?.split_once(": "));
     let names: Vec<&str> = names.map(|(name, _)| name).filter(|name| !name.contains(' ')).collect();
     assert!(names.len() > 100, "the settings stand elsewhere");
-    // Without effect in etcd, too.
+    // `v2_deprecation` has no effect in etcd either.
     let without = names.iter().filter(|name| !used.contains(*name) && **name != "v2_deprecation");
     let flags: Vec<String> = without.map(|name| format!("`--{}`", name.replace('_', "-"))).collect();
     let page = read("docs/differences.md");

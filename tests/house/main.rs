@@ -1,4 +1,4 @@
-//! Checks of the repository itself: crate boundaries, what its pages say, and the wire contract.
+//! Checks of the repository itself: crate boundaries, documentation and the wire contract.
 
 mod boundaries;
 mod contract;

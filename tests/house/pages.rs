@@ -1,11 +1,11 @@
-//! The pages for readers: every link leads somewhere, also from comments in the code. What they say of commands and
-//! flags is held against those by `packaging/manuals`.
+//! Checks the links in Markdown pages, source comments and alert rules. `packaging/manuals` checks the commands and
+//! flags that the pages mention.
 
 use std::path::{Path, PathBuf};
 
 use crate::{read, root};
 
-/// All pages, by their path from the root.
+/// The Markdown pages, relative to the repository root.
 fn pages() -> Vec<PathBuf> {
     let folders = ["", "docs", "monitoring"];
     let files = folders
@@ -18,13 +18,13 @@ fn pages() -> Vec<PathBuf> {
         .collect()
 }
 
-/// The name by which a heading is linked to, as the hosts of repositories make it.
+/// The anchor that Git hosting sites generate for a heading.
 fn anchor(heading: &str) -> String {
     let kept = heading.trim().chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
     kept.flat_map(char::to_lowercase).map(|c| if c == ' ' { '-' } else { c }).collect()
 }
 
-/// Why `target`, written in a file of `folder`, leads nowhere.
+/// Returns why the link `target`, in a file in `dir`, is broken, if it is.
 fn fault(folder: &Path, target: &str) -> Option<String> {
     let (path, wanted) = target.split_once('#').unwrap_or((target, ""));
     let file = folder.join(path);
@@ -49,7 +49,7 @@ fn every_link_leads_somewhere() {
         let targets = text.split("](").skip(1).filter_map(|rest| Some(rest.split_once(')')?.0));
         for target in targets.filter(|target| !target.contains("://")) {
             links += 1;
-            // Within the page itself.
+            // A bare anchor refers to this page.
             let whole = target
                 .strip_prefix('#')
                 .map(|name| format!("{}#{name}", page.file_name().unwrap().display()));

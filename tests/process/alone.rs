@@ -1,4 +1,4 @@
-//! A member that has lost the others: what its clients are told, and how soon.
+//! The errors that clients get from a member that has lost its quorum, and how soon they get them.
 
 use std::time::Duration;
 
@@ -74,7 +74,7 @@ async fn clients_are_told_that_there_is_no_leader() {
         "{read}"
     );
 
-    // Who did not ask for a leader has lost nothing.
+    // A watch without `require_leader` survives the outage.
     cluster.restart(leader);
     cluster.put(left, "after", "2").await;
     let event = kept.message().await.expect("the stream lives").expect("an event");

@@ -18,7 +18,7 @@ use crate::requests::{DELETE, GRANT, TXN, delete, metric, otherwise, put, send};
 use crate::wait::{so, until};
 use crate::{auth, tls};
 
-/// The complete records of requests in a file that may be growing.
+/// Reads the complete lines of a file that may be growing, without the `Start` and `Stop` records.
 fn read(path: &Path) -> Vec<Value> {
     let text = std::fs::read(path).unwrap_or_default();
     let lines = text.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n"));
@@ -285,7 +285,7 @@ async fn each_revision_is_in_exactly_one_members_log() {
     assert!(expiries > 0);
 }
 
-/// Every put succeeds. Their keys are long, so that the records take about 4 kB each.
+/// Sends `count` puts, which must succeed. Their keys are long, so that each record takes about 4 kB.
 async fn put_many(member: &Member, count: u64) {
     let client = connect(&member.endpoint).await.unwrap();
     let worker = async |_| {
@@ -296,7 +296,7 @@ async fn put_many(member: &Member, count: u64) {
     join_all((0..50).map(worker)).await;
 }
 
-/// The written and the dropped records, once none is queued.
+/// Waits until no record is queued, and returns the counters of written and dropped records.
 async fn settled(member: &Member) -> [u64; 2] {
     let count = |name: &str| metric(&member.endpoint, &format!("quorate_audit_{name}")).unwrap();
     until(
@@ -304,10 +304,11 @@ async fn settled(member: &Member) -> [u64; 2] {
         || member.log_text(),
     )
     .await;
-    // The first record is the start.
+    // Leaves out the `Start` record.
     [count("written_records_total") - 1, count("dropped_records_total")]
 }
 
+/// Returns the number of put records, and the number of drops that the file reports.
 fn accounted(lines: &[Value]) -> [u64; 2] {
     let puts = lines.iter().filter(|line| line["op"] == "Put").count() as u64;
     [puts, lines.iter().filter_map(|line| line["dropped"].as_u64()).sum()]

@@ -1,4 +1,4 @@
-//! Authentication of the whole process: what Go etcd 3.7.4 answered, request by request; certificates as users; JWT.
+//! Authentication: a replay of requests recorded from etcd 3.7.4, users from client certificates, and JWT.
 
 use std::collections::HashMap;
 use std::io::Read;
@@ -12,7 +12,7 @@ use crate::harness::{Plan, connect};
 use crate::tls;
 use crate::wait::until;
 
-/// A recorded history, in its order.
+/// The requests and responses recorded from etcd, in order.
 fn history() -> Vec<Value> {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/fixtures/histories/auth.jsonl.gz");
     let mut text = String::new();
@@ -21,7 +21,7 @@ fn history() -> Vec<Value> {
     text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
 }
 
-/// One call with messages as JSON; the answer, or the error with its code.
+/// Makes one unary call with JSON messages. Returns the response, or the error as `code` and `message`.
 pub async fn ask(client: &Client, method: &str, request: &Value, token: Option<&str>) -> Value {
     let path: &'static str = format!("/etcdserverpb.{method}").leak();
     let types = protojson::method(path).expect("a method of etcd");
@@ -50,7 +50,7 @@ fn to_bytes(kind: protojson::MessageType, json: &Value) -> Vec<u8> {
     }
 }
 
-/// What is never the same twice.
+/// Removes differences between runs: the remaining TTL, the database size and the order of a lease's keys.
 fn same_for_all(answer: &mut Value, expected: &Value) {
     for name in ["TTL", "dbSize", "dbSizeInUse"] {
         if !expected[name].is_null() && !answer[name].is_null() {
@@ -70,7 +70,7 @@ async fn a_recorded_history() {
         format!("http://127.0.0.1:{}", plan.client_port),
         format!("http://127.0.0.1:{}", plan.peer_port),
     );
-    // Ids follow from the advertised URLs; nobody ever connects to them.
+    // IDs derive from the advertised URLs, so these match the recording. No client connects to them.
     plan.arguments = Some(vec![
         "--name=m0".into(),
         format!("--data-dir={}", plan.data.display()),
@@ -96,7 +96,7 @@ async fn a_recorded_history() {
             None => line["response"].clone(),
         };
         if let Some(name) = line["token_issued"].as_str() {
-            // `#T1 (16 letters, then .66)`
+            // The recording has placeholders such as `#T1 (16 letters, then .66)`.
             let issued = answer["token"].as_str().expect("a token").to_owned();
             let (letters, index) = issued.split_once('.').expect("two parts");
             assert_eq!(letters.len(), 16, "{issued}");
@@ -112,7 +112,8 @@ async fn a_recorded_history() {
     }
 }
 
-/// Root with a password, alice with none, and what alice may: write below `a`. Then authentication goes on.
+/// Adds root with a password, and alice with no password and read-write permission on the prefix `a`. Then enables
+/// authentication.
 pub async fn set_up(client: &Client) {
     for (method, request) in [
         ("Auth/UserAdd", json!({"name": "root", "password": "pw"})),
@@ -132,6 +133,7 @@ pub async fn set_up(client: &Client) {
     }
 }
 
+/// Returns a token for root.
 pub async fn login(client: &Client) -> String {
     let answer = ask(client, "Auth/Authenticate", &json!({"name": "root", "password": "pw"}), None).await;
     answer["token"].as_str().unwrap_or_else(|| panic!("{answer}")).to_owned()
@@ -161,10 +163,10 @@ async fn certificates_name_users() {
     assert_eq!(message(&denied), "etcdserver: permission denied", "alice may not write b1");
     let denied = ask(&alice, "Maintenance/Defragment", &json!({}), None).await;
     assert_eq!(message(&denied), "etcdserver: permission denied");
-    // A token counts more than the certificate.
+    // A token takes precedence over the certificate.
     let root = login(&alice).await;
     assert!(ask(&alice, "KV/Put", &put("YjE="), Some(&root)).await["header"].is_object());
-    // The gateway has no use for names, and says so.
+    // The JSON gateway rejects a certificate with a common name.
     let refused = tls::post(&member.endpoint, authority.client(Some("alice")))
         .await
         .expect("an answer");
@@ -173,7 +175,7 @@ async fn certificates_name_users() {
         refused.contains("CommonName of client sending a request against gateway will be ignored"),
         "{refused}"
     );
-    // What was enabled stays so.
+    // Authentication stays enabled after a restart.
     assert!(member.terminate().success());
     let member = plan.spawn();
     let connect = async || tls::grpc(&member.endpoint, authority.client(Some("alice"))).await;
@@ -200,7 +202,7 @@ async fn web_tokens_age_with_the_users() {
     let root = login(&client).await;
     let range = json!({"key": "YQ=="});
     assert!(ask(&client, "KV/Range", &range, Some(&root)).await["header"].is_object());
-    // It is valid after a start, too.
+    // Unlike a simple token, a JWT is valid after a restart.
     assert!(member.terminate().success());
     let member = plan.start();
     let client = connect(&member.endpoint).await.expect("a connection");
@@ -211,7 +213,7 @@ async fn web_tokens_age_with_the_users() {
         let refused = ask(&client, method, request, Some(&root)).await;
         assert_eq!(message(&refused), "etcdserver: revision of auth store is old", "{method}");
     }
-    // What needs no permission is told to the holder of an old token, too.
+    // A request that needs no permission succeeds with a stale token.
     for keys in [false, true] {
         let request = json!({"ID": "1", "keys": keys});
         let told = ask(&client, "Lease/LeaseTimeToLive", &request, Some(&root)).await;

@@ -1,5 +1,5 @@
-//! An authority of our own: certificates, keys and lists of revoked ones as files, members that use them, and clients
-//! that show them. `bench` and `tests/faults` have it, too.
+//! A test CA that writes certificates, keys and CRLs to files, and builds matching member flags and client
+//! configurations. `bench`, `tests/faults` and the tests of `crates/net` include this file by path.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
-/// An authority whose certificates are written as files.
+/// A self-signed CA in a temporary directory. Its certificate is `ca.pem`.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     directory: tempfile::TempDir,
@@ -41,8 +41,9 @@ impl Authority {
         self.issue_for(name, hosts, vec![usage], serial);
     }
 
-    /// The same for several purposes: members are servers and clients to each other. `nameless` has no common name, as
-    /// a proxy must.
+    /// Like [`Self::issue`], with several key usages: a member is both server and client to its peers.
+    ///
+    /// The name `nameless` gets no common name, as the gRPC proxy requires of its client certificate.
     pub fn issue_for(&self, name: &str, hosts: &[&str], usages: Vec<ExtendedKeyUsagePurpose>, serial: u64) {
         let mut params =
             CertificateParams::new(hosts.iter().map(|host| (*host).to_owned()).collect::<Vec<_>>()).unwrap();
@@ -58,7 +59,7 @@ impl Authority {
         std::fs::write(self.path(&format!("{name}.key")), key.serialize_pem()).unwrap();
     }
 
-    /// The flags of a member that shows this certificate at all its doors, and wants to see one of this authority's.
+    /// The flags for mTLS on a member's client and peer listeners, with the certificate `name` and this CA.
     pub fn flags_of(&self, name: &str) -> Vec<(&'static str, String)> {
         let (authority, certificate, key) = (
             self.path("ca.pem"),
@@ -77,12 +78,13 @@ impl Authority {
         ]
     }
 
-    /// A client that trusts this authority and shows the certificate of this name, if any.
+    /// A client configuration that trusts this CA and presents the named certificate, if any.
     pub fn client(&self, certificate: Option<&str>) -> ClientConfig {
         self.client_that_trusts(&self.path("ca.pem"), certificate)
     }
 
-    /// A client that trusts the certificate in a file and shows the certificate of this name, if any.
+    /// A client configuration that trusts the certificate in the file `root` and presents the named certificate, if
+    /// any.
     pub fn client_that_trusts(&self, root: &str, certificate: Option<&str>) -> ClientConfig {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(root).unwrap()).unwrap();
@@ -106,7 +108,7 @@ impl Authority {
         config
     }
 
-    /// Writes a list of certificates that are no longer good, with this one on it.
+    /// Writes a CRL to the file `list`, with `serial` as its only entry.
     pub fn revoke(&self, list: &str, serial: u64) {
         let now = std::time::SystemTime::now();
         let revoked = rcgen::RevokedCertParams {

@@ -1,5 +1,4 @@
-//! The continuous backup of three members: what is deleted by mistake comes back, and so does a cluster of which
-//! nothing is left.
+//! Continuous backup of real members: point-in-time recovery, restoring a lost cluster, retention and repair.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,10 +20,11 @@ const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
 const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
 const HASH_KV: &str = "/etcdserverpb.Maintenance/HashKV";
 
+/// Three members that back up to one directory.
 struct Story {
     cluster: Cluster,
     folder: PathBuf,
-    /// Where the backup lies.
+    /// The backup target.
     place: PathBuf,
     url: String,
 }
@@ -41,7 +41,7 @@ impl Story {
         }
     }
 
-    /// Waits until all that is applied now lies at the target.
+    /// Waits until everything that `member` has applied so far is restorable from the target.
     async fn written(&self, member: usize) {
         let wanted = self.cluster.status(member).await.raft_applied_index;
         let target = Target::open(&self.url).unwrap();
@@ -52,7 +52,7 @@ impl Story {
         until(is_written, || (0..3).map(|place| self.cluster.log(place)).collect()).await;
     }
 
-    /// Restores a member of a cluster of one; the hash of its keys.
+    /// Restores a single-member cluster into the directory `name`, and returns the hash of its keys.
     fn restore(&self, name: &str, until: Until) -> Result<HashKv, String> {
         restored(&self.url, &self.folder.join(name), until)
     }
@@ -112,8 +112,8 @@ async fn moments_come_back_whatever_dies() {
     }
     story.written(0).await;
 
-    // Deleted by mistake, and written on: the revision before is what it was, with all that made no revision of its
-    // own.
+    // An accidental delete, followed by more writes. Restoring the revision before it also restores later changes that
+    // created no revision, such as this lease.
     let before = story.hash(0).await;
     let lease = pb::LeaseGrantRequest { id: 77, ttl: 1000 };
     let _: pb::LeaseGrantResponse = story.cluster.ask(0, "/etcdserverpb.Lease/LeaseGrant", &lease).await;
@@ -129,7 +129,8 @@ async fn moments_come_back_whatever_dies() {
     assert_eq!(story.restore("mistake", Until::Revision(before.revision)), Ok(before));
     assert_eq!(story.leases("mistake"), [77]);
 
-    // Whoever writes the backup is killed: another one goes on. The leader is the last in the line.
+    // Another member takes over when the uploader is killed. The leader is last in the order of uploaders, so each
+    // follower is killed in turn.
     for round in 0..2 {
         let leader = story.cluster.leader().await;
         let follower = (leader + 1 + round) % 3;
@@ -140,14 +141,14 @@ async fn moments_come_back_whatever_dies() {
         story.cluster.agree().await;
     }
 
-    // The target is gone for a while: nobody waits for it, and nothing is missing later.
+    // An outage of the target blocks no write and leaves no gap in the backup.
     let aside = folder.path().join("aside");
     fs::rename(&story.place, &aside).unwrap();
     fs::write(&story.place, "no folder").unwrap();
     for number in 0..30 {
         story.cluster.put(number % 3, "while it was gone", &number.to_string()).await;
     }
-    // Each member finds out when it would be its turn, and none says that the target is back while it is not.
+    // Each member detects the outage when its turn to upload comes. None may report a recovery during it.
     let all_know = async || {
         let knows = |place| story.cluster.log(place).contains("failed to write the backup");
         so((0..3).all(knows), "a member has not looked yet")
@@ -158,7 +159,7 @@ async fn moments_come_back_whatever_dies() {
     fs::rename(&aside, &story.place).unwrap();
     story.written(2).await;
 
-    // All members die, and their disks with them.
+    // All members and their disks are lost.
     let last = story.hash(2).await;
     for place in 0..3 {
         story.cluster.kill(place);
@@ -173,7 +174,7 @@ async fn moments_come_back_whatever_dies() {
     damaged(&story, &last);
 }
 
-/// Damage in each kind of piece is found and named, and nothing is restored from it without a word.
+/// Corrupts each backup file in turn. `verify` must name the file, and a restore must name it or give the right data.
 fn damaged(story: &Story, whole: &HashKv) {
     backup::verify(&story.url).unwrap();
     let chain = fs::read_dir(&story.place).unwrap().next().unwrap().unwrap().path();
@@ -193,7 +194,7 @@ fn damaged(story: &Story, whole: &HashKv) {
             let name = piece.file_name().unwrap().to_str().unwrap();
             assert!(found.contains(name), "{found}");
             match story.restore(&format!("damaged {at} {kind}"), Until::Newest) {
-                // What lies before the snapshot is not needed for this moment.
+                // Files from before the snapshot are not needed for this restore point.
                 Ok(restored) => assert_eq!(restored, *whole, "{name} is damaged"),
                 Err(text) => {
                     assert!(text.contains(name), "{text}");
@@ -254,7 +255,7 @@ async fn status(member: &Member) -> BackupStatusResponse {
     call(&client, "/quorate.v1.Backup/Status", &BackupStatusRequest {}).await.unwrap()
 }
 
-/// Writes, and waits until the member calls that write restorable.
+/// Writes a key, and waits until the member reports that revision as restorable.
 async fn back_up(member: &Member) -> i64 {
     let revision = put(member, b"value".to_vec()).await;
     until(

@@ -1,4 +1,4 @@
-//! Three members as the high-availability handbook starts them, and what tests ask of them.
+//! A fixture of three members, started with the flags of the high-availability handbook.
 
 use std::path::Path;
 
@@ -22,7 +22,7 @@ pub const MEMBER_REMOVE: &str = "/etcdserverpb.Cluster/MemberRemove";
 pub const MEMBER_PROMOTE: &str = "/etcdserverpb.Cluster/MemberPromote";
 pub const MOVE_LEADER: &str = "/etcdserverpb.Maintenance/MoveLeader";
 
-/// How a member is told its settings.
+/// How a member receives its settings.
 #[derive(Clone, Copy)]
 pub enum Way {
     /// `--flag=value`
@@ -31,11 +31,11 @@ pub enum Way {
     Apart,
     /// `ETCD_FLAG=value`
     Environment,
-    /// A file of YAML.
+    /// A YAML file, passed with `--config-file`.
     File,
 }
 
-/// Members that belong together.
+/// The members of one cluster, addressed by index. A member that is not running is `None`.
 pub struct Cluster {
     pub plans: Vec<Plan>,
     pub members: Vec<Option<Member>>,
@@ -43,12 +43,12 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Three members of a new cluster, each told in another way.
+    /// Starts three members of a new cluster, each with a different [`ConfigStyle`]. Does not wait until they serve.
     pub fn start(folder: &Path, tls: Option<Authority>) -> Cluster {
         Cluster::start_with(folder, tls, &[])
     }
 
-    /// The same with more flags.
+    /// Like [`Self::start`], with extra flags for every member.
     pub fn start_with(folder: &Path, tls: Option<Authority>, more: &[(&'static str, &str)]) -> Cluster {
         let scheme = if tls.is_some() { "https" } else { "http" };
         let mut plans: Vec<Plan> = (0..3).map(|place| named_plan(folder, place)).collect();
@@ -92,12 +92,13 @@ impl Cluster {
         Ok(connect_over(&endpoint, stream))
     }
 
-    /// Asks a member until it answers.
+    /// Makes a unary call to a member, and retries until it succeeds.
     pub async fn ask<A: Message + Default>(&self, place: usize, path: &'static str, request: &impl Message) -> A {
         let ask = async || self.try_ask(place, path, request).await;
         until(ask, || format!("{path} of m{place}\n{}", self.log(place))).await
     }
 
+    /// Makes one attempt, on a new connection.
     pub async fn try_ask<A: Message + Default>(
         &self,
         place: usize,
@@ -136,7 +137,7 @@ impl Cluster {
         self.ask(place, STATUS, &pb::StatusRequest::default()).await
     }
 
-    /// Where the leader is, once all running members agree on it.
+    /// Waits until all running members agree on a running leader, and returns its index.
     pub async fn leader(&self) -> usize {
         let look = async || {
             let mut seen = Vec::new();
@@ -162,7 +163,7 @@ impl Cluster {
         self.members[place].take().expect("it runs").kill();
     }
 
-    /// It stands still from now on, with its connections open.
+    /// Sends SIGSTOP, which leaves the member's connections open.
     pub fn freeze(&self, place: usize) {
         self.members[place].as_ref().expect("it runs").signal("-STOP");
     }
@@ -171,7 +172,7 @@ impl Cluster {
         self.members[place] = Some(self.plans[place].spawn());
     }
 
-    /// Waits until all running members hold the same data.
+    /// Waits until all running members have the same revision and HashKV.
     pub async fn agree(&self) {
         let look = async || {
             let mut hashes = Vec::new();
@@ -193,7 +194,7 @@ pub fn named_plan(folder: &Path, place: usize) -> Plan {
     plan
 }
 
-/// The handbook's flags, with names as on the command line.
+/// The flags from the handbook, named as on the command line.
 pub fn flags(place: usize, plan: &Plan, scheme: &str, initial: &str, state: &str) -> Vec<(&'static str, String)> {
     let client = format!("{scheme}://127.0.0.1:{}", plan.client_port);
     let peer = format!("{scheme}://127.0.0.1:{}", plan.peer_port);
@@ -210,13 +211,14 @@ pub fn flags(place: usize, plan: &Plan, scheme: &str, initial: &str, state: &str
     ]
 }
 
+/// Makes `plan` pass `flags` in the given style.
 pub fn tell(plan: &mut Plan, folder: &Path, place: usize, flags: &[(&str, String)], way: Way) {
     let mut arguments = Vec::new();
     match way {
         Way::Equals => arguments.extend(flags.iter().map(|(name, value)| format!("--{name}={value}"))),
         Way::Apart => {
             for (name, value) in flags {
-                // A flag of two values may stand alone, but takes none apart from it.
+                // A boolean flag does not take its value as a separate argument.
                 match value.as_str() {
                     "true" => arguments.push(format!("--{name}")),
                     value => arguments.extend([format!("--{name}"), value.to_owned()]),
@@ -237,7 +239,7 @@ pub fn tell(plan: &mut Plan, folder: &Path, place: usize, flags: &[(&str, String
     plan.arguments = Some(arguments);
 }
 
-/// The flags of certificates stand under keys of their own there.
+/// Renders flags as a configuration file, which has separate sections for client and peer TLS.
 fn yaml(flags: &[(&str, String)]) -> String {
     let (mut top, mut client, mut peer) = (String::new(), String::new(), String::new());
     for (name, value) in flags {

@@ -1,6 +1,5 @@
-//! Every metric of etcd's is moved by what it counts: a cluster goes through all that can happen to one, its pages are
-//! read on the way, and in the end each name must have had a value other than zero, or stand in the server's list of
-//! those that never move.
+//! Checks that every etcd metric is updated. A cluster runs through many scenarios while the test scrapes it. Each
+//! metric must be nonzero at some point, unless [`is_idle`] lists it as never updated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -33,13 +32,13 @@ fn range(key: &str) -> pb::RangeRequest {
     }
 }
 
-/// Members that count what happens to them.
+/// A cluster that records which of its metrics have been nonzero.
 struct Watched {
     plans: Vec<Plan>,
     members: Vec<Option<Member>>,
-    /// Where each one's failpoints are set.
+    /// The address of each member's gofail endpoint.
     failpoints: Vec<String>,
-    /// Where each one's metrics are, also while it is not ready to serve.
+    /// The address of each member's metrics listener, which responds before the member is ready.
     pages: Vec<String>,
     moved: BTreeSet<String>,
 }
@@ -83,11 +82,11 @@ impl Watched {
             format!("--initial-cluster-state={state}"),
             "--metrics=extensive".to_owned(),
             format!("--listen-metrics-urls=http://{}", self.pages[place]),
-            // Often, so that a member that was away needs the database.
+            // Frequent snapshots, so that a lagging member needs one to catch up.
             "--snapshot-count=20".to_owned(),
             "--snapshot-catchup-entries=5".to_owned(),
             "--warning-apply-duration=1ns".to_owned(),
-            // What reconfigures waits for five seconds of peace otherwise.
+            // Otherwise a membership change is rejected until the members have been connected for five seconds.
             "--strict-reconfig-check=false".to_owned(),
         ];
         self.plans[place].extra.extend(flags);
@@ -105,7 +104,7 @@ impl Watched {
         std::fs::read_to_string(&self.plans[place].log).unwrap_or_default()
     }
 
-    /// Asks until it is answered.
+    /// Makes a unary call to a member, and retries until it succeeds.
     async fn ask<A: Message + Default>(&self, place: usize, path: &'static str, request: &impl Message) -> A {
         let ask = async || {
             let answer = call(&self.client(place).await, path, request).await;
@@ -114,7 +113,7 @@ impl Watched {
         until(ask, || self.log(place)).await
     }
 
-    /// Notes which metrics of a member have a value; gives them.
+    /// Records and returns a member's nonzero metrics, each summed over its labels.
     fn look(&mut self, place: usize) -> BTreeMap<String, f64> {
         let page = http(&self.pages[place], "GET /metrics HTTP/1.1").unwrap_or_default();
         let mut values = BTreeMap::new();
@@ -126,7 +125,7 @@ impl Watched {
             let Some((series, value)) = line.rsplit_once(' ') else { continue };
             let Ok(value) = value.parse::<f64>() else { continue };
             let name = series.split('{').next().unwrap_or(series);
-            // Of a histogram the count tells whether anything was observed.
+            // A histogram is represented by its `_count` series.
             let name = if kinds.contains(name) {
                 name
             } else {
@@ -140,7 +139,7 @@ impl Watched {
         values
     }
 
-    /// Looks at these members until a metric of one of them has a value.
+    /// Scrapes these members until the metric is positive on one of them.
     async fn until(&mut self, places: &[usize], name: &str) {
         self.until_so(places, name, |value| value > 0.0).await;
     }
@@ -185,7 +184,7 @@ impl Watched {
     }
 }
 
-/// Requests of every kind.
+/// Sends requests of every kind.
 async fn requests(watched: &mut Watched, leader: usize) {
     for number in 0..30 {
         let _: pb::PutResponse = watched.ask(leader, PUT, &put(&format!("k{}", number % 3), 10)).await;
@@ -233,7 +232,7 @@ async fn requests(watched: &mut Watched, leader: usize) {
     watched.until(&[leader], "etcd_debugging_server_lease_expired_total").await;
 }
 
-/// The health pages, with and without an alarm; a defragmentation that takes its time.
+/// Calls the health endpoints with and without an alarm, then runs a slow defragmentation.
 async fn upkeep(watched: &mut Watched, leader: usize) {
     let endpoint = watched.endpoint(leader);
     let health = || http(&endpoint, "GET /health HTTP/1.1").expect("an answer");
@@ -275,7 +274,7 @@ fn create(key: &str) -> Encoded {
     watch_request(pb::watch_request::RequestUnion::CreateRequest(request))
 }
 
-/// Watches: one that is served, one whose client does not read, one that breaks the rules.
+/// Opens a normal watch, a watch whose client does not read, and streams that send an oversized message.
 async fn watches(watched: &mut Watched, leader: usize) {
     let client = watched.client(leader).await;
     let open = |client: &Client, path| client.stream(path, &Metadata::new(), None).expect("a stream");
@@ -305,14 +304,14 @@ async fn watches(watched: &mut Watched, leader: usize) {
 
     for path in ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"] {
         let (requests, mut answers) = open(&client, path);
-        // More than a request may have.
+        // Larger than the message size limit.
         let _ = requests.send(Encoded::from(vec![0; 3 << 20])).await;
         assert!(answers.message().await.is_err(), "{path} takes anything");
     }
     watched.until(&[leader], "etcd_network_server_stream_failures_total").await;
 }
 
-/// A disk that takes its time lets proposals wait; a process that gets no time sends its heartbeats late.
+/// Slow WAL syncs leave proposals pending, and a paused leader sends its heartbeats late.
 async fn slowness(watched: &mut Watched, leader: usize) {
     (0..3).for_each(|place| watched.failpoint(place, "walBeforeSync", "sleep(300)"));
     let client = watched.client(leader).await;
@@ -321,14 +320,14 @@ async fn slowness(watched: &mut Watched, leader: usize) {
     (0..3).for_each(|place| watched.no_failpoint(place, "walBeforeSync"));
     putting.await.expect("it runs").expect("a put");
     watched.signal(leader, "-STOP");
-    // Longer than two heartbeats, shorter than an election: nothing but the time itself is waited for.
+    // Longer than two heartbeat intervals, and shorter than the election timeout. The pause itself is the fault.
     tokio::time::sleep(Duration::from_millis(400)).await;
     watched.signal(leader, "-CONT");
     watched.until(&[0, 1, 2], "etcd_server_heartbeat_send_failures_total").await;
 }
 
-/// A member is away for longer than the log goes back, and comes again. Ends when it has caught up, or when the
-/// leader's metrics are so.
+/// Kills the member `lagging`, writes more than the leader's Raft log retains, and restarts it. Returns when it has
+/// caught up, or when the leader's metrics satisfy `condition`.
 async fn fall_behind(watched: &mut Watched, late: usize, leader: usize, so: impl Fn(&BTreeMap<String, f64>) -> bool) {
     watched.members[late].take().expect("it runs").kill();
     for number in 0..30 {
@@ -346,8 +345,8 @@ async fn fall_behind(watched: &mut Watched, late: usize, leader: usize, so: impl
     }
 }
 
-/// A member that was away for longer than the log goes back gets the database; one that dies on the way costs a
-/// failure.
+/// Sends malformed requests to the peer listener, then makes a follower catch up from snapshots until the metrics of
+/// transfers in flight have been seen.
 async fn snapshots(watched: &mut Watched) {
     let leader = watched.leader(&[0, 1, 2]).await;
     let late = (leader + 1) % 3;
@@ -380,13 +379,13 @@ async fn snapshots(watched: &mut Watched) {
     watched.plans[late].environment.pop();
 }
 
-/// A learner that is promoted too early, and then in time.
+/// Promotes a learner before it has started, which fails, and again after it has caught up.
 async fn learner(watched: &mut Watched) {
     let add = pb::MemberAddRequest {
         peer_ur_ls: vec![watched.peer_url(3)],
         is_learner: true,
     };
-    // Whoever applies the change first answers; the leader may be the last.
+    // Delays the leader's apply, so that the promotion reaches it before it has applied the addition.
     let leader = watched.leader(&[0, 1, 2]).await;
     watched.failpoint(leader, "beforeApplyOneConfChange", "sleep(500)");
     let added: pb::MemberAddResponse = watched.ask((leader + 1) % 3, "/etcdserverpb.Cluster/MemberAdd", &add).await;
@@ -406,7 +405,7 @@ async fn learner(watched: &mut Watched) {
     watched.until(&[0, 1, 2, 3], "etcd_server_learner_promote_successes").await;
 }
 
-/// A member dies while the database is on its way to it; then so many that nothing can be written or read any more.
+/// Kills a member during a snapshot transfer, then all followers, so that reads and writes fail.
 async fn losses(watched: &mut Watched) {
     let leader = watched.leader(&[0, 1, 2, 3]).await;
     let others: Vec<usize> = (0..4).filter(|place| *place != leader).collect();
@@ -424,7 +423,7 @@ async fn losses(watched: &mut Watched) {
     }
     let client = watched.client(leader).await;
     let patience = Duration::from_millis(200);
-    // Clients that give up before the server does are counted too.
+    // A request counts as failed even if the client times out before the server does.
     assert!(
         tokio::time::timeout(patience, call::<pb::PutResponse>(&client, PUT, &put("lost", 1)))
             .await
@@ -462,7 +461,7 @@ async fn every_metric_moves() {
     for name in names {
         match (is_idle(&name), watched.moved.contains(&name)) {
             (false, false) => faults.push(format!("{name} never moved")),
-            // No limit is the highest number.
+            // This gauge is idle but not zero: the maximum value means no limit.
             (true, true) if name != "go_gc_gomemlimit_bytes" => {
                 faults.push(format!("{name} moved, and is said to be idle"))
             }

@@ -1,4 +1,4 @@
-//! Members that do not know each other when they start: they meet in another etcd, or find each other's names in DNS.
+//! Cluster bootstrap by discovery, through another etcd or through DNS SRV records.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use crate::harness::{Member, Plan, call, connect, connect_over};
 use crate::private;
 use crate::wait::{LIMIT, until};
 
-/// A member that advertises itself under this host, and is told of the others by `flags`.
+/// A member that advertises its peer URL under `host`, and discovers its peers as `flags` specify.
 fn plan(folder: &Path, name: &str, host: &str, flags: &[String]) -> Plan {
     let mut plan = Plan::new(folder);
     plan.data = folder.join(name);
@@ -30,8 +30,8 @@ fn plan(folder: &Path, name: &str, host: &str, flags: &[String]) -> Plan {
     plan
 }
 
-/// The members' names and peer URLs as one of them tells them, once all three have published themselves: found in DNS,
-/// some are called by a number before.
+/// Waits until all three members have published their attributes, and returns the names and peer URLs that `member`
+/// lists. Until then, members discovered through DNS are named by a number.
 async fn members(member: &Member) -> Vec<(String, Vec<String>)> {
     let look = async || {
         let client = connect(&member.endpoint).await.map_err(|error| error.to_string())?;
@@ -131,14 +131,14 @@ async fn needs_mount_members_find_each_other_by_dns() {
         assert_eq!((name, urls), (&format!("m{number}"), &vec![url]));
     }
 
-    // Whom the records don't name is no member.
+    // A member that is not in the SRV records fails to start.
     let mut stranger = plan(folder.path(), "m3", "m0.quorate.test", &flags).spawn();
     assert_eq!(stranger.ended(LIMIT).code(), Some(1));
     let log = stranger.log_text();
     assert!(log.contains("cannot find local etcd member \\\"m3\\\" in SRV records"), "{log}");
 }
 
-/// As in a container: every name is tried in other domains first, and one of these answers all of them.
+/// As in a container, the resolver tries each name under the search domain first, where a wildcard matches it.
 #[tokio::test]
 #[ignore = "needs permission to mount"]
 async fn needs_mount_members_find_each_other_where_a_search_list_misleads() {

@@ -1,4 +1,4 @@
-//! Disks that are slow, broken or really full.
+//! Slow, failing and full disks.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -34,7 +34,7 @@ async fn get(client: &Client, key: &str) -> Option<Bytes> {
     answer.kvs.into_iter().next().map(|kv| kv.value)
 }
 
-/// A plan whose failpoints are set over HTTP; the address of their pages.
+/// Returns a plan whose failpoints are set over HTTP, and the address of that endpoint.
 pub fn with_failpoints(folder: &Path) -> (Plan, String) {
     let mut plan = Plan::new(folder);
     let address = format!("127.0.0.1:{}", free_port());
@@ -42,7 +42,7 @@ pub fn with_failpoints(folder: &Path) -> (Plan, String) {
     (plan, address)
 }
 
-/// A disk that takes its time to sync makes writes late; reads do not wait behind them.
+/// Reads do not wait for a slow WAL sync, and do not see its write before it is durable.
 #[tokio::test]
 async fn a_slow_sync_delays_writes_and_no_reads() {
     const SLOW: Duration = Duration::from_millis(1500);
@@ -77,15 +77,15 @@ async fn a_slow_sync_delays_writes_and_no_reads() {
     assert!(member.terminate().success());
 }
 
-/// A database that cannot be written holds the writers up before memory fills, refuses when many of them wait, and
-/// loses nothing.
+/// A stalled database commit blocks writers before memory fills, and rejects writes once many are waiting. No
+/// acknowledged write is lost.
 #[tokio::test]
 async fn a_slow_commit_slows_the_writers_down() {
     const WAVE: usize = 500;
     const MOST: usize = 40_000;
     let folder = tempfile::tempdir().expect("a folder");
     let (plan, pages) = with_failpoints(folder.path());
-    // A long election time-out makes the requests' own so long that none is given up here.
+    // The request timeout derives from the election timeout. This one is so long that no request times out.
     let member = plan.with(&["--backend-batch-limit=100", "--election-timeout=50000"]).start();
     let client = connect(&member.endpoint).await.expect("a connection");
     gofail(&pages, "PUT", "/beforeCommit", "sleep(1500)");
@@ -100,7 +100,7 @@ async fn a_slow_commit_slows_the_writers_down() {
             );
         }
         sent += WAVE;
-        // Read in between: no reader waits for the commit.
+        // Reads must not wait for the commit.
         get(&client, "k0").await;
         while let Some(answer) = puts.try_join_next() {
             match answer.expect("a put ends") {
@@ -116,7 +116,7 @@ async fn a_slow_commit_slows_the_writers_down() {
             Err(status) => refused.push(status),
         }
     }
-    // Code 2, not 8: so it is on the wire (`errors.tsv`).
+    // etcd sends code 2 (Unknown) here, not 8 (ResourceExhausted); see `errors.tsv`.
     for status in &refused {
         assert_eq!((status.code, &*status.message), (Code(2), "etcdserver: too many requests"));
     }
@@ -131,7 +131,7 @@ async fn a_slow_commit_slows_the_writers_down() {
     assert!(member.terminate().success());
 }
 
-/// Puts until the member is gone; the acknowledged keys.
+/// Puts up to `max_puts` keys, stopping at the first error. Returns the acknowledged keys.
 async fn put_until_the_end(client: &Client, bytes: usize, at_most: usize) -> Vec<String> {
     let mut acknowledged = Vec::new();
     for n in 0..at_most {
@@ -159,13 +159,13 @@ async fn check_all(client: &Client, acknowledged: &[String], bytes: usize) {
     }
 }
 
-/// After a sync that failed nobody knows what is on the disk: the process says so and ends, and nothing acknowledged is
-/// lost.
+/// After a failed sync, the contents of the disk are unknown. The process logs a fatal error and exits, and no
+/// acknowledged write is lost.
 #[tokio::test]
 async fn a_failed_sync_ends_the_process() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut plan = Plan::new(folder.path());
-    // The start syncs some times itself: the failure comes somewhere among the puts.
+    // Startup uses some of the 60 successful syncs, so the failure hits one of the puts.
     plan.environment = vec![(
         "GOFAIL_FAILPOINTS".into(),
         r#"walBeforeSync=60*off->return("input/output error")"#.into(),
@@ -189,7 +189,7 @@ async fn a_failed_sync_ends_the_process() {
     assert!(member.terminate().success());
 }
 
-/// A thread that panics takes the process with it.
+/// A panic in any thread aborts the whole process.
 #[tokio::test]
 async fn a_panic_ends_the_process() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -213,7 +213,7 @@ async fn a_panic_ends_the_process() {
     assert!(member.terminate().success());
 }
 
-/// A file system of its own, in memory; unmounted when dropped.
+/// A tmpfs of limited size, unmounted on drop.
 pub struct Mount(pub PathBuf);
 
 impl Mount {
@@ -232,8 +232,8 @@ impl Drop for Mount {
     }
 }
 
-/// No space left for log or database: the process ends rather than answer, refuses to serve while there is none, and
-/// has everything when there is space again.
+/// When the WAL or the database runs out of space, the process exits without acknowledging the write. It restarts with
+/// all acknowledged writes once space is freed.
 #[tokio::test]
 #[ignore = "needs permission to mount"]
 async fn needs_mount_a_full_file_system_loses_nothing() {
@@ -244,7 +244,7 @@ async fn needs_mount_a_full_file_system_loses_nothing() {
     std::fs::write(&ballast, vec![1; 190 << 20]).expect("ballast");
     let mut plan = Plan::new(folder.path());
     plan.data = mount.0.join("data");
-    // Its log stands beside the mount: the last words must not be lost with the space.
+    // Keeps the log off the full file system, so that the fatal error can be written.
     plan.log = folder.path().join("member.log");
     let mut member = plan.start();
     let client = connect(&member.endpoint).await.expect("a connection");
@@ -255,7 +255,7 @@ async fn needs_mount_a_full_file_system_loses_nothing() {
     let log = member.log_text();
     let fatal = log.lines().find(|line| line.contains("\"level\":\"fatal\"")).expect("a last word");
     assert!(fatal.contains("No space left on device"), "{fatal}");
-    // Enough for the next piece of the log and for a database that grows, whichever comes first.
+    // Frees enough space for the next WAL segment or for database growth, whichever is needed first.
     std::fs::remove_file(&ballast).expect("ballast");
     let member = plan.start();
     let client = connect(&member.endpoint).await.expect("a connection");
@@ -271,12 +271,12 @@ async fn needs_mount_a_full_file_system_loses_nothing() {
     );
 }
 
-/// A disk whose host gives it room only as it is written to: when the host is full, syncs fail although the file system
-/// has space.
+/// A thin-provisioned disk: ext4 on a sparse image. When the backing store is full, syncs fail although the file system
+/// reports free space.
 struct ThinDisk(PathBuf);
 
 impl ThinDisk {
-    /// The file system's own blocks get their room at once, so that only data lacks it.
+    /// Allocates the file system's metadata and journal blocks up front, so that only data writes fail.
     fn new(folder: &Path) -> ThinDisk {
         let disk = ThinDisk(folder.to_owned());
         let made = disk.run(
@@ -297,14 +297,14 @@ host/image disk
         if output.status.success() { Ok(()) } else { Err(text()) }
     }
 
-    /// A container's writable layer on this disk.
+    /// Mounts an overlayfs on this disk, like a container's writable layer.
     fn mount_overlay(&self) {
         self.run("mkdir -p lower overlay disk/upper disk/work").expect("directories");
         self.run("mount -t overlay -o lowerdir=lower,upperdir=disk/upper,workdir=disk/work none overlay")
             .expect("overlayfs mounts");
     }
 
-    /// What only lay in memory is gone, as after a power cut.
+    /// Remounts the disk, which discards the page cache as a power failure would.
     fn mount_again(&self) {
         self.run("umount overlay || true; umount disk; mount -o loop host/image disk")
             .expect("mounts again");
@@ -317,12 +317,13 @@ impl Drop for ThinDisk {
     }
 }
 
-/// What a failed sync did not write still shows in memory, and later syncs succeed without it. Nothing is acknowledged
-/// on top of that: neither behind a log nor in a database that the next power cut takes back.
+/// Data that a failed sync did not write stays in the page cache, and later syncs succeed without writing it. A
+/// restarted member must not acknowledge writes on top of such data, in the WAL or the database, because the next power
+/// failure removes it.
 #[tokio::test]
 #[ignore = "needs a loop device"]
 async fn needs_loop_what_was_acknowledged_after_a_failed_sync_outlives_the_machine() {
-    // Either meets the full disk first: the log, or the database.
+    // The batch interval decides whether the WAL or the database hits the full disk first.
     for (interval, bytes, mount) in [("20s", 900_000, "disk"), ("1ms", 90_000, "disk"), ("20s", 900_000, "overlay")] {
         let folder = tempfile::tempdir().expect("a folder");
         let disk = ThinDisk::new(folder.path());
@@ -337,8 +338,8 @@ async fn needs_loop_what_was_acknowledged_after_a_failed_sync_outlives_the_machi
         let mut acknowledged = put_until_the_end(&client, bytes, 3).await;
         disk.run("dd if=/dev/zero of=host/full bs=4k 2>/dev/null || true")
             .expect("fills the host");
-        // The same again. What is acknowledged now is not counted: a loop device calls a write good of which its host
-        // took a part.
+        // Rewrites the same keys and continues. These acknowledgements are not checked, because a loop device reports
+        // success for a write that its backing file took only in part.
         put_until_the_end(&client, bytes, 1000).await;
         assert_eq!(member.ended(Duration::from_secs(30)).code(), Some(1));
         disk.run("rm host/full").expect("makes room");
@@ -365,7 +366,7 @@ async fn needs_loop_what_was_acknowledged_after_a_failed_sync_outlives_the_machi
     }
 }
 
-/// Somebody made the data directory beforehand and left it open to others.
+/// The directory may have been created in advance, with access for the group or others.
 #[test]
 fn a_data_directory_that_others_may_enter_is_told_of() {
     for (mode, told) in [(None, false), (Some(0o700), false), (Some(0o755), true), (Some(0o710), true)] {

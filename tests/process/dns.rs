@@ -1,21 +1,22 @@
-//! A small DNS server for tests: answers questions for SRV records and addresses, by datagrams and by TCP.
+//! A minimal DNS server for tests, which answers SRV and A queries over UDP and TCP.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::sync::Arc;
 
-/// The flags of an answer that is well.
+/// The header flags of a NOERROR response.
 pub const FOUND: u16 = 0x8180;
-/// Of one about a name that does not exist.
+/// The header flags of an NXDOMAIN response.
 pub const NO_SUCH_NAME: u16 = 0x8183;
 
-/// Priority, weight, port and target. One whose target is an address answers questions for addresses.
+/// Priority, weight, port and target. An entry whose target is an IPv4 address is served as an A record instead.
 pub type Srv = (u16, u16, u16, String);
 
-/// Serves until the process ends. `reply` is given the name, and whether it was asked by TCP; it says the answer's
-/// flags and records.
+/// Serves in background threads until the process exits, and returns the bound address.
+///
+/// `reply` receives the queried name and whether the query came over TCP. It returns the header flags and the records.
 pub fn serve(address: &str, reply: impl Fn(&str, bool) -> (u16, Vec<Srv>) + Send + Sync + 'static) -> SocketAddr {
-    // One port for both; where any will do, another process may have the TCP side of it.
+    // UDP and TCP share one port. With port 0, another process may hold the TCP side of the chosen port, so try again.
     let (datagrams, streams) = loop {
         let datagrams = UdpSocket::bind(address).expect("a socket for datagrams");
         match TcpListener::bind(datagrams.local_addr().expect("an address")) {
@@ -30,7 +31,7 @@ pub fn serve(address: &str, reply: impl Fn(&str, bool) -> (u16, Vec<Srv>) + Send
         let mut buffer = [0; 512];
         while let Ok((length, from)) = datagrams.recv_from(&mut buffer) {
             let question = &buffer[..length];
-            // Somebody else's answer comes first, and must not be taken.
+            // A response with the wrong ID arrives first. The resolver must ignore it.
             let mut foreign = answer(
                 question,
                 FOUND,
@@ -39,7 +40,7 @@ pub fn serve(address: &str, reply: impl Fn(&str, bool) -> (u16, Vec<Srv>) + Send
             foreign[0] ^= 1;
             let (flags, records) = reply(&name_in(question), false);
             for message in [foreign, answer(question, flags, &records)] {
-                // Whoever asked may be gone.
+                // The client may have closed its socket.
                 let _ = datagrams.send_to(&message, from);
             }
         }
@@ -74,7 +75,7 @@ fn labels(question: &[u8]) -> Vec<String> {
 }
 
 fn answer(question: &[u8], flags: u16, records: &[Srv]) -> Vec<u8> {
-    // Behind the name stand its type and class; what follows says how long an answer may be, and is not repeated.
+    // The question ends with the type and class after the name. The EDNS record that may follow is not echoed.
     let end = 12 + labels(question).iter().map(|label| label.len() + 1).sum::<usize>() + 5;
     let (address, service) = (question[end - 3] == 1, question[end - 3] == 33);
     let mut answer = question[..end].to_vec();

@@ -1,8 +1,8 @@
-//! `etcdctl` as a process against `etcd` as a process: the steps that were recorded of the real ones give the same
-//! bytes.
+//! Runs `etcdctl` against a member, and compares its output with golden files recorded from etcd's binaries.
 //!
-//! This test is `etcdctl` itself when it is told so, since only the owner of a binary knows where it is. The recording
-//! is a part of what is played in full by `.ci/run`: what takes long or needs other processes beside is left out.
+//! Cargo gives a binary's path only to its own package, so this test binary acts as `etcdctl` when [`AS_ETCDCTL`] is
+//! set. The golden file is a subset of the one that `.ci/run` replays: it omits steps that are slow or need other
+//! processes.
 
 #[path = "etcdctl_diagnose.rs"]
 mod diagnose;
@@ -22,7 +22,7 @@ use harness::{Member, Plan};
 use serde_json::Value;
 
 const AS_ETCDCTL: &str = "QUORATE_TEST_AS_ETCDCTL";
-/// Go says "EOF" of a transaction that breaks off, ours also which line is missing.
+/// Steps with a truncated transaction. etcd reports only "EOF"; Quorate also says which line is missing.
 const BROKEN_OFF: &[&str] = &["basic.13", "basic.14", "basic.15", "basic.16", "interactive.11"];
 
 fn main() {
@@ -72,6 +72,7 @@ fn main() {
     assert!(different.is_empty(), "{}", different.join("\n"));
 }
 
+/// Spawns `etcdctl` against `member`, with piped stdin, stdout and stderr.
 fn begin(member: &Member, arguments: &[&str]) -> Child {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command
@@ -139,7 +140,7 @@ fn takes_a_password_from_a_pipe_that_stays_open(member: &Member) {
     assert_eq!(output.stdout, b"User piped created\n", "{output:?}");
 }
 
-/// Locks of client libraries look whose a key is without asking for its value.
+/// The locks of client libraries read a key's lease, without its value, to find its owner.
 fn keys_alone_come_with_their_lease(member: &Member) {
     let run = |arguments: &[&str]| {
         let output = begin(member, arguments).wait_with_output().unwrap();
@@ -231,7 +232,7 @@ fn imports_missing_keys_and_overwrites_only_when_asked() {
     );
 }
 
-/// Stopped behind each of its steps, `member replace` goes on when it is given again with the same words.
+/// When `member replace` is interrupted after a step, running the same command again resumes it.
 fn replaces_a_member() {
     let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let old = Plan::new(folders[0].path()).start();
@@ -272,7 +273,7 @@ fn replaces_a_member() {
     };
     let listed = run(&old, &["member", "list"]);
     let learner = listed.lines().find(|line| line.contains(&peer)).expect("it was added");
-    // Where the second step ends.
+    // Does the second step by hand, as if the command had been interrupted after it.
     run(&old, &["member", "promote", learner.split(',').next().unwrap()]);
     assert!(run(&old, &words).starts_with("Removed default ("));
     assert!(run(&new, &words).contains("nothing is left to do"));
@@ -289,7 +290,7 @@ fn says_that_it_gave_up_a_lock(member: &Member) {
     let mut holder = begin(member, &["lock", "mine"]);
     assert!(first_line(&mut holder).starts_with("mine/"));
     let waiting = begin(member, &["lock", "mine"]);
-    // Both stand in the queue now.
+    // Waits until both clients have their key in the lock's queue.
     while begin(member, &["get", "mine/", "--prefix", "--keys-only"])
         .wait_with_output()
         .unwrap()
@@ -308,7 +309,7 @@ fn says_that_it_gave_up_a_lock(member: &Member) {
     assert!(holder.wait().unwrap().success());
 }
 
-/// Every key is the range from the zero byte on, which nobody typed.
+/// The range of all keys starts at a zero byte on the wire. The output must not show that byte.
 fn names_a_permission_as_it_was_given(member: &Member) {
     let said =
         |arguments: &[&str]| String::from_utf8(begin(member, arguments).wait_with_output().unwrap().stdout).unwrap();
@@ -322,8 +323,7 @@ fn names_a_permission_as_it_was_given(member: &Member) {
     assert!(revoked.ends_with(" is revoked from role everything\n"), "{revoked:?}");
 }
 
-/// A member that has the ids of the recorded one: those come of the URLs that it is known by, not of those that it
-/// listens on.
+/// Starts a member with the same IDs as the recorded one. IDs derive from the advertised URLs, not the listen URLs.
 fn start(place: &std::path::Path, port: u64, flags: &Value) -> Member {
     let mut plan = Plan::new(place);
     let known = format!("http://127.0.0.1:{}", port + 1);
@@ -343,7 +343,7 @@ fn start(place: &std::path::Path, port: u64, flags: &Value) -> Member {
     plan.start()
 }
 
-/// What differs between a step's answer and the recorded one.
+/// Runs one step, and returns how its exit status and output differ from the golden file.
 fn differences(step: &Value, folder: &std::path::Path) -> Vec<String> {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.env_clear().env(AS_ETCDCTL, "1").current_dir(folder);
@@ -390,7 +390,7 @@ fn argument(value: &Value) -> OsString {
     }
 }
 
-/// A recorded text: in `NAME_b64` if it is none.
+/// Returns a recorded stream. Data that is not text is stored in `NAME_b64`.
 fn bytes(step: &Value, name: &str) -> Option<Vec<u8>> {
     let packed = step[format!("{name}_b64")].as_str();
     packed
@@ -398,7 +398,7 @@ fn bytes(step: &Value, name: &str) -> Option<Vec<u8>> {
         .or_else(|| step[name].as_str().map(grown))
 }
 
-/// `%x*1000%` is a thousand `x`.
+/// Expands the golden file's run-length notation: `%x*1000%` is 1000 times `x`.
 fn grown(text: &str) -> Vec<u8> {
     let whole = || {
         let (before, rest) = text.split_once('%')?;
@@ -409,7 +409,7 @@ fn grown(text: &str) -> Vec<u8> {
     whole().unwrap_or_else(|| text.as_bytes().to_vec())
 }
 
-/// Without what differs from run to run: times and addresses in log lines, and the wording of help texts.
+/// Removes what may differ from etcd's output: times and addresses in log lines, and the wording of help texts.
 fn normal(bytes: &[u8]) -> Vec<u8> {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return bytes.to_vec();

@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::begin;
 use super::harness::{Member, Plan, http_post};
 
+/// Runs `etcdctl`. Returns its exit status and stdout, or stderr if stdout is empty.
 pub fn run(member: &Member, arguments: &[&str]) -> (Option<i32>, String) {
     let output = begin(member, arguments).wait_with_output().unwrap();
     (

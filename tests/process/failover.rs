@@ -6,9 +6,9 @@ use crate::cluster::{Cluster, PUT, RANGE};
 use crate::harness::http;
 use crate::wait::{logged, so, until};
 
-/// So long that the frozen leader is killed before it times out.
+/// Long enough that the frozen leader is killed before a follower's election timer fires.
 const TIMEOUT: (&str, &str) = ("election-timeout", "3000");
-/// More than a follower sends otherwise.
+/// More than a follower otherwise sends, so that its byte counter shows when the put has been forwarded.
 const VALUE_BYTES: u64 = 100_000;
 
 /// The sum of the series that begin with this text.

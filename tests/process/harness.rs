@@ -1,4 +1,4 @@
-//! A member as a process: on free ports and a folder of its own, killed when dropped.
+//! Runs a member as a child process, on free ports and in its own directory, and sends it HTTP and gRPC requests.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -15,27 +15,28 @@ pub use ports::free_port;
 
 pub const ETCD: &str = env!("CARGO_BIN_EXE_etcd");
 
-/// A running member.
+/// A running member, killed on drop.
 pub struct Member {
     child: Child,
     pub endpoint: String,
     log: PathBuf,
 }
 
-/// How to start a member; ports stay the same over restarts.
+/// The configuration of a member process. Its ports stay the same across restarts.
 pub struct Plan {
     pub data: PathBuf,
     pub client_port: u16,
     pub peer_port: u16,
     /// `http` or `https`.
     pub client_scheme: &'static str,
+    /// Flags added to the default single-member arguments. Ignored if `arguments` is set.
     pub extra: Vec<String>,
     pub environment: Vec<(String, String)>,
-    /// All arguments, in the place of those that a member alone is given.
+    /// The complete command line, instead of the default single-member arguments.
     pub arguments: Option<Vec<String>>,
-    /// Where the member's own log lines go.
+    /// The file to which the member's stderr is appended.
     pub log: PathBuf,
-    /// A shell command put in front of the binary (`ulimit`, ...).
+    /// A shell command that runs before the binary is executed, such as `ulimit`.
     pub shell: Option<String>,
 }
 
@@ -106,7 +107,7 @@ impl Plan {
         }
     }
 
-    /// Starts it and waits until it serves.
+    /// Starts the process, and waits until `/health` succeeds.
     pub fn start(&self) -> Member {
         let mut member = self.spawn();
         let begun = Instant::now();
@@ -158,13 +159,13 @@ impl Member {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// SIGKILL, and waits for the end.
+    /// Sends SIGKILL, and waits for the exit.
     pub fn kill(mut self) {
         self.child.kill().expect("the child can be killed");
         self.child.wait().expect("the child ends");
     }
 
-    /// SIGTERM, and waits for the end.
+    /// Sends SIGTERM, and waits for the exit.
     pub fn terminate(mut self) -> std::process::ExitStatus {
         Command::new("kill")
             .arg("-TERM")
@@ -174,12 +175,12 @@ impl Member {
         self.child.wait().expect("the child ends")
     }
 
-    /// Whether it has not ended.
+    /// Whether the process is still running.
     pub fn runs(&mut self) -> bool {
         self.child.try_wait().expect("the child can be asked").is_none()
     }
 
-    /// Waits until it has ended by itself.
+    /// Waits for the process to exit without being signalled. Panics after `timeout`.
     pub fn ended(&mut self, limit: Duration) -> std::process::ExitStatus {
         let begun = Instant::now();
         loop {
@@ -200,12 +201,12 @@ impl Drop for Member {
     }
 }
 
-/// One HTTP/1.1 request without a body; the whole answer as text.
+/// Sends one HTTP request without a body, and returns the raw response.
 pub fn http(endpoint: &str, request: &str) -> Option<String> {
     exchange(endpoint, request, "")
 }
 
-/// One HTTP/1.1 request: its first lines, and a body; the whole answer as text.
+/// Sends one HTTP request, and returns the raw response. `head` is the request line and any extra headers.
 pub fn exchange(endpoint: &str, head: &str, body: &str) -> Option<String> {
     use std::io::{Read, Write};
     let mut stream = std::net::TcpStream::connect(endpoint).ok()?;
@@ -218,7 +219,7 @@ pub fn exchange(endpoint: &str, head: &str, body: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&answer).into_owned())
 }
 
-/// Asks gofail's pages of a member.
+/// Sends a request to a member's gofail endpoint, which must accept it.
 pub fn gofail(address: &str, method: &str, path: &str, terms: &str) {
     let length = terms.len();
     let answer = exchange(address, &format!("{method} {path} HTTP/1.1\r\nContent-Length: {length}"), terms)
@@ -226,7 +227,7 @@ pub fn gofail(address: &str, method: &str, path: &str, terms: &str) {
     assert!(answer.starts_with("HTTP/1.1 20"), "{answer}");
 }
 
-/// A POST; the whole answer as text.
+/// Sends a POST, and returns the raw response.
 pub fn http_post(endpoint: &str, path: &str, body: &str) -> Option<String> {
     exchange(endpoint, &format!("POST {path} HTTP/1.1\r\nContent-Length: {}", body.len()), body)
 }
@@ -236,14 +237,14 @@ pub fn healthy(endpoint: &str) -> bool {
     http(endpoint, "GET /health HTTP/1.1").is_some_and(|answer| answer.contains("\"health\":\"true\""))
 }
 
-/// A connection of a client.
+/// Opens a plaintext gRPC connection.
 pub async fn connect(endpoint: &str) -> std::io::Result<Client> {
     let socket = tokio::net::TcpStream::connect(endpoint).await?;
     socket.set_nodelay(true)?;
     Ok(connect_over(endpoint, socket))
 }
 
-/// A connection over a stream that is there.
+/// Opens a gRPC connection over an established stream.
 pub fn connect_over(endpoint: &str, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Client {
     let options = Options {
         authority: endpoint.to_owned(),
@@ -255,7 +256,7 @@ pub fn connect_over(endpoint: &str, stream: impl AsyncRead + AsyncWrite + Unpin 
     client
 }
 
-/// One unary call.
+/// Makes one unary call.
 pub async fn call<A: Message + Default>(
     client: &Client,
     path: &'static str,

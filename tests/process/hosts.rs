@@ -1,4 +1,4 @@
-//! What real hosts do to a member: CPU caps, blocked log pipes, stalled disks, odd TLS clients.
+//! A member under adverse host conditions: CPU caps, blocked log pipes, stalled disks and unusual TLS clients.
 
 use std::io::Write;
 use std::process::{Command, Stdio};

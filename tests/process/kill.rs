@@ -1,5 +1,5 @@
-//! SIGKILL at random moments under 32 writers: every acknowledged write is there afterwards, at its revision, and
-//! nothing that nobody sent. `QUORATE_KILLS` sets how often (the gate asks for 200).
+//! Sends SIGKILL at random times under 32 writers. After the restart, every acknowledged write must be at its revision,
+//! and every other write must have been in flight. `QUORATE_KILLS` sets the number of kills (200 in CI).
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,20 +19,20 @@ use crate::harness::{Member, Plan, call, connect};
 const WRITERS: usize = 32;
 const KEYS_PER_WRITER: u64 = 8;
 
-/// A write as its writer knows it. Values are unique, so that an event tells which write it came from.
+/// A write as its writer sent it. Values are unique, so an event identifies its write.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Write {
     key: Bytes,
-    /// `None`: a deletion of the key.
+    /// `None` would be a delete. The writers record only puts.
     value: Option<Bytes>,
 }
 
-/// What all writers together know.
+/// The writes of all writers.
 #[derive(Default)]
 struct Book {
-    /// By the revision that the answer gave.
+    /// Keyed by the revision in the response.
     acknowledged: HashMap<i64, Write>,
-    /// Sent and never answered: each may have happened once, or not.
+    /// Sent without a response. Each may have been applied once or not at all.
     in_flight: Vec<Write>,
 }
 
@@ -42,7 +42,8 @@ async fn write(endpoint: &str, writer: usize, numbers: &AtomicU64, book: &Mutex<
         let number = numbers.fetch_add(1, Ordering::Relaxed);
         let key = Bytes::from(format!("writer-{writer:02}/{}", number % KEYS_PER_WRITER));
         let value = Bytes::from(format!("{number:012}-{}", "x".repeat((number % 300) as usize)));
-        // One in sixteen writes deletes its key and puts it again, in one transaction: two changes of one revision.
+        // One write in sixteen is a transaction that deletes the key and puts another, so that a revision has two
+        // changes.
         let result = if number.is_multiple_of(16) {
             let ops = [
                 pb::request_op::Request::RequestDeleteRange(pb::DeleteRangeRequest {
@@ -105,13 +106,13 @@ async fn write(endpoint: &str, writer: usize, numbers: &AtomicU64, book: &Mutex<
             }
             Err(write) => {
                 book.in_flight.push(write);
-                return; // the connection is gone, and with it the member
+                return; // the member has been killed
             }
         }
     }
 }
 
-/// All changes from the first revision on.
+/// Returns all events from revision 1 through `until`.
 async fn history(endpoint: &str, until: i64) -> Vec<Event> {
     let client = connect(endpoint).await.expect("the member accepts connections");
     let (requests, mut answers) = client
@@ -141,7 +142,7 @@ async fn history(endpoint: &str, until: i64) -> Vec<Event> {
     events
 }
 
-/// HashKV of a history without compactions: the bucket's name, then every entry's key and value.
+/// Computes HashKV for a history without compactions: a CRC-32C of the bucket's name, then of each key and value.
 fn hash(events: &[Event]) -> u32 {
     let mut hash = crc32c::crc32c(b"key");
     let (mut main, mut sub) = (0, 0);
@@ -168,7 +169,7 @@ fn hash(events: &[Event]) -> u32 {
     hash
 }
 
-/// Compares what the member holds with what the writers know; gives its revision.
+/// Compares the member's history with the recorded writes, and returns its revision.
 async fn check(member: &Member, book: &Mutex<Book>, least_revision: i64) -> i64 {
     let client = connect(&member.endpoint).await.expect("the member accepts connections");
     let now: pb::RangeResponse = call(
@@ -193,7 +194,7 @@ async fn check(member: &Member, book: &Mutex<Book>, least_revision: i64) -> i64 
     head
 }
 
-/// Every acknowledged write stands at its revision, and every other change is one that was in flight.
+/// Asserts that every acknowledged write is at its revision, and that every other put was in flight.
 fn compare(events: &[Event], book: &Book) {
     let mut unanswered: HashSet<&Write> = book.in_flight.iter().collect();
     let (mut last, mut found) = (1, 0);
@@ -240,7 +241,7 @@ fn compare(events: &[Event], book: &Book) {
 async fn every_acknowledged_write_survives() {
     let kills: u64 = std::env::var("QUORATE_KILLS").ok().and_then(|n| n.parse().ok()).unwrap_or(8);
     let folder = tempfile::tempdir().expect("a folder");
-    // Small segments of history between snapshots, so that kills also meet snapshots and purges.
+    // Frequent snapshots, so that kills also interrupt snapshots and purges.
     let plan = Plan::new(folder.path()).with(&["--snapshot-count=500"]);
     let (book, numbers) = (Arc::new(Mutex::new(Book::default())), Arc::new(AtomicU64::new(1)));
     let seed = std::env::var("QUORATE_SEED")

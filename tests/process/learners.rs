@@ -43,7 +43,7 @@ async fn a_learner_is_added_everywhere_or_nowhere() {
     }
 }
 
-/// Older etcd members take the flag from the entry.
+/// Older etcd members take `isLearner` from the Raft entry of the update.
 #[tokio::test]
 async fn the_update_of_a_learner_says_that_it_is_one() {
     let folder = tempfile::tempdir().unwrap();

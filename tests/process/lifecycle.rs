@@ -1,4 +1,4 @@
-//! Start, readiness, stop, restart, and a disk that is full.
+//! The lifecycle of one member: startup, readiness, shutdown, restart, and a full or stalled disk.
 
 use std::os::unix::net::UnixDatagram;
 use std::time::{Duration, Instant};
@@ -62,8 +62,8 @@ async fn comes_back_with_everything() {
     }
 }
 
-/// While a long log is gone through again, the member's own proposals wait instead of being refused: a refused one is
-/// made again only after its time-out, and the start was late by that.
+/// While a long WAL is replayed, the member's own proposals must wait rather than be rejected. A rejected one is
+/// retried only after its timeout, which delays startup.
 #[tokio::test]
 async fn starts_behind_a_long_log_without_refusing_itself() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -113,13 +113,13 @@ fn tells_systemd_when_it_is_ready() {
     drop(member);
 }
 
-/// The database or the log cannot grow any more: the process ends rather than answer, and starts again with nothing
-/// lost.
+/// When the database or the WAL cannot grow, the process exits without acknowledging the write. It restarts with all
+/// acknowledged writes.
 #[tokio::test]
 async fn a_full_disk_ends_the_process_and_loses_nothing() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut plan = Plan::new(folder.path());
-    // No file may grow beyond 80 MB (160 where the shell counts in KiB): enough for a log segment, not for what is put.
+    // Limits files to 80 MB (160 MB if the shell counts in KiB): enough for a WAL segment, but not for all the puts.
     plan.shell = Some("trap '' XFSZ; ulimit -f 160000".into());
     let mut member = plan.start();
     let client = connect(&member.endpoint).await.expect("a connection");
@@ -153,8 +153,8 @@ async fn a_full_disk_ends_the_process_and_loses_nothing() {
     assert!(member.terminate().success());
 }
 
-/// What handbooks do: compact, and defragment without a pause. Old revisions that are still being deleted then must not
-/// stay.
+/// Runbooks defragment immediately after a compaction. Revisions that are still being deleted must not stay in the
+/// file.
 #[tokio::test]
 async fn a_defragmentation_waits_for_the_compaction() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -177,7 +177,8 @@ async fn a_defragmentation_waits_for_the_compaction() {
     assert!(status.db_size < 2_000_000, "the file still has {} bytes", status.db_size);
 }
 
-/// Reads need no log here, but a member whose disk hangs takes no writes: its health pages say so.
+/// A single member serves linearizable reads without the WAL, but cannot write while its disk hangs. So `/health` must
+/// wait for the WAL, unless the check is serializable.
 #[tokio::test]
 async fn a_log_that_hangs_is_no_health() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -209,7 +210,7 @@ async fn a_log_that_hangs_is_no_health() {
     held.await.expect("it runs").expect("a put");
 }
 
-/// It waits until the database is free, says whom it waits for, and can be told to give up.
+/// It logs the PID of the lock's holder, and exits cleanly on SIGTERM.
 #[test]
 fn a_second_process_on_the_same_data() {
     let folder = tempfile::tempdir().expect("a folder");

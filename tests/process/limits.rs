@@ -1,4 +1,4 @@
-//! Requests at and over every limit, and bytes that are no request at all.
+//! Requests at and over each limit, malformed input, and overload.
 
 use std::io::{Read, Write};
 use std::time::Duration;
@@ -28,7 +28,7 @@ async fn sizes() {
     let folder = tempfile::tempdir().expect("a folder");
     let member = Plan::new(folder.path()).start();
     let client = connect(&member.endpoint).await.expect("a connection");
-    // 1.5 MiB is the limit of the proposal: the request and the header around it.
+    // The limit of 1.5 MiB applies to the proposal: the request plus its header.
     let most = (0..100)
         .map(|less| 1_572_864 - less)
         .find(|len| put("k", *len).encoded_len() + 32 <= 1_572_864)
@@ -40,7 +40,7 @@ async fn sizes() {
         .await
         .expect_err("over the limit");
     assert_eq!((large.code, &*large.message), (Code(3), "etcdserver: request is too large"));
-    // 2 MiB is the limit of the message.
+    // The limit of 2 MiB applies to the gRPC message.
     let message = call::<pb::PutResponse>(&client, PUT, &put("k", 2_097_152))
         .await
         .expect_err("over the message limit");
@@ -87,7 +87,7 @@ async fn operations_of_a_transaction() {
     assert!(member.terminate().success());
 }
 
-/// As deep as `--max-txn-ops` lets them, up to what every member can read in the log.
+/// Even if `--max-txn-ops` allows more, the depth is limited to what every member can decode from the Raft log.
 #[tokio::test]
 async fn transactions_in_transactions() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -158,7 +158,7 @@ async fn ten_thousand_watchers_on_a_stream() {
     assert!(member.terminate().success());
 }
 
-/// Bytes that are no HTTP, broken frames and broken messages: the connection may end, the member may not.
+/// Bytes that are not HTTP, malformed frames and malformed messages may close the connection, but not stop the member.
 #[tokio::test]
 async fn garbage() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -175,7 +175,7 @@ async fn garbage() {
             }
             for _ in 0..(chance.next_u64() % 40) {
                 if round % 3 == 1 {
-                    // Well-formed frame heads with wild types, flags and stream numbers.
+                    // Well-formed frame headers with random types, flags and stream IDs.
                     let len = (chance.next_u64() % 50) as usize;
                     bytes.extend_from_slice(&[
                         0,
@@ -206,8 +206,8 @@ async fn garbage() {
     assert!(member.terminate().success());
 }
 
-/// Puts wait behind an apply that stands still, until no more are taken. With `PriorityRequest`, what eases the load
-/// still is.
+/// Puts queue up while apply is stalled, until the member rejects them. With `PriorityRequest`, it still accepts a
+/// lease revocation, which reduces the load.
 #[tokio::test]
 async fn an_overloaded_member_lets_leases_end() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -227,7 +227,7 @@ async fn an_overloaded_member_lets_leases_end() {
             let client = client.clone();
             puts.spawn(async move { call::<pb::PutResponse>(&client, PUT, &put(&format!("k{n}"), 1)).await });
         }
-        // The lease ends when the first refusal comes; on a slow machine that may take another round.
+        // Revokes the lease at the first rejection. On a slow host, that may take another round.
         let mut ended = None;
         while let Some(answer) = puts.join_next().await {
             let Err(error) = answer.expect("it runs") else { continue };

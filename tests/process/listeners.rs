@@ -1,4 +1,5 @@
-//! Sockets of every kind: files with and without TLS, and HTTP on a port of its own.
+//! Listeners: Unix sockets, separate HTTP ports, TLS and plaintext on one port, half-closed connections and connection
+//! limits.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -64,7 +65,7 @@ async fn sockets_are_files_and_http_has_its_own_port() {
     peers.read_to_string(&mut answer).await.expect("an answer");
     assert!(answer.starts_with("HTTP/1.1 200") && answer.contains("etcdserver"), "{answer}");
 
-    // Each port does its own work, and not the other's.
+    // The gRPC port serves no HTTP, and the HTTP port no gRPC.
     let grpc = format!("127.0.0.1:{grpc}");
     let client = connect(&grpc).await.expect("a connection");
     let _: pb::PutResponse = call(&client, path, &put).await.expect("a put");
@@ -77,8 +78,8 @@ async fn sockets_are_files_and_http_has_its_own_port() {
     }
 }
 
-/// As scripts ask, which close their side when they have said all (`nc -N`). What could last for ever ends then, with
-/// a word: who has said no more may be gone.
+/// Scripts shut down their sending side after the request (`nc -N`). A call that could block forever is then cancelled
+/// with an error, because the client may be gone.
 #[test]
 fn who_has_said_all_is_answered() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -112,7 +113,7 @@ fn who_has_said_all_is_answered() {
     assert!(member.terminate().success());
 }
 
-/// Says this, closes its side, and reads to the end.
+/// Sends `request`, shuts down the sending side, and reads until EOF.
 fn said_all(endpoint: &str, request: &str) -> String {
     let mut client = TcpStream::connect(endpoint).expect("a connection");
     client.write_all(request.as_bytes()).expect("a request");
@@ -122,7 +123,7 @@ fn said_all(endpoint: &str, request: &str) -> String {
     answer
 }
 
-/// Connections that a client has opened in advance are kept while there is room, and go first when there is none.
+/// Connections that have sent nothing yet are kept while slots are free, and are closed first when none is.
 #[test]
 fn the_silent_make_room() {
     const PLACES: usize = 30;
@@ -216,7 +217,7 @@ async fn one_port_speaks_both_and_http2_needs_no_grpc() {
         connect_over("localhost", stream.expect("a handshake"))
     };
     let _: pb::PutResponse = call(&secure(&both).await, path, &put).await.expect("a put over TLS");
-    // There is no such page: that is an answer, not a lost connection.
+    // The HTTP port responds with 404, which gRPC maps to Unimplemented, instead of closing the connection.
     let refused = call::<pb::PutResponse>(&secure(&pages).await, path, &put)
         .await
         .expect_err("no gRPC here");
@@ -224,7 +225,7 @@ async fn one_port_speaks_both_and_http2_needs_no_grpc() {
     assert!(member.terminate().success());
 }
 
-/// Repeated, because the exit raced with the deletion. An idle member exits soonest.
+/// Repeated to catch a race between the exit and the deletion. An idle member exits soonest.
 #[test]
 fn an_idle_member_deletes_its_socket_files_before_it_exits() {
     let folder = tempfile::tempdir().expect("a directory");

@@ -1,4 +1,4 @@
-//! The lock and election services: turns in the order of coming, and no key left behind by a client that has gone.
+//! The lock and election services: waiters are served in order of arrival, and a cancelled waiter leaves no key.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ async fn leases(client: &Client, ids: &[i64]) {
     }
 }
 
-/// The keys below a name, in the order of coming.
+/// The keys under `name`, by create revision.
 async fn queue(client: &Client, name: &str) -> Vec<String> {
     let range = pb::RangeRequest {
         key: Bytes::from(format!("{name}/")),
@@ -68,7 +68,7 @@ async fn locks_go_round() {
     leases(&client, &[0x21, 0x22, 0x23]).await;
     let held: LockResponse = call(&client, LOCK, &lock_of(0x21)).await.expect("the lock is free");
     assert_eq!(&held.key[..], b"m/21");
-    // One who waits and goes leaves no key that the next would wait for.
+    // A waiter that times out must not leave a key, which would block the next one.
     let impatient = client.clone();
     let waiting = tokio::spawn(async move {
         let limit = Some(Duration::from_millis(300));
@@ -89,7 +89,7 @@ async fn locks_go_round() {
     assert!(member.terminate().success());
 }
 
-/// A lock whose lease ends while it is waited for is not given.
+/// The lease is revoked while its owner waits for the lock.
 #[tokio::test]
 async fn a_lease_that_ends_gives_no_lock() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -140,7 +140,7 @@ async fn elections_are_observed() {
         let told = LeaderResponse::decode(told).expect("a response");
         assert_eq!(told.kv.map(|kv| kv.value), Some(Bytes::from(value)));
     }
-    // An open stream would hold the end up.
+    // An open stream would delay the shutdown.
     drop((requests, answers));
     assert!(member.terminate().success());
 }

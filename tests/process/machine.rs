@@ -1,4 +1,4 @@
-//! What a member asks of the machine it runs on: ports, memory, log files.
+//! Flags for operating system resources: `SO_REUSEPORT`, locked memory and log rotation.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ async fn a_port_is_shared_if_both_say_so() {
     until(ready, || member.log_text()).await;
 }
 
-/// Whether the memory can be locked is the machine's to say; what is wrong is that it is not, and nobody hears of it.
+/// The host may not permit locking memory. The member must then fail to start, not continue with unlocked memory.
 #[test]
 fn memory_is_locked_or_refused() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -45,7 +45,7 @@ fn memory_is_locked_or_refused() {
 fn a_log_file_is_rotated() {
     let folder = tempfile::tempdir().expect("a folder");
     let log = folder.path().join("member.log");
-    // As good as full already.
+    // Ten bytes below the size limit.
     std::fs::write(&log, vec![b'x'; (1 << 20) - 10]).expect("the file is written");
     let outputs = format!("--log-outputs={}", log.display());
     let json = r#"--log-rotation-config-json={"maxsize": 1, "compress": true}"#;

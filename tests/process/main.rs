@@ -1,4 +1,4 @@
-//! The real binary, started, used, killed and started again.
+//! Black-box tests that run the `etcd` binary as a child process.
 
 mod alone;
 mod audit;

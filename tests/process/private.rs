@@ -1,13 +1,14 @@
-//! A network and files of a test's own: its process starts itself again in new namespaces, where port 53 is free and
-//! where `/etc/resolv.conf` and `/etc/hosts` say what the test needs.
+//! Reruns a test in new network and mount namespaces, where port 53 is free and the test supplies `/etc/resolv.conf`
+//! and `/etc/hosts`.
 
 use std::path::Path;
 use std::process::Command;
 
-/// Set for the process inside.
+/// Set in the environment of the process inside the namespaces.
 const INSIDE: &str = "QUORATE_TEST_INSIDE";
 
-/// True inside: go on. False outside, once the calling test has passed inside.
+/// Returns true inside the namespaces, where the caller should run its test. Outside, reruns the calling test inside,
+/// asserts that it passed, and returns false.
 pub fn enter(hosts: &str, resolver: &str) -> bool {
     if std::env::var_os(INSIDE).is_some() {
         return true;

@@ -1,5 +1,4 @@
-//! The gateway and the gRPC proxy before a member: what passes, what is shared, and what happens when a member goes
-//! away.
+//! `etcd gateway` and `etcd grpc-proxy` in front of a member: forwarding, caching, shared watches and reconnection.
 
 use std::path::Path;
 use std::time::Instant;
@@ -24,7 +23,7 @@ const TXN: &str = "/etcdserverpb.KV/Txn";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 
-/// A proxy of either kind in front of a dead endpoint and a living one.
+/// A plan for the subcommand `name`, with one unreachable endpoint and that of `member`.
 fn before(folder: &Path, member: &Member, name: &str, arguments: &[&str]) -> Plan {
     let mut plan = Plan::new(folder);
     plan.log = folder.join(format!("{name}.log"));
@@ -86,7 +85,7 @@ async fn the_gateway_passes_on_and_finds_members_again() {
     assert!(gateway.log_text().contains("deactivated endpoint"));
 }
 
-/// A stream with watches on it.
+/// A watch stream, which may carry several watches.
 struct Watching {
     sender: MessageSender,
     receiver: MessageReceiver,
@@ -126,7 +125,7 @@ impl Watching {
         pb::WatchResponse::decode(answer.expect("no failure").expect("no end")).expect("it decodes")
     }
 
-    /// Values of the next events, with the watch they belong to.
+    /// Returns the watch ID and the event values of the next response.
     async fn values(&mut self) -> (i64, Vec<Bytes>) {
         let answer = self.next().await;
         let values = answer.events.into_iter().map(|event| event.kv.expect("a pair").value);
@@ -142,7 +141,7 @@ async fn the_proxy_keeps_answers_and_shares_watches() {
     let proxy = before(folder.path(), &member, "grpc-proxy", &["--enable-pprof"]).start();
     let client = connect(&proxy.endpoint).await.expect("a connection");
 
-    // Reads are kept, but never longer than until the next write through the proxy.
+    // Serializable reads are cached until the next write through the proxy.
     let written: pb::PutResponse = call(&client, PUT, &put("k", "1")).await.expect("a put");
     let first = written.header.expect("a header").revision;
     for value in ["2", "3"] {
@@ -154,7 +153,7 @@ async fn the_proxy_keeps_answers_and_shares_watches() {
     let hits = metric(&proxy.endpoint, "/proxy/metrics", "etcd_grpc_proxy_cache_hits_total");
     assert!(hits.is_some_and(|hits| hits >= 1.0), "{hits:?}");
 
-    // Two streams, two watches on each, one watch upstream; and one that begins in the past.
+    // Two streams with two watches each share one upstream watch. Another watch starts at a past revision.
     let mut streams = [Watching::open(&client), Watching::open(&client)];
     for stream in &mut streams {
         for id in 0..2 {
@@ -168,7 +167,7 @@ async fn the_proxy_keeps_answers_and_shares_watches() {
     past.watch("k", first).await;
     assert_eq!(past.values().await, (0, vec!["1".into(), "2".into(), "3".into()]));
 
-    // The member comes back, and the watches go on.
+    // The watches survive a restart of the member.
     drop((member, plan.start()));
     let _member = plan.start();
     let request = put("k", "4");
@@ -188,7 +187,7 @@ async fn the_proxy_keeps_answers_and_shares_watches() {
     let answer = streams[0].ask(cancel).await;
     assert!(answer.canceled && answer.watch_id == 1, "{answer:?}");
 
-    // What a compaction took is told as the member tells it.
+    // A watch from a compacted revision is cancelled, as it would be by the member.
     let compact = pb::CompactionRequest {
         revision: first + 2,
         physical: true,
@@ -200,7 +199,7 @@ async fn the_proxy_keeps_answers_and_shares_watches() {
 
     for page in ["/health", "/proxy/health"] {
         let answer = http(&proxy.endpoint, &format!("GET {page} HTTP/1.1")).expect("an answer");
-        // The usual address to advertise is not this proxy's.
+        // `/proxy/health` fails, because it checks the default advertised address, where this proxy does not listen.
         assert_eq!(
             answer.contains("{\"health\":\"true\",\"reason\":\"\"}"),
             page == "/health",
@@ -257,7 +256,7 @@ async fn a_namespace_is_all_that_clients_see() {
     assert!(proxy.terminate().success());
 }
 
-/// Passwords and tokens count through the proxy; certificates end there, on both sides of it.
+/// Passwords and tokens pass through the proxy. TLS terminates there, so a client's certificate identifies no user.
 #[tokio::test]
 async fn users_of_a_cluster_behind_certificates() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -287,7 +286,7 @@ async fn users_of_a_cluster_behind_certificates() {
             &full.iter().map(String::as_str).collect::<Vec<_>>(),
         )
     };
-    // The cluster would take every client of the proxy for alice.
+    // With this certificate, the cluster would authenticate every client of the proxy as alice.
     let mut refused = with("alice").spawn();
     assert!(!refused.ended(LIMIT).success());
     assert!(
@@ -311,7 +310,7 @@ async fn users_of_a_cluster_behind_certificates() {
     let token = login(&client).await;
     let root = Some(token.as_str());
     assert!(ask(&client, "KV/Put", &own, root).await["header"].is_object());
-    // What the proxy keeps for root is not for others.
+    // A response that is cached for root is not served to other users.
     for _ in 0..2 {
         assert_eq!(ask(&client, "KV/Range", &key, root).await["kvs"][0]["value"], "YQ==");
     }
@@ -352,7 +351,8 @@ async fn users_of_a_cluster_behind_certificates() {
     assert_eq!(held.key, "a/7");
 }
 
-/// With a leasing prefix a proxy answers linearizable reads itself, until somebody writes through another proxy.
+/// With a leasing prefix, a proxy serves linearizable reads from its cache until a write through another proxy revokes
+/// its ownership of the key.
 #[tokio::test]
 async fn owned_keys_are_read_here_and_given_up_to_writers() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -372,7 +372,7 @@ async fn owned_keys_are_read_here_and_given_up_to_writers() {
         };
         call::<pb::PutResponse>(client, PUT, &request).await.expect("a put")
     };
-    // What is written past the proxies shows who answers.
+    // Writes that bypass the proxies reveal when a read is served from the cache.
     for key in ["k", "l", "m"] {
         let begun = Instant::now();
         for number in 0.. {
@@ -388,7 +388,7 @@ async fn owned_keys_are_read_here_and_given_up_to_writers() {
     for client in [&a, &b] {
         assert_eq!(get(client, "k", false).await, [("k".into(), "b".into())]);
     }
-    // Its own keys a proxy can write as it likes.
+    // A proxy can write the keys that it owns.
     write(&a, "l", "a").await;
     assert_eq!(get(&a, "l", false).await, [("l".into(), "a".into())]);
     let delete = pb::DeleteRangeRequest {

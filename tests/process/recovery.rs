@@ -1,4 +1,4 @@
-//! What operators do when members are lost for good: the majority, and all of them.
+//! Recovery from the permanent loss of a majority, or of all members.
 
 use std::fs;
 use std::path::Path;
@@ -18,14 +18,14 @@ async fn names(cluster: &Cluster, place: usize) -> Vec<String> {
     names
 }
 
-/// Two of three members are lost: the third goes on alone by `--force-new-cluster`, and two new ones join it.
+/// Two of three members are lost. The third restarts with `--force-new-cluster`, and two new members join it.
 #[tokio::test]
 async fn majority_lost() {
     let folder = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(folder.path(), None);
     cluster.put(0, "before", "1").await;
     cluster.agree().await;
-    // Whoever is killed may come back: its directory is kept, under another name.
+    // Keeps the data directories under other names, so that a lost member can return later.
     let old = folder.path().join("old");
     for place in [1, 2] {
         cluster.kill(place);
@@ -39,7 +39,7 @@ async fn majority_lost() {
     assert_eq!(cluster.get(0, "before", false).await.as_deref(), Some("1"));
     cluster.put(0, "alone", "2").await;
     assert_eq!(names(&cluster, 0).await, ["m0"]);
-    // The flag is for one start.
+    // The flag is needed for one start only.
     cluster.kill(0);
     cluster.plans[0].arguments = Some(told);
     cluster.restart(0);
@@ -52,7 +52,7 @@ async fn majority_lost() {
             peer_ur_ls: vec![url.clone()],
             is_learner: false,
         };
-        // The member before it does not count as connected for five seconds: asked until then.
+        // `call` retries: a newly added member does not count as connected for five seconds.
         let added: pb::MemberAddResponse = cluster.ask(0, MEMBER_ADD, &add).await;
         assert_eq!(added.members.len(), place + 1);
         initial = format!("{initial},m{place}={url}");
@@ -67,7 +67,7 @@ async fn majority_lost() {
     cluster.agree().await;
     assert_eq!(names(&cluster, 2).await, ["m0", "m1", "m2"]);
 
-    // One that was taken for lost is told that it has no place any more.
+    // An old member that returns learns of its removal, and exits.
     cluster.kill(1);
     fs::rename(&cluster.plans[1].data, folder.path().join("new.1")).unwrap();
     fs::rename(old.with_extension("1"), &cluster.plans[1].data).unwrap();
@@ -77,8 +77,8 @@ async fn majority_lost() {
     cluster.put(2, "without it", "3").await;
 }
 
-/// All members are lost, but for a copy of one's database: restored on two hosts, which want nothing of an old member
-/// that comes back.
+/// Only a copy of one member's database is left, and is restored on two hosts. The restored members reject an old
+/// member that returns.
 #[tokio::test]
 async fn all_lost() {
     let folder = tempfile::tempdir().unwrap();
@@ -88,7 +88,7 @@ async fn all_lost() {
     }
     cluster.agree().await;
     for place in 0..3 {
-        // Cleanly, so that the database holds all.
+        // A clean shutdown commits everything to the database.
         cluster.members[place].take().unwrap().terminate();
     }
     let copy = folder.path().join("copy.db");
@@ -97,7 +97,7 @@ async fn all_lost() {
     let url = |place: usize| format!("http://127.0.0.1:{}", cluster.plans[place].peer_port);
     let initial: Vec<String> = (0..3).map(|place| format!("m{place}={}", url(place))).collect();
     for place in [0, 1] {
-        // Emptied, as handbooks have it, not removed.
+        // Empties the data directory without removing it, as runbooks do.
         let data = &cluster.plans[place].data;
         fs::remove_dir_all(data.join("member")).unwrap();
         restore(&disk, &asked(&copy, data, place, &initial.join(","), url(place)), log::nowhere).unwrap();
@@ -108,7 +108,7 @@ async fn all_lost() {
     cluster.put(0, "key 0", "new").await;
     assert_eq!(cluster.get(1, "key 0", false).await.as_deref(), Some("new"));
     assert_eq!(cluster.get(1, "key 49", false).await.as_deref(), Some("old"));
-    // The old member finds nobody that is of its cluster.
+    // The restored cluster has a new ID, so it rejects the old member.
     let stranger = async || so(cluster.log(2).contains("cluster ID mismatch"), "it is taken for a member");
     until(stranger, || cluster.log(2)).await;
     let revision = |answer: pb::RangeResponse| answer.header.unwrap().revision;

@@ -1,17 +1,17 @@
-//! The starts that the reference refuses, played against our binary: status, log line and plain text must be equal.
+//! Replays the command lines on which etcd exits at startup. The exit status, log line and plain output must match the
+//! golden file `server.jsonl`.
 //!
-//! From the recording `server.jsonl`. Starts that the reference accepts are other tests' business, as are those that
-//! need a server in the way or a data directory from before.
+//! Other tests cover successful starts, and failures that need another running server or an existing data directory.
 
 use serde_json::Value;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Sections of the recording that can be played one start at a time.
+/// Sections of the golden file whose steps are independent of each other.
 const SECTIONS: &[&str] = &["flags", "values", "tls", "cluster", "config-file", "env", "subcommands"];
 
-/// Starts whose refusal the recording owes to a data directory that an earlier start left behind.
+/// Sections whose steps depend on a data directory from an earlier step.
 const NEED_A_PAST: &[&str] = &["in-use", "damaged"];
 
 fn data(name: &str) -> String {
@@ -19,7 +19,7 @@ fn data(name: &str) -> String {
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// Makes the files that the script's lines `file NAME "content"` make.
+/// Creates the files that the script declares as `file NAME "content"`.
 fn make_files(directory: &Path) {
     for line in data("server.txt").lines() {
         if let Some((name, content)) = line.strip_prefix("file ").and_then(|rest| rest.split_once(' ')) {
@@ -30,7 +30,7 @@ fn make_files(directory: &Path) {
     std::fs::create_dir(directory.join("d")).unwrap();
 }
 
-/// What a start came to, in the recording's form.
+/// The result of a start, in the form of the golden file.
 #[derive(Debug, Default, PartialEq)]
 struct Outcome {
     status: i64,
@@ -40,7 +40,7 @@ struct Outcome {
     stdout: String,
 }
 
-/// Help has its own words here; that there is some must be equal.
+/// Replaces help with a placeholder, because its wording differs from etcd's.
 fn without_help(text: String) -> String {
     if text.contains("Usage:\n") { "$HELP\n".to_owned() } else { text }
 }
@@ -115,7 +115,7 @@ fn recorded(step: &Value) -> Outcome {
     }
 }
 
-/// Blanks what each build says differently about itself.
+/// Masks the lines of `--version` that describe the build.
 fn without_builds(mut outcome: Outcome) -> Outcome {
     let lines = outcome.stdout.lines().map(|line| match line.split_once(": ") {
         Some((key @ ("Git SHA" | "Go Version" | "Go OS/Arch"), _)) => format!("{key}: $\n"),

@@ -1,4 +1,4 @@
-//! Short ways to build and send requests on keys.
+//! Helpers that build and send requests, and read metrics.
 
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::request_op::Request as Op;
@@ -44,7 +44,7 @@ pub fn otherwise(success: Vec<Op>, failure: Vec<Op>) -> pb::TxnRequest {
     }
 }
 
-/// A call with a token, unless that is empty.
+/// Makes a unary call, with `token` unless it is empty.
 pub async fn send(client: &Client, token: &str, path: &'static str, request: &impl Message) -> Result<Bytes, Status> {
     let mut metadata = Metadata::new();
     if !token.is_empty() {

@@ -1,4 +1,4 @@
-//! Members that come back: after a clean stop, and after missing more than the leader keeps in memory.
+//! Restarts after a clean shutdown, and after missing more entries than the leader keeps in memory.
 
 use crate::cluster::Cluster;
 use crate::harness::Plan;
@@ -36,7 +36,7 @@ async fn a_follower_catches_up_from_the_wal_unless_that_is_gone() {
             cluster.put(leader, &format!("k{n}"), &"v".repeat(1_000_000)).await;
         }
         if is_wal_lost {
-            // The leader goes on writing through its descriptor.
+            // The leader keeps appending through its open file descriptor.
             let wal = cluster.plans[leader].data.join("member/wal");
             std::fs::remove_file(wal.join("0000000000000000-0000000000000000.wal")).expect("the only segment");
         }

@@ -1,4 +1,4 @@
-//! Rights at the side doors: watches whose user loses them, and the promotion of a learner past the clients' port.
+//! Permission checks outside ordinary requests: open watches, and learner promotion through the peer listener.
 
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ impl Watching {
     }
 }
 
-/// Does it, which must work.
+/// Makes a call that must succeed.
 async fn done(client: &Client, method: &str, request: Value, token: &str) {
     let answer = ask(client, method, &request, Some(token)).await;
     assert!(answer["header"].is_object(), "{method} {request}: {answer}");
@@ -95,7 +95,7 @@ async fn a_watch_ends_with_its_right() {
         let token = ask(&client, "Auth/Authenticate", &json!({"name": "bob", "password": "pw"}), None).await;
         let mut watching = Watching::begin(&client, token["token"].as_str()).await;
 
-        // What does not take the right away ends nothing.
+        // Unrelated auth changes do not cancel the watch.
         done(&client, "Auth/UserAdd", json!({"name": "carol", "password": "pw"}), &root).await;
         done(&client, "Auth/UserDelete", json!({"name": "carol"}), &root).await;
         done(&client, "KV/Put", put.clone(), &root).await;
@@ -109,7 +109,7 @@ async fn a_watch_ends_with_its_right() {
         for _ in 0..2 {
             assert_eq!(lasting.next().await.events.len(), 1, "root goes on watching");
         }
-        // Some of it is gone already.
+        // Either call may fail, because this round may have deleted the user or the role.
         ask(&client, "Auth/UserDelete", &json!({"name": "bob"}), Some(&root)).await;
         ask(&client, "Auth/RoleDelete", &json!({"role": "reader"}), Some(&root)).await;
     }
@@ -140,13 +140,13 @@ async fn only_root_promotes_at_the_peer_port() {
         let refused = promote(token);
         assert!(refused.starts_with("HTTP/1.1 500"), "as {token:?}: {refused}");
     }
-    // Root gets as far as the next question.
+    // Root passes the permission check, and fails the next one: the learner is not in sync.
     let refused = promote(&root);
     assert!(refused.starts_with("HTTP/1.1 412"), "{refused}");
     assert!(refused.contains("in sync with leader"), "{refused}");
 }
 
-/// The follower can't show the leader the certificate that it was shown.
+/// A follower cannot present the client's certificate to the leader when it forwards the promotion.
 #[tokio::test]
 async fn a_certificate_promotes_through_any_member() {
     let authority = Authority::new();
@@ -165,7 +165,7 @@ async fn a_certificate_promotes_through_any_member() {
     set_up(&client).await;
     let id = cluster.status(leader).await.leader;
     for place in 0..3 {
-        // A voter can't be promoted; that is said by whoever has the right to ask, and by nobody but the leader.
+        // Only the leader returns this error, and only to an authorized caller.
         let client = cluster.client(place).await.expect("a connection");
         let refused = ask(&client, "Cluster/MemberPromote", &json!({"ID": id.to_string()}), None).await;
         assert_eq!(

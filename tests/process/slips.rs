@@ -1,5 +1,5 @@
-//! Slips of the hand: wrong addresses, data directories copied, swapped and taken from elsewhere, `--force-new-cluster`
-//! beside living members. Whoever made one is told who stands where, and the others go on.
+//! Operator errors: wrong peer URLs; data directories that are copied, swapped or from another cluster; and
+//! `--force-new-cluster` while other members run. The log must explain the error, and the other members keep serving.
 
 use std::fs;
 use std::path::Path;
@@ -12,16 +12,16 @@ use crate::cluster::{Cluster, MEMBER_ADD, MEMBER_LIST, PUT, Way, flags, named_pl
 use crate::harness::{Plan, healthy};
 use crate::wait::{self, LIMIT, so};
 
-/// Short, for a quorum is lost and found here again and again.
+/// Short timeouts, because these tests lose and regain the quorum repeatedly.
 const QUICK: [(&str, &str); 2] = [("heartbeat-interval", "50"), ("election-timeout", "500")];
 
-/// One slip on a running cluster of three, and what comes of it.
+/// One operator error on a running cluster of three, and its expected result.
 struct Slip {
     what: &'static str,
     make: fn(&mut Cluster),
-    /// A member that does not start any more, and why.
+    /// The member that must fail to start, and the reason that it logs.
     refused: Option<(usize, &'static str)>,
-    /// A member that says what is wrong while it goes on.
+    /// The member that must log the problem and keep running, and its message.
     told: Option<(usize, &'static str)>,
 }
 
@@ -116,8 +116,8 @@ async fn the_others_go_on() {
     }
 }
 
-/// The fourth of four members was given the address of the first, under another name for the same host: it is never
-/// there, and nobody minds.
+/// The fourth member's peer URL is that of the first, under another host name. The other three report it and keep
+/// serving.
 #[tokio::test]
 async fn an_address_of_another_member() {
     let folder = tempfile::tempdir().unwrap();
@@ -144,8 +144,8 @@ async fn an_address_of_another_member() {
     assert!(cluster.members.iter_mut().flatten().all(|member| member.runs()));
 }
 
-/// A member is never added at an address where another one answers, or clients are served: it would count and never
-/// come, which ends a cluster of one.
+/// The peer URL of a new member must not be another member's peer or client address. The new voter would count toward
+/// the quorum and never start, which stops a cluster of one.
 #[tokio::test]
 async fn an_address_is_given_once() {
     let folder = tempfile::tempdir().unwrap();
@@ -176,8 +176,8 @@ async fn an_address_is_given_once() {
     assert_eq!(list.members.len(), 1);
 }
 
-/// Two members are lost, and the third has no quorum: the first is made a cluster of its own. The second, which comes
-/// back with its old data, does not begin another one with the third, although it has more.
+/// Two members stop, and the first restarts with `--force-new-cluster`. The second returns with its old data, which is
+/// newer than the first's. It must exit rather than form a second cluster with the third.
 #[tokio::test]
 async fn one_cluster_is_left() {
     let folder = tempfile::tempdir().unwrap();
@@ -213,14 +213,13 @@ fn stop(cluster: &mut Cluster, places: &[usize]) {
     }
 }
 
-/// Starts a member that was stopped with `--force-new-cluster`, given so many times.
+/// Restarts a stopped member with `--force-new-cluster`, repeated `times` times.
 fn force(cluster: &mut Cluster, place: usize, times: usize) {
     let arguments = cluster.plans[place].arguments.as_mut().expect("flags");
     arguments.extend(std::iter::repeat_n("--force-new-cluster".to_owned(), times));
     cluster.restart(place);
 }
 
-/// Waits until a member serves.
 fn serves(cluster: &Cluster, place: usize) {
     let begun = Instant::now();
     let endpoint = format!("127.0.0.1:{}", cluster.plans[place].client_port);

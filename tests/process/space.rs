@@ -1,4 +1,5 @@
-//! Space that comes back by itself: a database that was full is written to again without a command for it.
+//! Automatic defragmentation and NOSPACE recovery: a full database becomes writable without a defragment or disarm
+//! command.
 
 use api::pb::etcdserverpb as pb;
 use bytes::Bytes;
@@ -20,7 +21,7 @@ fn put(key: usize) -> pb::PutRequest {
 async fn a_full_cluster_opens_after_a_compaction() {
     let folder = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::start_with(folder.path(), None, &[("quota-backend-bytes", &QUOTA.to_string())]);
-    // The first waits until it is served.
+    // Only the first put retries, until the cluster is ready.
     let _: pb::PutResponse = cluster.ask(0, PUT, &put(0)).await;
     let mut count = 1;
     let refused = loop {
@@ -49,7 +50,7 @@ async fn a_full_cluster_opens_after_a_compaction() {
     }
 }
 
-/// Deletes that wait for their commit are no free pages yet: who looks before has seen too little.
+/// Deletes free no pages until they are committed, so a check before the commit underestimates the reclaimable space.
 #[tokio::test]
 async fn space_comes_back_however_late_a_compaction_is_committed() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -58,7 +59,8 @@ async fn space_comes_back_however_late_a_compaction_is_committed() {
         let _: pb::PutResponse = cluster.ask(0, PUT, &put(key)).await;
     }
     let full = cluster.status(0).await.db_size;
-    // The first one is in the file when it is answered, and makes it worth a look; the second one waits.
+    // The first compaction is committed before its response, and frees enough to trigger a check. The second waits for
+    // the batch interval.
     for (end, physical) in [(100, true), (300, false)] {
         let delete = pb::DeleteRangeRequest {
             key: Bytes::from_static(b"0"),

@@ -1,5 +1,4 @@
-//! Client TLS of the whole process: who gets in by gRPC and by the gateway, who does not, and what the log says of
-//! them.
+//! Client TLS: which certificates gRPC and the JSON gateway accept, and how rejections are logged.
 
 use std::sync::Arc;
 
@@ -18,6 +17,7 @@ use crate::wait::logged;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 
+/// A CA that has issued the certificates `server` and `alice`.
 pub fn authority() -> Authority {
     let authority = Authority::new();
     authority.issue("server", &["localhost", "127.0.0.1"], ServerAuth, 1);
@@ -25,7 +25,7 @@ pub fn authority() -> Authority {
     authority
 }
 
-/// A plan for https with this authority's files.
+/// A plan that serves clients over HTTPS with the `server` certificate.
 fn plan(folder: &std::path::Path, authority: &Authority) -> Plan {
     let mut plan = Plan::new(folder);
     plan.client_scheme = "https";
@@ -34,7 +34,7 @@ fn plan(folder: &std::path::Path, authority: &Authority) -> Plan {
     plan
 }
 
-/// With certificates asked for.
+/// A plan that also requires client certificates.
 pub fn asking(folder: &std::path::Path, authority: &Authority) -> Plan {
     let mut plan = plan(folder, authority);
     plan.extra.push(format!("--trusted-ca-file={}", authority.path("ca.pem")));
@@ -66,21 +66,21 @@ async fn put(client: &Client) -> Result<pb::PutResponse, http2::Status> {
     call(client, PUT, &request).await
 }
 
-/// A write by gRPC; `false` when the connection or the call is refused.
+/// Writes over gRPC. Returns `false` if the connection or the call is rejected.
 pub async fn put_by_grpc(endpoint: &str, config: ClientConfig) -> bool {
     match grpc(endpoint, config).await {
-        // With TLS 1.3 a client learns of its refusal only after its own side of the handshake is done.
+        // With TLS 1.3, a client learns of a rejection only after its side of the handshake is complete.
         Ok(client) => put(&client).await.is_ok(),
         Err(_) => false,
     }
 }
 
-/// A write by the gateway; the answer's text, or `None` when the connection or the call is refused.
+/// Writes through the JSON gateway. Returns the raw response, or `None` if the connection or the call is rejected.
 async fn put_by_gateway(endpoint: &str, config: ClientConfig) -> Option<String> {
     post(endpoint, config).await.filter(|answer| answer.starts_with("HTTP/1.1 200"))
 }
 
-/// The same, whatever the answer is.
+/// Like [`put_by_gateway`], but returns the response whatever its status.
 pub async fn post(endpoint: &str, config: ClientConfig) -> Option<String> {
     let mut stream = shake(endpoint, config, "http/1.1").await.ok()?;
     let body = r#"{"key":"Zm9v","value":"YmFy"}"#;
@@ -94,7 +94,7 @@ pub async fn post(endpoint: &str, config: ClientConfig) -> Option<String> {
     Some(String::from_utf8_lossy(&answer).into_owned())
 }
 
-/// The `count`-th line about somebody sent away.
+/// Waits for the `count`-th log line about a rejected connection, and returns it.
 async fn rejection(member: &Member, count: usize) -> String {
     let text = "rejected connection on client endpoint";
     logged(member, text, count).await;
@@ -106,7 +106,7 @@ async fn rejection(member: &Member, count: usize) -> String {
         .to_owned()
 }
 
-/// A member that alice may use, as soon as she can.
+/// Starts a member, and checks that alice can write the key `k`.
 pub async fn start(plan: &Plan, authority: &Authority) -> Member {
     let member = plan.spawn();
     logged(&member, "serving client traffic", 1).await;
@@ -127,7 +127,7 @@ async fn only_the_right_certificate_gets_in() {
         .await
         .expect("an answer");
     assert!(answer.contains("\"revision\":\"3\""), "{answer}");
-    // Nobody's certificate, and one of an authority that is not trusted.
+    // First no certificate, then one from an untrusted CA.
     let stranger = other.client_that_trusts(&authority.path("ca.pem"), Some("alice"));
     for (count, config) in [(1, authority.client(None)), (2, stranger)] {
         assert!(!put_by_grpc(&member.endpoint, config.clone()).await, "{count}");
@@ -139,7 +139,7 @@ async fn only_the_right_certificate_gets_in() {
         assert!(put_by_gateway(&member.endpoint, config).await.is_none(), "{count}");
         rejection(&member, 2 * count).await;
     }
-    // And no plain text.
+    // Plaintext is rejected too.
     let plain = crate::harness::http(&member.endpoint, "GET /health HTTP/1.1").unwrap_or_default();
     assert!(!plain.contains("HTTP/1.1 200"), "{plain}");
     assert!(put_by_grpc(&member.endpoint, authority.client(Some("alice"))).await);

@@ -1,4 +1,4 @@
-//! Three members, plain and with mutual TLS: used, killed, and changed while they run.
+//! Clusters of several members, with and without mTLS: replication, failover, membership changes and leases.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,8 @@ use crate::cluster::{
 use crate::harness::Plan;
 use crate::wait::{LIMIT, so, until};
 
-/// What is true of every cluster of three: written through one, read through the others, whoever dies.
+/// Writes through one member and reads through the others, while a follower crashes, the leader crashes, and the leader
+/// shuts down.
 async fn exercise(mut cluster: Cluster) {
     cluster.put(0, "first", "1").await;
     for place in [1, 2] {
@@ -63,7 +64,7 @@ async fn exercise(mut cluster: Cluster) {
     cluster.restart(leader);
     assert_eq!(cluster.get(leader, "after the hand-over", false).await.as_deref(), Some("z"));
     cluster.agree().await;
-    // Only when all of them run again can the version be agreed on.
+    // The members can agree on a version only once all of them are running again.
     for place in 0..3 {
         let look = async || {
             so(
@@ -89,7 +90,6 @@ async fn three_members_with_mutual_tls() {
     exercise(Cluster::start(folder.path(), Some(authority))).await;
 }
 
-/// Members encrypt among themselves with certificates that each makes for itself.
 #[tokio::test]
 async fn three_members_with_certificates_of_their_own() {
     let folder = tempfile::tempdir().unwrap();
@@ -102,7 +102,6 @@ async fn three_members_with_certificates_of_their_own() {
     assert!(list.members.iter().all(|member| member.peer_ur_ls[0].starts_with("https:")));
 }
 
-/// A member that is added, learns, votes, leads and is removed again.
 #[tokio::test]
 async fn members_come_and_go() {
     let folder = tempfile::tempdir().unwrap();
@@ -136,7 +135,7 @@ async fn members_come_and_go() {
         .try_ask::<pb::MemberAddResponse>(0, MEMBER_ADD, &add(url(&cluster.plans[1])))
         .await;
     let again = again.unwrap_err();
-    // A member's id comes from its URLs and the second of its addition: asked in the same one, it is the same member.
+    // A member ID derives from the peer URLs and the time in seconds, so a request in the same second gets the same ID.
     assert!(
         again.contains("Peer URLs already exists") || again.contains("member ID already exist"),
         "{again}"
@@ -154,7 +153,7 @@ async fn members_come_and_go() {
     assert_eq!(cluster.get(1, "before", true).await.as_deref(), Some("1"));
     let refused = cluster.try_ask::<pb::PutResponse>(1, PUT, &pb::PutRequest::default()).await;
     assert!(refused.unwrap_err().contains("rpc not supported for learner"));
-    // Through the follower, which has the leader do it once the learner has caught up.
+    // `call` retries until the learner has caught up.
     let promoted: pb::MemberPromoteResponse = cluster.ask(0, MEMBER_PROMOTE, &promote).await;
     assert!(promoted.members.iter().all(|member| !member.is_learner));
     assert_eq!(cluster.get(1, "before", false).await.as_deref(), Some("1"));
@@ -168,7 +167,7 @@ async fn members_come_and_go() {
 
     let begun = Instant::now();
     let remove = pb::MemberRemoveRequest { id };
-    // For five seconds after it came it does not count as connected.
+    // `call` retries: a new member does not count as connected for five seconds.
     let removed: pb::MemberRemoveResponse = cluster.ask(0, MEMBER_REMOVE, &remove).await;
     assert_eq!(removed.members.len(), 1);
     let mut gone = cluster.members[1].take().expect("it runs");
@@ -179,8 +178,8 @@ async fn members_come_and_go() {
     assert!(unknown.unwrap_err().contains("member not found"));
 }
 
-/// A client of a member that is removed is sent to the others at once, while that member still tells them that it
-/// knows.
+/// A removed member runs for a few more seconds, to tell its peers that it knows of the removal. Its clients must move
+/// to another member at once.
 #[tokio::test]
 async fn clients_leave_a_removed_member() {
     let folder = tempfile::tempdir().unwrap();
@@ -205,18 +204,17 @@ async fn clients_leave_a_removed_member() {
         answered += usize::from(client.put(&put).await.is_ok());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    // It used to hold the next write until it ended itself, six seconds later.
+    // A member that held the next write until its exit would let at most one write through.
     assert!(answered > 1, "{answered} writes while the removed member was ending");
 }
 
-/// How a member leaves.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Leave {
     Stopped,
     Removed,
 }
 
-/// Nor is one made twice: what a client tries elsewhere was never proposed.
+/// No write is applied twice either: a client retries only requests that were never proposed.
 #[tokio::test]
 async fn no_write_fails_when_a_member_leaves() {
     const WRITERS: u64 = 16;
@@ -287,8 +285,7 @@ async fn no_write_fails_when_a_member_leaves() {
     }
 }
 
-/// One becomes two: from its addition on the second is needed for everything, and so must not wait for the first to do
-/// anything.
+/// Once added, the second voter is needed for a quorum. So its startup must not wait for a request that needs one.
 #[tokio::test]
 async fn a_voter_joins_a_cluster_of_one() {
     let folder = tempfile::tempdir().unwrap();
@@ -319,7 +316,7 @@ async fn a_voter_joins_a_cluster_of_one() {
     );
 }
 
-/// Whoever begins a cluster that runs already is told so.
+/// A member that has lost its data directory cannot rejoin with `--initial-cluster-state=new`.
 #[tokio::test]
 async fn a_cluster_is_begun_once() {
     let folder = tempfile::tempdir().unwrap();
@@ -334,7 +331,7 @@ async fn a_cluster_is_begun_once() {
     assert!(log.contains("has already been bootstrapped"), "{log}");
 }
 
-/// Leases are the leader's; whoever asks another member does not notice.
+/// Only the leader tracks lease expiry, so followers forward these requests.
 #[tokio::test]
 async fn leases_through_any_member() {
     let folder = tempfile::tempdir().unwrap();
@@ -364,8 +361,7 @@ async fn leases_through_any_member() {
     }
 }
 
-/// Whoever writes through another member the moment after the leader has died waits for the next leader, and does not
-/// notice more.
+/// A write that reaches a follower just after the leader has crashed waits for the next leader, and succeeds.
 #[tokio::test]
 async fn a_write_after_the_death_of_the_leader_goes_to_the_next_one() {
     let folder = tempfile::tempdir().unwrap();
@@ -403,8 +399,8 @@ async fn a_write_after_the_death_of_the_leader_goes_to_the_next_one() {
     }
 }
 
-/// What a leader had taken when it froze is nobody's to promise; whoever waits for it hears so when the next one leads,
-/// not when all the time that a request has (5 s and two elections) is over.
+/// The outcome of a write that was forwarded to a frozen leader is unknown. The client gets an error when the next
+/// leader is elected, not at the request timeout (5 s plus two election timeouts).
 #[tokio::test]
 async fn a_write_that_is_lost_with_its_leader_is_told_soon() {
     let folder = tempfile::tempdir().unwrap();
@@ -419,13 +415,13 @@ async fn a_write_that_is_lost_with_its_leader_is_told_soon() {
     };
     let put = cluster.try_ask::<pb::PutResponse>((leader + 1) % 3, PUT, &request);
     let told = tokio::time::timeout(Duration::from_secs(5), put).await.expect("an answer in time");
-    // On a slow machine the next one may have led already.
+    // On a slow host, the next leader may have been elected before the put arrived.
     if let Err(error) = told {
         assert!(error.contains("possibly due to previous leader failure"), "{error}");
     }
 }
 
-/// A lease must not run out under the next leader while its keep-alive waits for the one before.
+/// A lease must not expire under the new leader while its keep-alive waits for the old one.
 #[tokio::test]
 async fn what_a_frozen_leader_was_asked_of_leases_is_answered_by_the_next_one() {
     let folder = tempfile::tempdir().unwrap();

@@ -1,5 +1,5 @@
-//! What a member tells of its work: metrics that count it, lines about slow requests; and how many connections it
-//! takes.
+//! Exact metric values and slow-request logs of a single member. Also the connection limit that follows from its file
+//! descriptor limit.
 
 use std::io::{Read, Write};
 use std::time::Duration;
@@ -35,7 +35,7 @@ async fn ok<A: Message + Default>(client: &Client, path: &'static str, request: 
     call(client, path, request).await.unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// One of everything that is counted.
+/// Sends each kind of request whose metrics are checked.
 async fn use_everything(client: &Client) {
     for n in 0..20 {
         let _: pb::PutResponse = ok(client, "/etcdserverpb.KV/Put", &put(&format!("k{}", n % 3))).await;
@@ -83,7 +83,7 @@ async fn use_everything(client: &Client) {
     watch(client).await;
 }
 
-/// A watch of one past event, and its cancellation.
+/// Watches from a past revision, reads the creation response and the events, and drops the stream.
 async fn watch(client: &Client) {
     let (requests, mut answers) = client
         .stream("/etcdserverpb.Watch/Watch", &Metadata::new(), None)
@@ -206,7 +206,7 @@ async fn slow_requests_are_told() {
     assert!(member.terminate().success());
 }
 
-/// Each listener takes as many connections as there are files left; those beyond wait until one ends.
+/// A listener accepts as many connections as there are unreserved file descriptors. Further ones wait for a slot.
 #[test]
 fn connections_beyond_the_limit_wait() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -221,7 +221,8 @@ fn connections_beyond_the_limit_wait() {
     let send = |stream: &mut std::net::TcpStream| {
         stream.write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("sent")
     };
-    // One behind the other: who has said nothing yet would be sent away for whoever looked whether the member is ready.
+    // One at a time, each with a request: the startup health check may still hold a slot, and a connection that has
+    // sent nothing would be evicted to make room.
     let mut taken = Vec::new();
     for _ in 0..2 {
         let mut stream = open();

@@ -1,4 +1,4 @@
-//! Traces of requests, as a collector gets them.
+//! The export of request traces to an OpenTelemetry collector.
 
 use std::sync::{Arc, Mutex};
 
@@ -12,7 +12,7 @@ use tokio::net::TcpListener;
 
 use crate::harness::{Plan, connect};
 
-/// Takes what is exported.
+/// A mock OTLP collector that stores the raw bytes of each export.
 #[derive(Clone, Default)]
 struct Collector(Arc<Mutex<Vec<u8>>>);
 
@@ -82,12 +82,12 @@ async fn a_collector_hears_of_requests_that_their_clients_trace() {
         metadata.push("traceparent", Bytes::from(format!("00-{trace}-b7ad6b7169203331-{flags}")));
         client.unary("/etcdserverpb.KV/Range", &metadata, None, range(key)).await.unwrap();
     }
-    // With no word from the client the sampling rate decides: 0.
+    // Without a `traceparent`, the sampling rate decides, which defaults to 0.
     client
         .unary("/etcdserverpb.KV/Range", &Metadata::new(), None, range("hidden"))
         .await
         .unwrap();
-    // What waits is sent before the end.
+    // Shutdown flushes the queued spans.
     assert!(tokio::task::spawn_blocking(move || member.terminate()).await.unwrap().success());
 
     let heard = collector.0.lock().unwrap().clone();

@@ -1,4 +1,5 @@
-//! Clients that ask for much and do not read it: what they cost, and that they get it all when they read at last.
+//! Clients that request large responses and do not read them. They must cost bounded memory and no threads, and get
+//! complete responses when they resume.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -16,7 +17,7 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 
-/// HTTP/2 by hand: takes nothing that it has not asked for.
+/// A minimal HTTP/2 client with manual flow control.
 struct Reader {
     socket: TcpStream,
     next: u32,
@@ -30,7 +31,7 @@ const WINDOW_UPDATE: u8 = 8;
 const INITIAL_WINDOW_SIZE: u16 = 4;
 
 impl Reader {
-    /// `window`: bytes that each call may send unasked.
+    /// `window` is the initial flow-control window of each stream, in bytes.
     fn connect(member: &Member, window: u32) -> Reader {
         let mut socket = TcpStream::connect(&member.endpoint).expect("the member accepts connections");
         socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").expect("written");
@@ -49,7 +50,7 @@ impl Reader {
         self.socket.write_all(&frame).expect("written");
     }
 
-    /// Makes a call and does not look for its answer.
+    /// Starts a call without reading its response.
     fn call(&mut self, path: &str, request: &impl prost::Message) {
         let fields = [
             (":method", "POST"),
@@ -80,7 +81,8 @@ impl Reader {
         self.frame(DATA, 1, stream, &message);
     }
 
-    /// Reads frames until one of the first call has come that `is_last` knows; all that its call has sent until then.
+    /// Reads until `is_last` accepts the type and flags of a frame on the first stream. Returns that stream's data so
+    /// far.
     fn read_until(&mut self, is_last: impl Fn(u8, u8) -> bool) -> Vec<u8> {
         let mut data = Vec::new();
         loop {
@@ -99,7 +101,7 @@ impl Reader {
         }
     }
 
-    /// The rest of the first call's answer.
+    /// Opens the flow-control windows, and reads the rest of the first stream's response.
     fn read_on(&mut self) -> Vec<u8> {
         let more = 1u32 << 30;
         self.frame(WINDOW_UPDATE, 0, 0, &more.to_be_bytes());
@@ -108,7 +110,7 @@ impl Reader {
     }
 }
 
-/// A number of `/proc/PID/status`.
+/// A numeric field of `/proc/PID/status`.
 fn status(member: &Member, name: &str) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{}/status", member.pid())).expect("a process");
     let line = text.lines().find_map(|line| line.strip_prefix(name)).expect("a known name");
@@ -139,8 +141,8 @@ fn everything() -> pb::RangeRequest {
     }
 }
 
-/// More than a member keeps for clients that do not read: it stays small, and each gets its answer, as of when it
-/// asked.
+/// The unread responses exceed the member's budget. Its memory stays bounded, and each client still gets the data as of
+/// its request.
 #[tokio::test]
 async fn long_answers_are_not_kept_and_not_lost() {
     const CLIENTS: usize = 40;
@@ -168,7 +170,7 @@ async fn long_answers_are_not_kept_and_not_lost() {
             "two answers to one question"
         );
     }
-    // The gateway's answer comes in pieces, too.
+    // The JSON gateway also sends its response in chunks.
     let body = r#"{"key":"aw==","range_end":"bA==","revision":"11"}"#;
     let head = format!("POST /v3/kv/range HTTP/1.1\r\nContent-Length: {}", body.len());
     let text = exchange(&member.endpoint, &head, body).expect("an answer");
@@ -207,7 +209,7 @@ async fn a_compaction_does_not_break_responses_in_progress() {
     }
 }
 
-/// The body of an answer whose length was not announced.
+/// Decodes the body of a response with chunked transfer encoding.
 fn unchunked(answer: &str) -> String {
     let (_, mut rest) = answer.split_once("\r\n\r\n").expect("a body");
     let mut body = String::new();
@@ -230,7 +232,7 @@ async fn range_streams_that_nobody_reads_cost_no_thread() {
     for _ in 0..STREAMS {
         reader.call(RANGE_STREAM, &everything());
     }
-    // They have begun.
+    // Waits until the member has started to respond.
     reader.read_until(|kind, _| kind == HEADERS);
     let other = connect(&member.endpoint).await.expect("a connection");
     let found: pb::RangeResponse = call(&other, RANGE, &everything()).await.expect("others are served");
@@ -248,7 +250,7 @@ async fn range_streams_that_nobody_reads_cost_no_thread() {
     assert!(member.terminate().success());
 }
 
-/// Of all that changes, a WebSocket that nobody reads holds one message.
+/// An unread WebSocket holds one message, however many events are pending.
 #[tokio::test]
 async fn unread_frames_are_not_kept() {
     const CLIENTS: usize = 20;
@@ -271,7 +273,7 @@ async fn unread_frames_are_not_kept() {
     }
     let grown = (status(&member, "VmRSS") - before) >> 10;
     assert!(grown < 600, "{grown} MiB for {} MiB of unread frames", CLIENTS * CHANGES * 4 / 3);
-    // Whoever reads at last gets them all.
+    // A client that resumes reading gets every event.
     let mut seen = 0;
     while seen < CHANGES {
         let message = sockets[0].next().await.expect("it goes on").expect("a message");

@@ -1,5 +1,4 @@
-//! What members do by themselves: they compact history, find a member with other data, close when they are full, and
-//! follow a downgrade.
+//! Maintenance: compaction, corruption checks, the NOSPACE alarm, downgrades, and the guards of member additions.
 
 use std::time::{Duration, Instant};
 
@@ -55,12 +54,11 @@ async fn history_is_compacted() {
     assert!(member.terminate().success());
 }
 
-/// Who waits until the space is free hears so, however long it takes: the time-out of requests is for their way through
-/// the log.
+/// The request timeout covers only the path through the Raft log, so a physical compaction may take longer.
 #[tokio::test]
 async fn a_long_compaction_is_answered() {
     let folder = tempfile::tempdir().expect("a folder");
-    // Requests have 5 s and two elections.
+    // The request timeout is 5 s plus two election timeouts.
     let mut plan = Plan::new(folder.path()).with(&["--heartbeat-interval=10", "--election-timeout=100"]);
     plan.environment = vec![("GOFAIL_FAILPOINTS".into(), "compactBeforeSetFinishedCompact=sleep(6000)".into())];
     let member = plan.start();
@@ -95,13 +93,13 @@ fn damage(plan: &Plan) {
 const WRITTEN: &str = "what was written";
 const ROTTEN: &str = "what is read now";
 
-/// A cluster with a stopped member whose data is not that of the others; its place and id.
+/// Returns a cluster with one stopped follower whose database is corrupt, and that follower's index and ID.
 async fn with_a_corrupt_member(folder: &std::path::Path, flags: &[(&'static str, &str)]) -> (Cluster, usize, u64) {
     let mut cluster = Cluster::start_with(folder, None, flags);
     cluster.put(0, "k", WRITTEN).await;
     let corrupt = (cluster.leader().await + 1) % 3;
     assert_eq!(cluster.get(corrupt, "k", false).await.as_deref(), Some(WRITTEN));
-    // What the file holds is what the log does not bring back.
+    // Hash commits the value to the database, so that replaying the WAL does not repair it.
     let _: pb::HashResponse = cluster
         .ask(corrupt, "/etcdserverpb.Maintenance/Hash", &pb::HashRequest::default())
         .await;
@@ -111,7 +109,7 @@ async fn with_a_corrupt_member(folder: &std::path::Path, flags: &[(&'static str,
     (cluster, corrupt, id)
 }
 
-/// Each member has to be there when a compaction is hashed, so one may not do.
+/// Callers repeat this, because the check needs a compaction that every member has hashed.
 async fn write_and_compact(cluster: &mut Cluster) {
     let leader = cluster.leader().await;
     let _ = cluster.try_ask::<pb::PutResponse>(leader, PUT, &put("other", vec![1])).await;
@@ -165,7 +163,7 @@ async fn an_enabled_hash_check_raises_the_alarm() {
 async fn a_corrupt_member_is_found_when_it_is_asked_for() {
     let folder = tempfile::tempdir().expect("a folder");
     let (mut cluster, corrupt, id) = with_a_corrupt_member(folder.path(), &[("corrupt-check-time", "500ms")]).await;
-    // Before it starts: then it does not.
+    // The initial check fails the member's startup.
     let environment = cluster.plans[corrupt].environment.clone();
     let gates = ("ETCD_FEATURE_GATES".to_owned(), "InitialCorruptCheck=true".to_owned());
     cluster.plans[corrupt].environment.push(gates);
@@ -173,7 +171,7 @@ async fn a_corrupt_member_is_found_when_it_is_asked_for() {
     assert_eq!(refused.code(), Some(1));
     let log = cluster.log(corrupt);
     assert!(log.contains("found data inconsistency with peers"), "{log}");
-    // At regular times: then the cluster is closed.
+    // The periodic check raises the CORRUPT alarm.
     cluster.plans[corrupt].environment = environment;
     cluster.restart(corrupt);
     let other = (corrupt + 1) % 3;
@@ -186,7 +184,7 @@ async fn alarm(cluster: &Cluster, place: usize) {
     until(look, || cluster.log(place)).await;
 }
 
-/// A full member closes the cluster for writes until somebody has made place and says so.
+/// NOSPACE rejects writes until space is reclaimed and the alarm is disarmed.
 #[tokio::test]
 async fn a_full_member_raises_the_alarm() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -200,7 +198,7 @@ async fn a_full_member_raises_the_alarm() {
         }
     };
     assert_eq!(&*full.message, "etcdserver: mvcc: database space exceeded");
-    // Whoever was refused finds the alarm, without waiting.
+    // The alarm is already set when a rejected client checks.
     let get = pb::AlarmRequest::default();
     let raised: pb::AlarmResponse = call(&client, ALARM, &get).await.expect("the alarms");
     assert_eq!(raised.alarms.len(), 1, "{raised:?}");
@@ -239,7 +237,7 @@ fn raised_alarm(raised: &pb::AlarmResponse) -> pb::AlarmRequest {
     }
 }
 
-/// An alarm that found no leader is raised once there is one, also when nobody writes any more.
+/// An alarm that was proposed without a leader is raised once there is one, even without further writes.
 #[tokio::test]
 async fn a_lost_alarm_is_raised_again() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -250,7 +248,7 @@ async fn a_lost_alarm_is_raised_again() {
     for place in others {
         cluster.kill(place);
     }
-    // Nobody can order anything now, but that there is no place is known here.
+    // No proposal can commit now, but the quota check is local.
     let endpoint = format!("127.0.0.1:{}", cluster.plans[left].client_port);
     let client = connect(&endpoint).await.expect("a connection");
     let refused = tokio::spawn(async move { call::<pb::PutResponse>(&client, PUT, &put("k", vec![0; 400_000])).await });
@@ -264,7 +262,7 @@ async fn a_lost_alarm_is_raised_again() {
     alarm(&cluster, left).await;
 }
 
-/// The cluster's version and the database's follow a downgrade down, and its end up again.
+/// Enabling a downgrade lowers the cluster and storage versions. Cancelling it raises them again.
 #[tokio::test]
 async fn a_downgrade_is_prepared() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -289,7 +287,7 @@ async fn a_downgrade_is_prepared() {
     assert!(member.terminate().success());
 }
 
-/// Waits until cluster and database have this version.
+/// Waits until both the cluster version and the storage version are `version`.
 async fn wait_for_version(endpoint: &str, version: &str) {
     let wanted = format!("\"etcdcluster\":\"{version}\",\"storage\":\"{version}\"");
     let look = async || {
@@ -303,8 +301,8 @@ async fn wait_for_version(endpoint: &str, version: &str) {
     until(look, String::new).await;
 }
 
-/// A voter that has not started weighs on the quorum: the log says so. Learners do not, and there may be as many as was
-/// said.
+/// A voter counts toward the quorum before it starts, so adding one logs a warning. Learners do not count, and are
+/// limited by `--max-learners`.
 #[tokio::test]
 async fn members_are_added_with_care() {
     let folder = tempfile::tempdir().expect("a folder");

@@ -1,15 +1,17 @@
-//! Waiting for what members do: by looking again and again, for as long as the busiest machine may need.
+//! Polling helpers, with a timeout that suits a heavily loaded host.
 
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use crate::harness::Member;
 
-/// Longer than any wait of these tests takes.
+/// Longer than any wait in a passing test.
 pub const LIMIT: Duration = Duration::from_secs(60);
 
-/// Looks until there is something, and gives it. The test fails if there never is, with the last reason and what `log`
-/// has to say.
+/// Polls `check` until it succeeds, and returns its value.
+///
+/// # Panics
+/// After [`WAIT_TIMEOUT`], with the last error and the output of `log`.
 pub async fn until<T, E: Display>(mut look: impl AsyncFnMut() -> Result<T, E>, log: impl Fn() -> String) -> T {
     let begun = Instant::now();
     loop {
@@ -21,12 +23,12 @@ pub async fn until<T, E: Display>(mut look: impl AsyncFnMut() -> Result<T, E>, l
     }
 }
 
-/// What [`until`] looks at, where it is true or not.
+/// Converts a condition into the result that [`until`] expects.
 pub fn so(is: bool, reason: &str) -> Result<(), &str> {
     is.then_some(()).ok_or(reason)
 }
 
-/// Waits until a member's log has this text so many times.
+/// Waits until `text` appears at least `times` times in the member's log.
 pub async fn logged(member: &Member, text: &str, times: usize) {
     let look = async || so(member.log_text().matches(text).count() >= times, text);
     until(look, || member.log_text()).await;

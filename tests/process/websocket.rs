@@ -1,5 +1,4 @@
-//! The gateway over WebSockets, as browsers and their like call it: what opens one, every kind of call, and every way
-//! to its end.
+//! The JSON gateway over WebSockets: the handshake, each kind of call, and each way to close the connection.
 
 use std::time::Duration;
 
@@ -20,7 +19,7 @@ use crate::wait::{so, until};
 const KEY: &str = "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
 const VERSION: &str = "Sec-WebSocket-Version: 13\r\n";
 
-/// Says these first lines; the connection, and the head of the answer.
+/// Sends a request line and headers. Returns the stream, and the response's status line and headers in lower case.
 async fn greet<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S, lines: &str) -> (S, String) {
     let request = format!("{lines}Host: localhost\r\n\r\n");
     stream.write_all(request.as_bytes()).await.expect("a request");
@@ -31,7 +30,7 @@ async fn greet<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S, lines: &str) ->
     (stream, String::from_utf8(head).expect("text").to_lowercase())
 }
 
-/// Opens a WebSocket on a path.
+/// Opens a WebSocket on `path`. Each line of `extra_headers` must end in CRLF.
 pub async fn open<S: AsyncRead + AsyncWrite + Unpin>(stream: S, path: &str, more: &str) -> WebSocketStream<S> {
     let upgrade = "Connection: keep-alive, Upgrade\r\nUpgrade: WebSocket\r\n";
     let (stream, head) = greet(stream, &format!("GET {path} HTTP/1.1\r\n{upgrade}{VERSION}{KEY}{more}")).await;
@@ -53,7 +52,7 @@ async fn say<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut WebSocketStream<S>,
     socket.send(Message::text(value.to_string())).await.expect("sent");
 }
 
-/// The next message; or the code of the close frame, after which nothing comes.
+/// Returns the next message, or the code of the close frame, which must be the last frame.
 async fn hear<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut WebSocketStream<S>) -> Result<Value, CloseCode> {
     let next = tokio::time::timeout(Duration::from_secs(30), socket.next());
     match next.await.expect("it goes on").expect("no end without a word").expect("a frame") {
@@ -70,8 +69,8 @@ fn watch(key: &str) -> Value {
     json!({"create_request": {"key": key}})
 }
 
-/// With a token, as a browser has to send it: a subprotocol, or a cookie. The watch lasts until the member stops,
-/// which is told.
+/// A browser cannot set headers, so it sends its token as a subprotocol or a cookie. At shutdown, each watch gets an
+/// error and a close frame.
 #[tokio::test]
 async fn a_watch_with_a_token_until_the_member_stops() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -126,10 +125,10 @@ async fn every_kind_of_call() {
     );
     let member = plan.with(&[&also]).start();
 
-    // One message, one answer.
+    // Unary calls.
     let stream = UnixStream::connect(&file).await.expect("a connection");
     let mut socket = open(stream, "/v3/kv/put", "").await;
-    // Longer than one frame of the answer.
+    // Makes the response larger than one chunk.
     let value = "QUJD".repeat(100_000);
     say(&mut socket, json!({"key": "aw==", "value": value})).await;
     assert_eq!(hear(&mut socket).await.expect("an answer")["header"]["revision"], "2");
@@ -141,7 +140,7 @@ async fn every_kind_of_call() {
         assert_eq!(hear(&mut socket).await, Err(CloseCode::Normal));
     }
 
-    // Many of each; what comes in binary frames counts as well.
+    // Bidirectional streams. Binary frames are accepted too.
     let mut socket = open(tcp(&member).await, "/v3/lease/keepalive", "").await;
     for id in ["7", "8"] {
         let request = json!({"ID": id}).to_string();
@@ -155,7 +154,7 @@ async fn every_kind_of_call() {
     let events = hear(&mut socket).await.expect("an event");
     assert_eq!(events["result"]["events"][0]["kv"]["value"], value);
 
-    // One message, many answers.
+    // A server stream.
     let mut socket = open(tcp(&member).await, "/v3/maintenance/snapshot", "").await;
     say(&mut socket, json!({})).await;
     let mut pieces = 0;
@@ -168,7 +167,7 @@ async fn every_kind_of_call() {
     };
     assert!(pieces > 1 && end == CloseCode::Normal, "{pieces} pieces, {end}");
 
-    // What leads nowhere, and what is no JSON.
+    // An unknown path, and invalid JSON.
     for (path, said, code) in [("/v3/no%20where", "{}", 5), ("/v3/kv/range", "{key}", 3)] {
         let mut socket = open(tcp(&member).await, path, "").await;
         socket.send(Message::text(said)).await.expect("sent");
@@ -197,7 +196,7 @@ async fn who_goes_takes_the_watch_along() {
         sockets.push(socket);
     }
     assert_eq!(watchers(), "3");
-    // With a word, without one, and with one that breaks the rules.
+    // Three ways to disconnect: a close frame, a protocol error, and a dropped connection.
     let mut polite = sockets.remove(0);
     polite.close(None).await.expect("sent");
     while polite.next().await.is_some() {}
@@ -226,7 +225,7 @@ async fn what_opens_no_socket() {
     let mut config = authority.client(None);
     config.alpn_protocols.clear();
     let stream = until(async || shake(&secure, config.clone(), "http/1.1").await, || member.log_text()).await;
-    // Over TLS every host may be asked for, and pages of every origin.
+    // Over TLS, the host whitelist does not apply. A WebSocket is accepted from any origin.
     let mut socket = open(stream, "/v3/watch", "Origin: http://b.example\r\n").await;
     say(&mut socket, watch("aw==")).await;
     hear(&mut socket).await.expect("an answer");
@@ -242,7 +241,7 @@ async fn what_opens_no_socket() {
             format!("GET http://example.com/v3/watch HTTP/1.1\r\n{asked}{VERSION}Sec-WebSocket-Key: c2hvcnQ=\r\n"),
             400,
         ),
-        // No upgrade was asked for: a GET like any other.
+        // Without `Connection: Upgrade`, this is an ordinary GET.
         (
             format!("GET http://example.com/v3/watch HTTP/1.1\r\nUpgrade: websocket\r\n{VERSION}{KEY}"),
             501,

@@ -1,4 +1,4 @@
-//! The cluster: who leads, whether all have caught up, whether all hold the same.
+//! The cluster under test: its leader, whether its members have caught up, and their hashes.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ pub struct Cluster {
     pub network: Network,
 }
 
-/// One member's view.
+/// The status that one member reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct View {
     id: u64,
@@ -60,7 +60,7 @@ impl Cluster {
         views
     }
 
-    /// Waits until all members run, agree on a leader, and have applied everything up to a revision. Gives the leader.
+    /// Waits until all members run, agree on a leader, and have applied `revision`. Returns the leader's index.
     pub async fn settled(&mut self, revision: i64, limit: Duration) -> anyhow::Result<usize> {
         let begun = Instant::now();
         loop {
@@ -93,8 +93,7 @@ impl Cluster {
         }
     }
 
-    /// Hands the leadership to a member (by number, from 0) and waits until all agree on it, or on another that an
-    /// election made.
+    /// Transfers leadership to the member with index `to` (from 0), and retries until all members agree that it leads.
     pub async fn move_leader(&mut self, from: usize, to: usize, limit: Duration) -> anyhow::Result<usize> {
         let begun = Instant::now();
         let mut leader = from;
@@ -112,7 +111,7 @@ impl Cluster {
         Ok(leader)
     }
 
-    /// Each member's hash of all revisions up to this one, which all must have applied.
+    /// Returns each member's HashKV and compact revision at `revision`, which all must have applied.
     pub async fn hashes(&self, plan: &Plan<'_>, revision: i64) -> anyhow::Result<Vec<(u32, i64)>> {
         let mut hashes = Vec::new();
         let clients = plan.doors()?.clients(Duration::from_secs(60));
@@ -127,7 +126,7 @@ impl Cluster {
     }
 }
 
-/// Certificates when they are asked for: one for each member, and one for the clients.
+/// With `--tls`, issues a certificate for each member and one for the clients.
 pub fn certificates(options: &Options) -> Option<Authority> {
     let make = || {
         let authority = Authority::new();

@@ -1,4 +1,4 @@
-//! The members' doors for clients, and how to come in.
+//! The members' client endpoints, and clients for them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,14 +9,14 @@ use client::{Client, Endpoint, PlainConnector, TlsConnector};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-/// One door a member.
+/// One client URL per member, and the TLS configuration for all of them.
 pub struct Doors {
     pub endpoints: Vec<Endpoint>,
     pub tls: Option<rustls::ClientConfig>,
 }
 
 impl Doors {
-    /// A client of one member (by number, from 0). Its calls are not repeated: what is recorded is what happened.
+    /// A client of the member with this index (from 0). It never retries, so each recorded call is one request.
     pub fn client(&self, at: usize, request_timeout: Duration) -> Client {
         self.open(client::Options {
             endpoints: vec![self.endpoints[at].clone()],
@@ -25,7 +25,7 @@ impl Doors {
         })
     }
 
-    /// A client as applications have it: when a member goes, it goes on at another one.
+    /// A client as an application would configure it: it retries, and fails over to another member.
     pub fn application(&self, request_timeout: Duration) -> Client {
         self.open(client::Options {
             endpoints: self.endpoints.clone(),
@@ -40,7 +40,7 @@ impl Doors {
         }
     }
 
-    /// A client of each.
+    /// One [`Self::client`] per member.
     pub fn clients(&self, request_timeout: Duration) -> Vec<Client> {
         (0..self.endpoints.len()).map(|at| self.client(at, request_timeout)).collect()
     }
@@ -55,7 +55,7 @@ fn options(request_timeout: Duration) -> client::Options {
     }
 }
 
-/// Trusts one authority and shows one certificate, from files.
+/// Loads a client's mTLS configuration from PEM files.
 pub fn tls_from_files(authority: &Path, certificate: &Path, key: &Path) -> anyhow::Result<rustls::ClientConfig> {
     let read = |path: &Path| CertificateDer::from_pem_file(path).with_context(|| path.display().to_string());
     let key = PrivateKeyDer::from_pem_file(key).with_context(|| key.display().to_string())?;

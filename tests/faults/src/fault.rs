@@ -1,4 +1,4 @@
-//! The faults: what is done to which member, for how long, and how it is undone.
+//! The faults: their targets, duration, injection and healing.
 
 use std::time::Duration;
 
@@ -18,26 +18,26 @@ pub enum Fault {
     KillAny,
     /// SIGTERM.
     TermLeader,
-    /// One after the other, by chance SIGKILL or SIGTERM, anyone.
+    /// SIGKILL or SIGTERM at random, to a random member.
     KillEither,
     /// SIGSTOP beyond the election timeout, then SIGCONT.
     PauseLeader,
     PauseAny,
-    /// No packet to or from one member.
+    /// Partitions one member from its peers. Clients can still reach it.
     CutLeader,
     CutAny,
-    /// Two members that can't be reached and don't reach each other.
+    /// Partitions two members from all their peers, including each other.
     CutTwo,
-    /// Packets to a member are lost, or those from it.
+    /// A one-way partition, which drops the packets from peers to a member, or from it to them.
     CutIncoming,
     CutOutgoing,
     /// 50 ms +- 10 ms and 5 % loss on every link, the clients' too.
     SlowNet,
-    /// A member's clock jumps an hour, forth and back.
+    /// A member's wall clock jumps one hour forward or backward.
     Clock,
-    /// Every sync of a member's log takes 200 ms longer.
+    /// Each of a member's WAL writes takes 200 ms longer.
     SlowDisk,
-    /// Not a byte left on a member's disk.
+    /// Fills a member's disk completely.
     DiskFull,
 }
 
@@ -60,10 +60,10 @@ const NAMES: [(Fault, &str); 16] = [
     (Fault::DiskFull, "disk-full"),
 ];
 
-/// Fsyncs of the log pass here, in Go's binary and ours.
+/// The failpoint before each WAL write, named as in etcd.
 const SLOW_POINT: &str = "raftBeforeSave";
 
-/// A fault that was done: the members it was done to.
+/// An injected fault, and the indexes of the members that it affects.
 pub struct Done {
     pub fault: Fault,
     pub members: Vec<usize>,
@@ -79,7 +79,7 @@ impl Fault {
         }
         all
     };
-    /// One of each kind that every binary and kernel can play.
+    /// One fault of each kind that works with any binary and kernel.
     pub const SMOKE: [Fault; 6] = [
         Fault::KillLeader,
         Fault::TermLeader,
@@ -97,7 +97,7 @@ impl Fault {
         NAMES.iter().find(|(_, known)| *known == name).map(|(fault, _)| *fault)
     }
 
-    /// Why it can't be played, if it can't.
+    /// The reason why this fault cannot run with these options, if any.
     pub fn missing(self, options: &Options) -> Option<&'static str> {
         let has_ours = options.members.contains(&Kind::Ours);
         match self {
@@ -112,7 +112,6 @@ impl Fault {
         }
     }
 
-    /// How long it lasts at least.
     pub fn lasts(self, election: Duration) -> Duration {
         match self {
             Fault::KillLeader | Fault::KillFollower | Fault::KillAny | Fault::TermLeader | Fault::KillEither => {
@@ -123,12 +122,12 @@ impl Fault {
         }
     }
 
-    /// A file system of its own for each member.
+    /// The size of each member's tmpfs, if this fault needs one.
     pub fn disk_bytes(self) -> Option<u64> {
         (self == Fault::DiskFull).then_some(1 << 30)
     }
 
-    /// Values large enough for the database file to grow all the time.
+    /// The padding of written values. For a full disk, it is large enough that the database file keeps growing.
     pub fn value_bytes(self) -> usize {
         if self == Fault::DiskFull { 8 << 10 } else { 16 }
     }
@@ -201,7 +200,7 @@ impl Fault {
 }
 
 impl Done {
-    /// Undoes it. Members that were ended are started again.
+    /// Undoes the fault, and restarts a member that it stopped.
     pub async fn heal(&self, cluster: &mut Cluster) -> anyhow::Result<()> {
         let member = &mut cluster.members[self.members[0]];
         match self.fault {
@@ -219,8 +218,8 @@ impl Done {
             Fault::Clock => member.set_clock(0)?,
             Fault::SlowDisk => member.set_failpoint(SLOW_POINT, None)?,
             Fault::DiskFull => {
-                // It may have ended (Go's and ours do when a write fails) or wait; an operator starts it again either
-                // way.
+                // The member may have exited, as etcd and Quorate do when a write fails, or be stuck. An operator
+                // restarts it in either case.
                 member.free_disk()?;
                 if member.ended()?.is_none() && member.is_running() {
                     member.signal(Signal::TERM)?;

@@ -1,6 +1,6 @@
-//! What the cluster's store went through, as watchers see it, and what everybody was told of it.
+//! The store's revision history as watchers observe it, against which responses and lease expiries are checked.
 //!
-//! The first watcher to see a revision writes it down; all others, and all answers, must agree with that.
+//! The first watcher to see a revision records it. All other watchers and all responses must agree with that record.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -17,7 +17,7 @@ use sim::checkers::timeline::Timeline;
 
 use crate::record::RANGE;
 
-/// Keys that go with a lease, whose number follows.
+/// The prefix of leased keys. The lease ID follows it.
 pub const LEASE: &str = "lease/";
 
 pub struct History {
@@ -35,10 +35,10 @@ impl Default for History {
 }
 
 impl History {
-    /// A watcher of everything from the first revision on is shown this.
+    /// Records and checks a response to a watch of all keys from revision 1.
     ///
     /// # Errors
-    /// What it contradicts.
+    /// The response contradicts the history, or shows that a lease expired early.
     pub fn shown(&self, follower: &mut Follower, answer: &WatchResponse, now: Nanos) -> anyhow::Result<()> {
         let mut answer = answer.clone();
         for event in &mut answer.events {
@@ -75,7 +75,7 @@ impl History {
         }
     }
 
-    /// A grant or a renewal that was asked for at this time gives a lease so many seconds.
+    /// Records that a grant or renewal, sent at `started`, returned a TTL of `seconds`.
     pub fn lives(&self, lease: i64, begun: Nanos, seconds: i64) {
         self.leases
             .lock()
@@ -83,11 +83,10 @@ impl History {
             .lives(lease, begun, seconds);
     }
 
-    /// Holds all answers against what every revision changed; gives how many there were. All revisions must have been
-    /// shown.
+    /// Checks all responses against the history, and returns their number. Every revision must have been observed.
     ///
     /// # Errors
-    /// The first fault.
+    /// The first violation.
     pub fn check(&self, told: &[Call]) -> anyhow::Result<usize> {
         let timeline = self.timeline.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((first, second)) = answers::twice(&timeline) {
@@ -97,7 +96,7 @@ impl History {
     }
 }
 
-/// Whether all leases that nobody keeps alive have ended.
+/// Whether any leased key is left. A failed read counts as true.
 pub async fn has_leases(client: &Client) -> bool {
     let request = RangeRequest {
         key: LEASE.into(),
@@ -108,7 +107,8 @@ pub async fn has_leases(client: &Client) -> bool {
     client.range(&request).await.map_or(true, |answer| answer.count > 0)
 }
 
-/// Copies what it holds, so that it does not hold the whole answer, and of padded values only the number.
+/// Copies the event's keys and values, so that they do not keep the whole response's buffer alive. Strips the padding
+/// from values.
 fn own(event: &mut Event) {
     for kv in [&mut event.kv, &mut event.prev_kv].into_iter().flatten() {
         let KeyValue { key, value, .. } = kv;

@@ -1,6 +1,7 @@
-//! The clients: workers that put, get, delete and swap on a few hot keys, and a probe that begins a write every few
-//! milliseconds, whatever the writes before it wait for, so that the moment of recovery is seen when it happens and not
-//! when a time-out ends.
+//! The load for the linearizability check. Workers put, get, delete and compare-and-swap a few hot keys.
+//!
+//! An open-loop probe starts a write every few milliseconds without waiting for earlier ones. So a recovery is seen
+//! when it happens, not when a request times out.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,27 +16,26 @@ use tokio::task::JoinSet;
 use crate::doors::Doors;
 use crate::record::Record;
 
-/// A call without an answer after so long has an unknown outcome.
+/// A call that times out has an unknown outcome.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Hot keys at one time. They change with every round, so that each key's history stays short.
+/// The number of hot keys. They change every round, so that each key's history stays short.
 const HOT_KEYS: u64 = 8;
 const PROBE_KEYS: u32 = 64;
 const FIRST_HOT_KEY: u32 = 1000;
 
-/// How much the clients do.
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
     pub workers: u32,
-    /// Workers that leave it to their client which member they ask.
+    /// Additional workers whose clients retry and fail over between members.
     pub applications: u32,
-    /// A worker's rest after each call.
+    /// A worker's delay after each call.
     pub pause: Duration,
-    /// From one write of the probe to the next.
+    /// The interval between the probe's writes.
     pub probe: Duration,
     pub seed: u64,
 }
 
-/// The clients at work.
+/// The running workers and the probe.
 pub struct Load {
     pub record: Arc<Record>,
     stop: Arc<AtomicBool>,
@@ -46,7 +46,7 @@ pub struct Load {
 #[derive(Clone)]
 struct Worker {
     number: u32,
-    /// One a member, or one for all.
+    /// One client per member, or a single failover client.
     clients: Vec<Client>,
     record: Arc<Record>,
     stop: Arc<AtomicBool>,
@@ -87,7 +87,7 @@ impl Load {
         load
     }
 
-    /// From now on other keys are hot.
+    /// Switches to a new set of hot keys.
     pub fn next_round(&self) {
         self.round.fetch_add(1, Ordering::Relaxed);
     }

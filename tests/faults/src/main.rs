@@ -1,11 +1,13 @@
-//! Fault tests of clusters: real processes in network namespaces, killed, paused, cut off and slowed down under clients
-//! that record every call; what they recorded is checked (crate `sim`). Which binary each member runs is the command
-//! line's choice, so that clusters of Go's etcd and mixed ones are tested in the same way.
+//! Fault injection in real clusters. Members run in network namespaces, and are killed, paused, partitioned and slowed
+//! while clients record every call. The checkers of `sim` then verify the record. The command line selects each
+//! member's binary, so etcd clusters and mixed clusters are tested in the same way.
 //!
-//! Code map: `sandbox` (namespaces that end with us), `network` (the wire between them), `member`, `cluster`, `authority`,
-//! `doors` (how clients come in), `record` (calls as the checkers want them), `load`, `users` and `watching` (the
-//! clients), `history` (what they must agree on), `fault` (what is done), `run` (rounds and verdicts), `report`;
-//! `writer` (the same clients for a cluster that somebody else runs) and `names` are for the handbook's story.
+//! Modules:
+//!
+//! - Environment: `sandbox`, `network`, `member`, `cluster`, `authority` (the test CA) and `endpoints`.
+//! - Clients: `load`, `kv_clients` and `watchers`. They record their results in `recorder` and `history`.
+//! - Control: `options`, `fault`, `run` and `report`.
+//! - Subcommands for `tests/handbook`: `writer` and `dns`.
 
 #[path = "../../process/authority.rs"]
 #[expect(dead_code, reason = "the tests of processes need more of it")]

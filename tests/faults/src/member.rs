@@ -1,4 +1,4 @@
-//! A member: a process in its own network namespace, started again with the same flags however it ended.
+//! A member process in its own network namespace. Every restart uses the same flags.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -17,32 +17,32 @@ use crate::network::{address, namespace};
 use crate::options::{Kind, Options};
 use crate::sandbox::command;
 
-/// Where a member built with failpoints takes orders.
+/// The gofail port of a member that was built with failpoints.
 pub const GOFAIL_PORT: u16 = 22381;
 
 /// A member and how to start it.
 pub struct Member {
-    /// Its number, from 1.
+    /// Counts from 1. It is also the last byte of the member's IP address.
     pub place: u8,
-    /// For questions about the member itself; calls are short and not repeated.
+    /// For status and leadership requests, with a short timeout and no retries.
     pub control: Client,
     folder: PathBuf,
     binary: PathBuf,
     flags: Vec<String>,
     variables: Vec<(&'static str, String)>,
     child: Option<Child>,
-    /// How often it was started.
+    /// The number of starts, which identifies the current incarnation.
     pub starts: Arc<AtomicU64>,
     has_own_disk: bool,
     fsync_delay: Duration,
 }
 
-/// Everything a cluster's members have in common.
+/// The settings that all members of a cluster share.
 pub struct Plan<'a> {
     pub options: &'a Options,
     pub tls: Option<&'a Authority>,
     pub folder: &'a Path,
-    /// The size of each member's disk, which is then a file system of its own in memory.
+    /// If set, each member gets a tmpfs of this size.
     pub disk_bytes: Option<u64>,
 }
 
@@ -52,7 +52,6 @@ impl Plan<'_> {
         format!("{scheme}://{}:{port}", address(place))
     }
 
-    /// Where clients come in.
     pub fn doors(&self) -> anyhow::Result<Doors> {
         let places = 1..=self.options.members.len() as u8;
         let endpoints = places
@@ -135,7 +134,7 @@ impl Member {
     pub fn start(&mut self) -> anyhow::Result<()> {
         assert!(self.child.is_none(), "m{} runs already", self.place);
         self.starts.fetch_add(1, Ordering::Relaxed);
-        // Beside the member's own folder, which may be a disk that is full.
+        // The log is outside the member's directory, whose disk may be full.
         let log = File::options().create(true).append(true).open(self.folder.with_extension("log"))?;
         let mut command = Command::new("ip");
         command
@@ -158,7 +157,7 @@ impl Member {
         Ok(kill_process(pid, signal)?)
     }
 
-    /// How it ended, if it has.
+    /// Reaps the process if it has exited, and returns its exit status once.
     pub fn ended(&mut self) -> anyhow::Result<Option<ExitStatus>> {
         let Some(child) = &mut self.child else { return Ok(None) };
         let status = child.try_wait()?;
@@ -172,7 +171,7 @@ impl Member {
         self.child.is_some()
     }
 
-    /// Waits until it has ended by itself.
+    /// Waits for the process to exit, without signalling it.
     pub async fn wait_ended(&mut self, limit: Duration) -> anyhow::Result<ExitStatus> {
         let begun = Instant::now();
         loop {
@@ -186,7 +185,7 @@ impl Member {
         }
     }
 
-    /// SIGKILL, whatever state it is in.
+    /// Sends SIGKILL if the process is running or paused, and reaps it.
     pub fn kill(&mut self) -> anyhow::Result<()> {
         if let Some(mut child) = self.child.take() {
             child.kill()?;
@@ -217,7 +216,7 @@ impl Member {
         Ok(std::fs::remove_file(self.folder.join("ballast"))?)
     }
 
-    /// Moves its clock, in seconds from the true time.
+    /// Sets the offset of the member's wall clock from the real time, through libfaketime.
     pub fn set_clock(&self, seconds: i64) -> anyhow::Result<()> {
         Ok(std::fs::write(clock_file(&self.folder), format!("{seconds:+}"))?)
     }

@@ -1,4 +1,4 @@
-//! `faults dns`: a DNS server that knows one domain's members, for stories of clusters that find each other by name.
+//! `faults dns`: serves the SRV records of one domain, for tests of DNS discovery.
 
 use anyhow::bail;
 

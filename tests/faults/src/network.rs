@@ -1,7 +1,7 @@
-//! The network between the members and the clients: a TUN device each, and this process as the wire between them.
+//! The network between members and clients. Each has a TUN device, and this process forwards the packets.
 //!
-//! Every packet passes here, so that each direction of each pair can be cut, delayed and made to lose packets, on any
-//! kernel. Delays with a spread reorder packets, as netem's do.
+//! So each direction of each link can be partitioned, delayed or made lossy, on any kernel. Jitter reorders packets, as
+//! it does in netem.
 
 #![allow(unsafe_code)] // one ioctl, to attach to a TUN device
 
@@ -18,9 +18,9 @@ use sim::cluster::Chance;
 
 use crate::sandbox::command;
 
-/// The clients' place in the network; members count from 1.
+/// The clients' host number. Members count from 1.
 pub const CLIENTS: u8 = 100;
-/// TUN devices hand over at most this (their MTU).
+/// The MTU of a TUN device, and so the maximum size of a read.
 const MTU_BYTES: usize = 1500;
 
 pub fn address(place: u8) -> Ipv4Addr {
@@ -32,18 +32,18 @@ pub fn namespace(place: u8) -> String {
     format!("m{place}")
 }
 
-/// What one direction between two places does to packets.
+/// The conditions in one direction between two hosts.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Link {
     pub is_cut: bool,
     pub delay: Duration,
-    /// The delay is spread evenly over this much less and more.
+    /// The delay varies uniformly by up to this much in either direction.
     pub spread: Duration,
-    /// Lost, of 1000.
+    /// The packets lost per 1000.
     pub loss: u32,
 }
 
-/// Packets on their way, the next to arrive on top.
+/// Packets in flight as (arrival time, sequence number, receiver's index, bytes), the earliest first.
 type Delayed = BinaryHeap<Reverse<(Instant, u64, u8, Vec<u8>)>>;
 
 struct Wire {
@@ -54,7 +54,7 @@ struct Wire {
     arrival: Condvar,
 }
 
-/// The wire. Its threads end with the process.
+/// A handle to the network. Its threads run until the process exits.
 #[derive(Clone)]
 pub struct Network {
     wire: Arc<Wire>,
@@ -63,7 +63,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Members 1 to `members`, each in a namespace of its own, and the clients in ours.
+    /// Connects members 1 to `members`, each in its own namespace, and the clients in this process's namespace.
     pub fn new(members: u8, round_trip: Duration) -> anyhow::Result<Network> {
         let places: Vec<u8> = (1..=members).chain([CLIENTS]).collect();
         let devices = places.iter().map(|place| device(*place)).collect::<anyhow::Result<Vec<File>>>()?;
@@ -88,7 +88,7 @@ impl Network {
         Ok(Network { wire, round_trip })
     }
 
-    /// Sets the directions that the rule picks, by the places of sender and receiver.
+    /// Applies `link` to each direction for which `selects(sender, receiver)` is true.
     pub fn set(&self, link: Link, picks: impl Fn(u8, u8) -> bool) {
         let places = &self.wire.places;
         let mut links = self.wire.links.write().unwrap_or_else(PoisonError::into_inner);
@@ -101,7 +101,7 @@ impl Network {
         }
     }
 
-    /// All as new.
+    /// Removes all faults. Only the base round-trip time between members remains.
     pub fn heal(&self) {
         self.set(Link::default(), |_, _| true);
         let delayed = Link {
@@ -118,7 +118,7 @@ impl Wire {
         let mut packet = [0; MTU_BYTES];
         while let Ok(size) = (&self.devices[from]).read(&mut packet) {
             let packet = &packet[..size];
-            // IPv4 to one of us; whatever else a namespace says is nobody's.
+            // Forwards only IPv4 packets to known hosts. Byte 19 is the last byte of the destination address.
             let to = (size >= 20 && packet[0] >> 4 == 4)
                 .then(|| self.places.iter().position(|place| *place == packet[19]))
                 .flatten();
@@ -170,7 +170,7 @@ impl Wire {
     }
 }
 
-/// A TUN device with the place's address, in its namespace; what is written there is read here.
+/// Creates the host's TUN device in its namespace. Packets that the host sends are read from the returned file.
 fn device(place: u8) -> anyhow::Result<File> {
     let (name, address) = (format!("q{place}"), format!("{}/24", address(place)));
     let file = attach(&name).with_context(|| format!("the TUN device {name}"))?;

@@ -38,6 +38,7 @@ saw.
   --keep FOLDER       keeps data directories and logs there
 ";
 
+/// Which binary a member runs. The `Debug` output of the variants appears in the report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Ours,
@@ -98,7 +99,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Reads the arguments; `None` when help was asked for.
+    /// Returns `None` for `--help`.
     pub fn parse(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Option<Options>> {
         let mut options = Options::default();
         while let Some(name) = arguments.next() {

@@ -1,4 +1,5 @@
-//! The record of what clients asked and were told: numbers for keys and values, times from one clock.
+//! Performs and records client operations for the checkers. Keys and values are numbers, and all times come from one
+//! clock.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -16,7 +17,7 @@ use sim::checkers::{Action, Answer, Done, Expect, Key, Nanos, Operation, Seen, V
 const PREFIX: &str = "f/";
 pub const RANGE: (&[u8], &[u8]) = (b"f/", b"f0");
 
-/// The time without writes. One lock for both: a write of before must not end it.
+/// The write outage after a fault. Both times share one lock, so that a write from before the fault cannot end it.
 #[derive(Default)]
 struct Gap {
     from: Nanos,
@@ -24,7 +25,7 @@ struct Gap {
     until: Option<Nanos>,
 }
 
-/// The record.
+/// The operations of all clients, and statistics about them.
 pub struct Record {
     began: Instant,
     operations: Mutex<Vec<Operation>>,
@@ -32,9 +33,9 @@ pub struct Record {
     acknowledged: AtomicU64,
     highest_revision: AtomicU64,
     gap: Mutex<Gap>,
-    /// Who made the calls that failed.
+    /// The client number of each failed call.
     failed: Mutex<Vec<u32>>,
-    /// Values are padded to this many bytes.
+    /// The bytes of padding in each value.
     pub value_bytes: usize,
     /// Reads are serializable ones, which may be stale.
     pub stale_reads: bool,
@@ -76,12 +77,12 @@ impl Record {
         self.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// The highest revision that any client was told.
+    /// The highest revision in any response.
     pub fn highest_revision(&self) -> i64 {
         self.highest_revision.load(Ordering::Relaxed) as i64
     }
 
-    /// Begins to measure: a fault happens now.
+    /// Starts measuring the write gap. The caller injects the fault next.
     pub fn mark_fault(&self) {
         *self.gap.lock().unwrap_or_else(PoisonError::into_inner) = Gap {
             from: self.now(),
@@ -95,7 +96,7 @@ impl Record {
         gap.until.map(|until| Duration::from_nanos(until - gap.from))
     }
 
-    /// How many calls of these clients failed.
+    /// Counts the failed calls of the clients that `is_selected` accepts.
     pub fn failed(&self, is_asked_for: impl Fn(u32) -> bool) -> usize {
         let failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
         failed.iter().filter(|client| is_asked_for(**client)).count()
@@ -117,7 +118,7 @@ impl Record {
         self.operations.lock().unwrap_or_else(PoisonError::into_inner).push(operation);
     }
 
-    /// Performs and records. `None`: it was certainly not done.
+    /// Performs and records an operation. Returns `None`, and records no operation, if it certainly had no effect.
     pub async fn perform(&self, on: &Client, client: u32, key: Key, action: Action) -> Option<Operation> {
         let call = self.now();
         let answer = self.ask(on, key, action).await;
@@ -224,8 +225,8 @@ impl Record {
         }
     }
 
-    /// Reads every key that was ever written, in one linearizable read, and records it as a read of each. Gives the
-    /// revision.
+    /// Reads all keys in one linearizable range, and records a read of each key that any operation has used. Returns
+    /// the revision and the keys that exist.
     pub async fn read_all(&self, on: &Client, client: u32) -> Result<(i64, Vec<(Key, Seen)>), Status> {
         let mut keys: Vec<Key> = self.operations().iter().map(|operation| operation.key).collect();
         keys.sort_unstable();
@@ -261,7 +262,7 @@ impl Record {
     }
 }
 
-/// Errors after which the request certainly had no effect: it was not sent, or it was refused before it was proposed.
+/// Whether the request certainly had no effect: it was never sent, or was rejected before it was proposed.
 fn is_refusal(status: &Status) -> bool {
     status.message.starts_with("cannot connect to ") || status.code == Code::ResourceExhausted
 }
@@ -284,7 +285,6 @@ fn revision(header: Option<pb::ResponseHeader>) -> Result<i64, Status> {
         .ok_or_else(|| strange("an answer without a header"))
 }
 
-/// The key's number.
 pub fn number(kv: &KeyValue) -> Result<Key, Status> {
     let text = std::str::from_utf8(&kv.key).ok().and_then(|text| text.strip_prefix(PREFIX));
     text.and_then(|text| text.parse().ok())
@@ -292,7 +292,7 @@ pub fn number(kv: &KeyValue) -> Result<Key, Status> {
         .ok_or_else(|| strange("a key that nobody wrote"))
 }
 
-/// The value's number.
+/// Parses the number before the padding.
 pub fn value(kv: &KeyValue) -> Result<Value, Status> {
     let text = std::str::from_utf8(&kv.value).ok().and_then(|text| text.split('.').next());
     text.and_then(|text| text.parse().ok())

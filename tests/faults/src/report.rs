@@ -1,4 +1,4 @@
-//! What is printed of each fault.
+//! The printed result of each fault.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::options::Options;
 pub struct Row {
     pub fault: Fault,
     election: Duration,
-    /// Of each round, from the fault to the first acknowledged write that began after it.
+    /// Per round, the time from the fault to the first acknowledgement of a write that began after it.
     pub gaps: Vec<Duration>,
     pub round_time: Duration,
     pub operations: usize,
@@ -17,11 +17,11 @@ pub struct Row {
     pub acknowledged: usize,
     pub lost: usize,
     pub revision: i64,
-    /// `None`: not linearizable (or not judged).
+    /// The number of linearizable keys; `None` if the check failed or did not run.
     pub keys: Option<usize>,
-    /// `None`: not complete (or not judged).
+    /// The number of watch events; `None` if the check failed or did not run.
     pub events: Option<usize>,
-    /// Of all kinds; `None`: one was wrong (or not judged).
+    /// The number of responses checked against the history; `None` if the check failed or did not run.
     pub answers: Option<usize>,
     pub are_hashes_equal: bool,
     pub violations: Vec<String>,
@@ -57,7 +57,7 @@ impl Row {
     }
 }
 
-/// The middle of sorted ones; of an even number the mean of the two in the middle.
+/// For an even count, the mean of the two middle values.
 fn median(sorted: &[Duration]) -> Option<Duration> {
     let (low, high) = (sorted.get(sorted.len().checked_sub(1)? / 2)?, sorted.get(sorted.len() / 2)?);
     Some((*low + *high) / 2)

@@ -1,4 +1,4 @@
-//! One fault on one cluster: rounds under load, then the verdicts.
+//! Runs each fault on a fresh cluster, in rounds under load, and then runs the checkers.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -23,12 +23,12 @@ use crate::report::Row;
 use crate::users::Users;
 use crate::watching::Watchers;
 
-/// How long a cluster may take to be whole again, and to acknowledge a write during a fault.
+/// How long a cluster may take to recover, or to acknowledge a write during a fault.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// The client's number of the last reads.
+/// The client number under which the final reads are recorded.
 const LAST_READER: u32 = 1_000_000;
 
-/// Plays one fault and judges what the clients saw.
+/// Runs one fault, and checks what the clients observed.
 pub async fn run(fault: Fault, options: &Options, network: &Network, folder: &Path) -> anyhow::Result<Row> {
     std::fs::create_dir_all(folder)?;
     let tls = certificates(options);
@@ -119,13 +119,13 @@ async fn play(
             leader = cluster.move_leader(leader, to, PATIENCE).await?;
         }
         load.next_round();
-        // Some traffic before the fault, so that it meets writes on their way.
+        // Waits for some traffic, so that the fault hits writes in flight.
         let before = record.acknowledged();
         wait("a write before the fault", PATIENCE, || record.acknowledged() >= before + 20).await?;
         record.mark_fault();
         let injected = Instant::now();
         let done = fault.inject(cluster, leader, options, &mut chance)?;
-        // One or two members can't do without one.
+        // A cluster of one or two has no quorum while a member is down.
         if options.members.len() > 2 {
             wait("a write during the fault", PATIENCE, || record.gap().is_some()).await?;
         }
@@ -149,10 +149,10 @@ async fn wait(what: &str, limit: Duration, is_done: impl Fn() -> bool) -> anyhow
     Ok(())
 }
 
-/// What the cluster shows in the end.
+/// What the clients observed of the cluster by the end of the run.
 struct Seen {
     watches: Vec<Watch>,
-    /// Watches from the first revision on, begun after all was over: the history as each member has it.
+    /// Watches from revision 1 that started after the last round, one per member.
     histories: Vec<Watch>,
     last: HashMap<sim::checkers::Key, sim::checkers::Seen>,
 }
@@ -236,7 +236,7 @@ fn judge(operations: &[Operation], seen: &Seen, row: &mut Row) {
     }
 }
 
-/// Plays all faults that were asked for, each on a fresh cluster.
+/// Runs each selected fault on a fresh cluster.
 pub async fn run_all(options: &Options, folder: &Path) -> anyhow::Result<Vec<Row>> {
     let round_trip = if options.is_production {
         production::ROUND_TRIP

@@ -1,8 +1,8 @@
-//! A place of its own to run in: network, mounts and processes that end with it.
+//! Isolates a run, so that it leaves no process, network or mount behind.
 //!
-//! The harness starts itself again as the first process of new network, mount and process namespaces. However it ends,
-//! killed or not, the kernel then ends every process in them and takes their networks and mounts away. Only the folder
-//! of the data is left, which the outer process removes.
+//! The harness re-executes itself as PID 1 of new network, mount and PID namespaces. However it exits, the kernel then
+//! kills every process in them and removes their networks and mounts. Only the data directory remains, which the outer
+//! process removes unless `--keep` is given.
 
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
@@ -10,15 +10,15 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 
-/// Set for the process inside: the folder it may use.
+/// Set for the inner process, to its working directory.
 const INSIDE: &str = "QUORATE_FAULTS_FOLDER";
 
-/// The folder, if this process is the one inside.
+/// The working directory, if this is the inner process.
 pub fn folder() -> Option<std::path::PathBuf> {
     std::env::var_os(INSIDE).map(Into::into)
 }
 
-/// Runs this program again inside, with the same arguments, and gives its exit code.
+/// Re-executes this program in the sandbox with the same arguments, and returns its exit code.
 pub async fn run(keep: Option<&Path>) -> anyhow::Result<ExitCode> {
     if !rustix::process::geteuid().is_root() {
         bail!("the fault tests make network namespaces and TUN devices: they must be run as root");
@@ -29,7 +29,7 @@ pub async fn run(keep: Option<&Path>) -> anyhow::Result<ExitCode> {
     let temporary = tempfile::Builder::new().prefix("quorate-faults-").tempdir()?;
     let folder = keep.unwrap_or(temporary.path());
     std::fs::create_dir_all(folder)?;
-    // setpriv: ends with us even when we are killed. unshare: and takes its child with it.
+    // setpriv kills unshare if this process dies, even by SIGKILL. unshare then kills its child.
     let mut child = Command::new("setpriv")
         .args([
             "--pdeathsig",
@@ -65,7 +65,7 @@ pub async fn run(keep: Option<&Path>) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Prepares the place: named network namespaces are kept in /run, which is hidden from everybody else.
+/// Mounts a private /run, where `ip netns` keeps named namespaces, and brings up the loopback interface.
 pub fn prepare() -> anyhow::Result<()> {
     command("mount", &["-t", "tmpfs", "none", "/run"])?;
     command("ip", &["link", "set", "lo", "up"])

@@ -1,5 +1,5 @@
-//! Clients that ask for all that etcd can do with keys: nested transactions, pages, old revisions, what one member has;
-//! and clients that hold leases. What they are told is kept in etcd's own words.
+//! Clients that cover the whole KV API (nested transactions, pagination, past revisions, serializable reads), and
+//! clients that hold leases. Their calls are recorded as etcd's own messages, for [`History::check`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,10 +22,10 @@ const USERS: usize = 4;
 const HOLDERS: usize = 3;
 const PAUSE: Duration = Duration::from_millis(20);
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Seconds that a lease is asked for.
+/// In seconds.
 const LIFE: i64 = 3;
 
-/// The clients at work.
+/// The running KV clients and lease holders.
 pub struct Users {
     stop: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<Vec<Call>>>,
@@ -33,7 +33,7 @@ pub struct Users {
 
 struct Worker {
     number: usize,
-    /// One a member, with how often that was started.
+    /// Per member, a client and the member's start count.
     members: Vec<(Client, Arc<AtomicU64>)>,
     record: Arc<Record>,
     history: Arc<History>,
@@ -64,7 +64,7 @@ impl Users {
         Users { stop, tasks }
     }
 
-    /// Stops, and gives what they were told.
+    /// Stops the clients, and returns their completed calls.
     pub async fn stop(self) -> anyhow::Result<Vec<Call>> {
         self.stop.store(true, Ordering::Relaxed);
         let mut told = Vec::new();
@@ -98,7 +98,7 @@ impl Worker {
                 continue;
             };
             let ended = self.record.now();
-            // Of a process that has ended meanwhile nobody can say in which life it spoke.
+            // If the member restarted during the call, it is unknown which incarnation responded.
             if is_stale && starts.load(Ordering::Relaxed) != life {
                 continue;
             }
@@ -115,7 +115,7 @@ impl Worker {
         told
     }
 
-    /// Holds one lease after another for a while, with a key on it, and forgets it.
+    /// Repeatedly grants a lease, attaches a key, renews the lease a few times, and lets it expire.
     async fn hold(mut self) -> Vec<Call> {
         while !self.is_over() {
             tokio::time::sleep(PAUSE).await;
@@ -130,7 +130,7 @@ impl Worker {
                 lease: lease.id,
                 ..Default::default()
             };
-            // Without the key there is nothing to see of its end.
+            // If the put fails, no event shows the expiry, and this lease is not checked.
             let _ = self.anybody().put(&put).await;
             for _ in 0..self.chance.below(6) {
                 tokio::time::sleep(Duration::from_secs(1)).await;
@@ -149,7 +149,7 @@ impl Worker {
     }
 }
 
-/// The seconds that a lease has from now on, if it is still there.
+/// Renews a lease. Returns its new TTL in seconds, or `None` if the lease is gone or the stream has closed.
 async fn renew(client: &Client, id: i64) -> Result<Option<i64>, Status> {
     let (requests, mut answers) = client.lease_keep_alive().await?;
     if requests.send(&pb::LeaseKeepAliveRequest { id }).await.is_err() {

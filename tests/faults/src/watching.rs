@@ -1,4 +1,4 @@
-//! Watchers, one a member at first: when a stream ends, the next one goes on at another member after the last event.
+//! One watcher per member. When its stream ends, a watcher resumes on the next member, after its last event.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -23,29 +23,29 @@ pub struct Watchers {
     watchers: Vec<(JoinHandle<()>, Arc<Shown>)>,
 }
 
-/// What a watcher was shown.
+/// What one watcher has received.
 #[derive(Default)]
 struct Shown {
     /// The revision of the last event.
     reached: AtomicI64,
-    /// Those of the recorded keys.
+    /// The events of the keys that [`Recorder`] writes.
     events: Mutex<Vec<Event>>,
-    /// What no server may show. It ends the watcher.
+    /// A response that no server may send. It stops the watcher.
     fault: OnceLock<anyhow::Error>,
 }
 
 struct Watcher {
     clients: Vec<Client>,
-    /// Of `clients`, the one in use.
+    /// The index of the client in use.
     at: usize,
     follower: Follower,
-    /// What all who watch everything from the first revision on must agree on.
+    /// Set for watchers of all keys from revision 1, which must agree on the history.
     history: Option<(Arc<History>, Arc<Record>)>,
     shown: Arc<Shown>,
 }
 
 impl Watchers {
-    /// Of everything from the first revision on; they and all answers must agree on the history.
+    /// Watches all keys from revision 1, and checks every response against `history`.
     pub fn of_everything(doors: &Doors, record: &Arc<Record>, history: &Arc<History>) -> Watchers {
         let history = Some((history.clone(), record.clone()));
         Watchers::start(doors, &history, |number| pb::WatchCreateRequest {
@@ -58,7 +58,7 @@ impl Watchers {
         })
     }
 
-    /// Of the recorded keys alone, from this revision on.
+    /// Watches only the keys that [`Recorder`] writes, from revision `first`.
     pub fn of_the_record(doors: &Doors, first: i64) -> Watchers {
         Watchers::start(doors, &None, |_| pb::WatchCreateRequest {
             key: RANGE.0.into(),
@@ -90,7 +90,8 @@ impl Watchers {
         }
     }
 
-    /// Waits until all have seen the event of this revision, which is the last, and gives what each saw.
+    /// Waits until every watcher has reached the final revision `last`, and returns their events. A timeout is not an
+    /// error here: the checkers report missing events.
     pub async fn shown(&self, last: i64, limit: Duration) -> anyhow::Result<Vec<Watch>> {
         let begun = Instant::now();
         let mut watches = Vec::new();
@@ -130,7 +131,7 @@ impl Watcher {
         }
     }
 
-    /// One stream, until it ends. Errors are answers that no server may give.
+    /// Reads one stream until it ends. An error is a response that no server may send.
     async fn follow(&mut self) -> anyhow::Result<()> {
         let Ok((requests, mut answers)) = self.clients[self.at].watch().await else {
             return Ok(());
@@ -163,7 +164,7 @@ impl Watcher {
 
     fn take(&mut self, event: &api::pb::mvccpb::Event) -> anyhow::Result<()> {
         let kv = event.kv.as_ref().context("an event without a key")?;
-        // Never back: an event that comes late is for the checkers to find.
+        // The resume revision never decreases. The checkers report an event that is out of order.
         self.follower.begin_at(kv.mod_revision + 1);
         if kv.key.starts_with(RANGE.0) {
             self.keep(kv, event.r#type == EventType::Put as i32)?;

@@ -1,12 +1,12 @@
-//! `faults writer`: clients that go on writing while somebody else does things to their cluster, and say whether it
-//! kept its word.
+//! `faults writer`: writes continuously to a cluster that another program operates, and checks its guarantees on
+//! request.
 //!
-//! Takes orders from its standard input, a line each, and answers each with a line that begins with `kept` or `BROKEN`:
-//! - `judge`: nothing acknowledged is lost, one order explains every answer since the beginning, and watchers were
-//!   shown every change once and in order.
-//! - `rest`: stop writing until the next order.
-//! - `restored REVISION`: since the `rest` the cluster was restored from a snapshot of this revision. It holds what was
-//!   acknowledged up to there and nothing that came later; a new history begins.
+//! Reads one command per line from stdin, and responds to each with a line that begins with `kept` or `BROKEN`:
+//! - `judge`: checks that no acknowledged write is lost, that the history is linearizable, and that watchers received
+//!   every event once and in order.
+//! - `rest`: stops writing until the next command.
+//! - `restored REVISION`: the cluster was restored from a snapshot of this revision after `rest`. Checks that it holds
+//!   the acknowledged writes up to that revision and none after it, then starts a new history.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -30,10 +30,10 @@ pub const HELP: &str = "\
 standard input
 ";
 
-/// How long a cluster may take to answer the reads before a verdict.
+/// How long a check waits for the cluster.
 const PATIENCE: Duration = Duration::from_secs(60);
 const READER: u32 = 1_000_000;
-/// As much as a cluster takes beside everything else that its machine does.
+/// A light load, because the cluster shares its host with other work.
 const PACE: Pace = Pace {
     workers: 3,
     applications: 3,
@@ -49,7 +49,7 @@ pub async fn run(arguments: impl Iterator<Item = String>) -> anyhow::Result<Exit
     let mut load = Some(Load::start(&doors, record.clone(), PACE));
     while let Some(order) = tokio::task::spawn_blocking(order).await?? {
         if let Some(load) = load.take() {
-            // A chapter may be over before the first answer came; one that never comes is for the verdict to tell.
+            // The command may arrive before the first write is acknowledged. If none ever is, the check reports it.
             let begun = Instant::now();
             while written(&record.operations()).is_err() && begun.elapsed() < PATIENCE {
                 tokio::time::sleep(PACE.probe).await;
@@ -105,7 +105,7 @@ enum Order {
     Restored(Revision),
 }
 
-/// The next line; `None` at the end.
+/// Reads the next command from stdin; `None` at EOF.
 fn order() -> anyhow::Result<Option<Order>> {
     let mut line = String::new();
     if std::io::stdin().read_line(&mut line)? == 0 {
@@ -119,7 +119,7 @@ fn order() -> anyhow::Result<Option<Order>> {
     }
 }
 
-/// Histories begin without any keys.
+/// Deletes the recorded keys, because the checkers assume that a history starts without them.
 async fn begin(doors: &Doors) -> anyhow::Result<(Arc<Record>, Watchers)> {
     let request = pb::DeleteRangeRequest {
         key: RANGE.0.into(),
@@ -131,7 +131,7 @@ async fn begin(doors: &Doors) -> anyhow::Result<(Arc<Record>, Watchers)> {
     Ok((Arc::new(Record::new(16, false)), Watchers::of_the_record(doors, revision + 1)))
 }
 
-/// Asks one member after the other until one answers.
+/// Tries the members in turn until a call succeeds.
 async fn patiently<T>(doors: &Doors, ask: impl AsyncFn(Client) -> Result<T, api::Status>) -> anyhow::Result<T> {
     let begun = Instant::now();
     loop {
@@ -191,7 +191,7 @@ async fn judge_restored(doors: &Doors, record: &Record, revision: Revision) -> a
     ))
 }
 
-/// A history without writes proves nothing.
+/// Counts the acknowledged writes. Fails if there are none, because such a history proves nothing.
 fn written(operations: &[Operation]) -> anyhow::Result<usize> {
     match operations.iter().filter_map(Operation::acknowledged).count() {
         0 => bail!("no write was acknowledged"),
@@ -199,7 +199,7 @@ fn written(operations: &[Operation]) -> anyhow::Result<usize> {
     }
 }
 
-/// The longest time in which no write was acknowledged.
+/// The longest interval between two acknowledged writes.
 fn longest_gap(operations: &[Operation]) -> Duration {
     let writes = operations.iter().filter(|operation| operation.acknowledged().is_some());
     let mut times: Vec<u64> = writes.filter_map(|operation| operation.done.map(|done| done.at)).collect();

@@ -1,4 +1,4 @@
-//! What happens to members among others.
+//! Scenarios that cause log messages about membership, leadership, snapshots and peer TLS.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -16,12 +16,12 @@ const MEMBER_PROMOTE: &str = "/etcdserverpb.Cluster/MemberPromote";
 const MEMBER_UPDATE: &str = "/etcdserverpb.Cluster/MemberUpdate";
 const MEMBER_REMOVE: &str = "/etcdserverpb.Cluster/MemberRemove";
 
-/// A member learns, votes, moves and goes.
+/// Adds a learner, promotes it, updates its peer URL and removes it.
 pub async fn change_members(folder: &Path) {
     let mut cluster = Cluster::start(folder, None);
     cluster.leader().await;
     let mut plan = named_plan(folder, 3);
-    // It is to have no log: what it was not there for, it can't tell.
+    // Only `*.log` files are checked. This member is left out, because it cannot log what happened before it joined.
     plan.log = folder.join("late.txt");
     let url = |plan: &Plan, host: &str| format!("http://{host}:{}", plan.peer_port);
     let known = cluster
@@ -55,8 +55,8 @@ pub async fn change_members(folder: &Path) {
     until(async || so(told(), "not told of the removal"), || cluster.log(0)).await;
 }
 
-/// A cluster that compares what it compacted; then a leader that gets no time, one that hands over, and one that is
-/// gone.
+/// Runs a compaction hash check. Then the leader is paused, then stopped, which transfers leadership. Finally the
+/// quorum is lost, and a read times out.
 pub async fn freeze(folder: &Path) {
     let mut cluster = Cluster::start_with(folder, None, &[("compact-hash-check-time", "200ms")]);
     cluster.put(0, "k", "v").await;
@@ -74,7 +74,7 @@ pub async fn freeze(folder: &Path) {
     while !late() {
         assert!(begun.elapsed() < LIMIT, "never late:\n{}", cluster.log(leader));
         signal("-STOP");
-        // Longer than two heartbeats, shorter than an election.
+        // Longer than two heartbeat intervals, and shorter than the election timeout.
         tokio::time::sleep(Duration::from_millis(400)).await;
         signal("-CONT");
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -97,7 +97,7 @@ pub async fn freeze(folder: &Path) {
     assert!(answer.is_err_and(|error| error.contains("request timed out")));
 }
 
-/// A member misses more than the log goes back; its place.
+/// Kills a follower and writes more than the Raft log retains. Returns the follower's index.
 async fn miss_much(cluster: &mut Cluster) -> usize {
     let late = (cluster.leader().await + 1) % 3;
     cluster.kill(late);
@@ -109,7 +109,7 @@ async fn miss_much(cluster: &mut Cluster) -> usize {
 
 const SHORT_LOG: &[(&str, &str)] = &[("snapshot-count", "10"), ("snapshot-catchup-entries", "5")];
 
-/// It gets the database.
+/// A lagging follower catches up from a snapshot.
 pub async fn fall_behind(folder: &Path) {
     let mut cluster = Cluster::start_with(folder, None, SHORT_LOG);
     let late = miss_much(&mut cluster).await;
@@ -117,7 +117,7 @@ pub async fn fall_behind(folder: &Path) {
     cluster.get(late, "k", false).await;
 }
 
-/// It dies when it has the database, and goes on from there.
+/// A follower crashes between receiving a snapshot and opening it, and recovers from it at the next start.
 pub async fn die_between(folder: &Path) {
     let mut cluster = Cluster::start_with(folder, None, SHORT_LOG);
     let late = miss_much(&mut cluster).await;
@@ -130,7 +130,7 @@ pub async fn die_between(folder: &Path) {
     cluster.get(late, "k", false).await;
 }
 
-/// Somebody puts an old database back under a log that has gone on.
+/// The database is rolled back to a state older than the last snapshot in the WAL, so startup fails.
 pub async fn lose_database(folder: &Path) {
     let plan = Plan::new(folder).with(&["--snapshot-count=5"]);
     let database = plan.data.join("member/snap/db");
@@ -148,7 +148,7 @@ pub async fn lose_database(folder: &Path) {
     assert!(!plan.spawn().ended(LIMIT).success());
 }
 
-/// Members whose certificates are for this address only, told more of what they are to be.
+/// Starts members whose certificate is valid only for `address`, and waits until each of `expected` is in some log.
 async fn refuse(folder: &Path, address: &str, more: &[(&'static str, &str)], told: &[&str]) {
     let authority = Authority::new();
     authority.issue_for("member", &[address], vec![ServerAuth, ClientAuth], 1);

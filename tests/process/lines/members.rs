@@ -1,4 +1,4 @@
-//! What happens to a member alone.
+//! Scenarios that cause log messages in a single member or a proxy.
 
 use std::path::Path;
 use std::process::Command;
@@ -19,7 +19,7 @@ use crate::wait::{logged, so, until};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 
-/// Started beside others, which go on meanwhile.
+/// Starts a member on a blocking thread, so that other tasks keep running.
 async fn running(plan: Plan) -> Member {
     tokio::task::spawn_blocking(move || plan.start()).await.expect("it starts")
 }
@@ -50,7 +50,7 @@ pub async fn start(folder: &Path) {
     assert!(running(plan).await.terminate().success());
 }
 
-/// Settings that are refused before anything is started.
+/// Passes invalid flags, which are rejected before the member starts.
 pub async fn misspell(folder: &Path) {
     let metrics = format!("--listen-metrics-urls=https://127.0.0.1:{}", free_port());
     for (number, flag) in ["--v2-deprecation=not-yet", &metrics].into_iter().enumerate() {
@@ -60,7 +60,7 @@ pub async fn misspell(folder: &Path) {
     }
 }
 
-/// Requests of a member for which everything takes too long.
+/// Sends requests to a member whose warning thresholds make every request slow.
 pub async fn ask(folder: &Path) {
     let plan = Plan::new(folder).with(&["--warning-apply-duration=1ns", "--warning-unary-request-duration=1ns"]);
     let member = running(plan).await;
@@ -103,7 +103,7 @@ pub async fn ask(folder: &Path) {
     while pieces.message().await.expect("goes on").is_some() {}
 }
 
-/// A disk that hangs, and a client that does not wait for it.
+/// Slows the WAL and the database, so that a client times out.
 pub async fn give_up(folder: &Path) {
     let mut plan = Plan::new(folder).with(&["--warning-unary-request-duration=100ms"]);
     let pages = format!("127.0.0.1:{}", free_port());
@@ -145,7 +145,7 @@ pub async fn downgrade(folder: &Path) {
     logged(&member, "updated cluster version", 1).await;
 }
 
-/// Plain text on ports that speak TLS.
+/// Sends plaintext to TLS listeners.
 pub async fn break_off(folder: &Path) {
     let authority = Authority::new();
     authority.issue_for("member", &["127.0.0.1"], vec![ServerAuth, ClientAuth], 1);
@@ -172,7 +172,8 @@ pub async fn break_off(folder: &Path) {
     logged(&member, "rejected connection on", 2).await;
 }
 
-/// The gateway and the gRPC proxy before a member, and one that would pass its own name on as every client's.
+/// Starts the gateway and the gRPC proxy. Then starts a proxy whose certificate has a common name, which is rejected
+/// because every client would act as that user.
 pub async fn proxy(folder: &Path) {
     let authority = Authority::new();
     authority.issue("named", &["127.0.0.1"], ClientAuth, 1);

@@ -1,4 +1,5 @@
-//! The lines that tools and people look for: each is played by its cause, and found with its level and its fields.
+//! The log messages that tools and operators search for. Each test runs a scenario, then looks for its messages with
+//! their levels and fields.
 
 mod clusters;
 mod members;
@@ -12,16 +13,16 @@ use crate::wait::LIMIT;
 use clusters::{change_members, die_between, fall_behind, freeze, lose_database, mistake_address, mistake_name};
 use members::{ask, break_off, downgrade, fill, give_up, misspell, proxy, start};
 
-/// A line of the log: its level, its text with `*` for what differs from run to run, and what it has beside, as `name`
-/// or `name=value`. Without a level: a line for people, not JSON.
+/// An expected log line: level, message and fields. A field is `name` or `name=value`, and `*` matches any text. An
+/// empty level means a plain-text line instead of JSON.
 type Line = (&'static str, &'static str, &'static [&'static str]);
 
-/// The files, of those in the folder of a cause, in which its lines are.
+/// Which `*.log` files in a scenario's directory must have the lines.
 #[derive(Clone, Copy)]
 enum In {
-    /// All that begin so.
+    /// Every file whose name has this prefix.
     Each(&'static str),
-    /// Any of them.
+    /// At least one file.
     Any,
 }
 use In::{Any, Each};
@@ -33,6 +34,7 @@ const DB_SIZES: [&str; 4] = [
     "current-db-size-in-use",
 ];
 
+// Defines one test per scenario function, under the same name.
 macro_rules! causes {
     ($($cause:ident in $place:expr => [$($line:expr,)*])*) => {
         mod told {
@@ -50,9 +52,10 @@ macro_rules! causes {
     };
 }
 
-// Not here: "the cluster has been downgraded", which members of the lower version tell at its end; "http2: decoded
-// hpack field", a debugging aid of Go's own HTTP/2 (`GODEBUG`); "setting up serving from embedded etcd failed.", an
-// error that Go tells when it stops, and we have not.
+// Not covered:
+// - "the cluster has been downgraded", which members of the lower version log when a downgrade completes;
+// - "http2: decoded hpack field", a debugging aid of Go's HTTP/2 (`GODEBUG`);
+// - "setting up serving from embedded etcd failed.", an error that etcd logs at shutdown and Quorate does not.
 causes! {
     start in Each("data.log") => [
         ("warn", "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8*", &[]),
@@ -194,7 +197,7 @@ causes! {
     ]
 }
 
-/// Lines that are still missing after a while, with the log that should have them.
+/// Waits for `lines`. If some are still missing at the timeout, returns a failure message that includes the logs.
 async fn missing(folder: &Path, place: In, lines: &[Line]) -> Option<String> {
     let begun = Instant::now();
     loop {
@@ -204,7 +207,7 @@ async fn missing(folder: &Path, place: In, lines: &[Line]) -> Option<String> {
             Each(_) => logs.is_empty() || !logs.iter().all(|(_, log)| has(log, line)),
         };
         let absent: Vec<&Line> = lines.iter().filter(absent).collect();
-        // Most stand there already; those that follow by themselves may take a moment.
+        // Most lines are already there, but those from background work may take a moment.
         if absent.is_empty() {
             return None;
         }
@@ -250,7 +253,7 @@ fn stands(line: &Value, field: &str) -> bool {
     }
 }
 
-/// Whether a text is like a pattern in which `*` stands for anything.
+/// Whether `text` matches `pattern`, in which `*` matches any text.
 fn fits(text: &str, pattern: &str) -> bool {
     let Some((begin, rest)) = pattern.split_once('*') else {
         return text == pattern;

@@ -7,7 +7,7 @@ pub mod workload;
 
 use std::time::Duration;
 
-/// Between members.
+/// The round-trip time between members.
 pub const ROUND_TRIP: Duration = Duration::from_millis(2);
 /// Added to every fsync.
 pub const FSYNC: Duration = Duration::from_millis(2);

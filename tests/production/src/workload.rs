@@ -90,7 +90,7 @@ impl Workload {
         workload.every(2 * second, |state, round| async move { state.list(round).await });
         workload.every(5 * second, |state, round| async move { state.compact(round).await });
         workload.every(second, move |state, round| async move {
-            // A slow or paused member is left for the next one. Only a lost lease counts.
+            // A slow or paused member is abandoned, and the next round uses another. Only a lost lease is a violation.
             timeout(2 * second, state.renew(round)).await.unwrap_or(Ok(()))
         });
         Ok(workload)
@@ -250,7 +250,7 @@ impl State {
     async fn renew(&self, turn: usize) -> Result<(), Status> {
         let (sender, mut responses) = self.client(turn).lease_keep_alive().await?;
         for &id in &self.leases {
-            // A stream that has ended says why below.
+            // If the stream has ended, the read below returns the reason.
             let _ = sender.send(&pb::LeaseKeepAliveRequest { id }).await;
         }
         for &id in &self.leases {
