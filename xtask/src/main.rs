@@ -1,7 +1,7 @@
-//! Chores of the repository. `cargo xtask codegen` compiles `proto/` into `crates/api/src/gen/`, without protoc.
+//! Repository tasks. `cargo xtask codegen` compiles `proto/` into `crates/api/src/gen/`, without protoc.
 //!
-//! The generated code is committed, so that a build of the product needs neither this tool nor its dependencies;
-//! `cargo xtask codegen --check` fails if the two have drifted apart.
+//! The generated code is committed, so that building the product needs neither this tool nor its dependencies. `cargo
+//! xtask codegen --check` fails if the committed code is outdated.
 
 use std::path::{Path, PathBuf};
 
@@ -75,7 +75,7 @@ fn codegen(check: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Puts `Nested` around the messages that hold themselves: prost has no option for the type of a field.
+/// Wraps the recursive transaction fields in `Nested`, because prost has no option to override a field's type.
 fn nest(file: &Path) -> anyhow::Result<()> {
     let mut text = std::fs::read_to_string(file)?;
     for (field, message) in [("RequestTxn", "TxnRequest"), ("ResponseTxn", "TxnResponse")] {

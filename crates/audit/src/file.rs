@@ -108,7 +108,7 @@ impl Output {
                 Err(error) => return Err(self.fail(&rest[..written], done, error)),
             }
         }
-        // A file that was deleted during the write has taken the lines with it.
+        // If the file was deleted during the write, the lines are lost with it, so they are written again.
         let is_deleted =
             self.path.is_some() && self.file.metadata().is_ok_and(|file| file.is_file() && file.nlink() == 0);
         if !is_deleted || self.follow().is_ok_and(|is_new| !is_new) {

@@ -116,7 +116,7 @@ impl Audit {
         self.queue.push(&record.encode());
     }
 
-    /// Has a call recorded when the entry with this request ID is applied. Call it before proposing.
+    /// Tracks a call, so that it is recorded when the entry with this request ID is applied. Call it before proposing.
     pub fn track(&self, id: u64, call: Call<'_>) {
         let method = call.entry.method;
         let tracked = Tracked {

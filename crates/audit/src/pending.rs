@@ -6,9 +6,9 @@ use std::time::Duration;
 use crate::record::Identity;
 use crate::subject::Subject;
 
-/// Of records that wait for their entry after the caller has left. Beyond this, the oldest are written early.
+/// The limit for records that wait for their entry after the caller has left. Beyond it, the oldest are written early.
 const MAX_HELD_BYTES: usize = 4 << 20;
-/// An entry can commit at any later time, such as when a quorum returns. So many are still recognized then.
+/// An entry can commit at any later time, such as when a quorum returns. This many calls stay tracked for that case.
 const MAX_REMEMBERED: usize = 65_536;
 
 #[derive(Clone)]
@@ -26,7 +26,7 @@ pub(crate) struct Pending {
     /// When each record is due, its request ID, and its text.
     held: VecDeque<(Duration, u64, Vec<u8>)>,
     held_bytes: usize,
-    /// Oldest first. No caller removes these.
+    /// The request IDs that stay tracked without a caller, oldest first.
     remembered: VecDeque<u64>,
 }
 

@@ -83,8 +83,8 @@ impl Policy {
         selected.unwrap_or(true)
     }
 
-    /// Whether the end of a lease with these keys is recorded. Without keys, an expiry changes nothing that a filter on
-    /// keys could select.
+    /// Whether the revocation or expiry of a lease with these keys is recorded. Without keys, an expiry changes nothing
+    /// that a filter on keys could select.
     pub(crate) fn selects_revoked(&self, keys: &[Bytes], is_expiry: bool) -> bool {
         let is_unfiltered = self.prefixes.is_empty() && self.excluded_prefixes.is_empty();
         let is_quota_change = keys.iter().any(|key| key == quotas::KEY);

@@ -15,9 +15,9 @@ use crate::file::WriteError;
 pub(crate) const QUEUE_BYTES: usize = 8 << 20;
 /// Buffers shrink to this size after a burst.
 const KEPT_BYTES: usize = 512 << 10;
-/// Between two writes, so that records share a wakeup.
+/// The pause between two writes, so that records share a wakeup.
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
-/// Between attempts to report drops to a failing output.
+/// The interval between attempts to report drops to a failing output.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Records since startup. Each is in exactly one count.

@@ -44,7 +44,7 @@ impl<'e> Outcome<'e> {
         }
     }
 
-    /// Of a call that submitted an entry, and ended before the entry was applied here.
+    /// The outcome of a call that submitted an entry, and ended before the entry was applied here.
     pub fn of_unapplied(error: &'e Status) -> Outcome<'e> {
         let is_rejection =
             error.unprocessed || error.is(Error::RequestTooManyRequests) || error.is(Error::LeaderChanged);
@@ -55,7 +55,7 @@ impl<'e> Outcome<'e> {
         }
     }
 
-    /// Of a call without an entry of its own.
+    /// The outcome of a call without an entry of its own.
     pub fn of_call(method: Method, error: Option<&'e Status>) -> Outcome<'e> {
         use Method::*;
         let outlives_caller = matches!(method, MemberPromote | MoveLeader | Downgrade | Defragment | BackupSnapshot);

@@ -67,7 +67,8 @@ pub fn key_request(method: Method, message: &Bytes) -> Option<Request> {
     Request::read(body, message.clone()).ok()
 }
 
-/// That of a failed login ends at a colon: with `--password`, etcdctl sends all of `--user NAME:PASSWORD` as the name.
+/// The user name of a login. After a failure it is truncated at a colon, because with `--password`, etcdctl sends all
+/// of `--user NAME:PASSWORD` as the name.
 pub(crate) fn login_name(message: &Bytes, has_failed: bool) -> String {
     let name = read::<pb::AuthenticateRequest>(message).name;
     match name.split_once(':') {
@@ -82,7 +83,8 @@ fn read<M: Message + prost::Name + Default>(message: &Bytes) -> M {
 }
 
 impl Subject {
-    /// Of a call without an applied entry. A transaction lists all of its branches, unless it is known which one ran.
+    /// Describes a call without an applied entry. A transaction lists all of its branches, unless it is known which one
+    /// ran.
     pub fn of_call(method: Method, message: &Bytes, succeeded: Option<bool>) -> Subject {
         let mut subject = Subject::default();
         match (key_request(method, message), succeeded) {
@@ -302,7 +304,7 @@ fn describe_read_revision(fields: &mut Fields, range: &pb::RangeRequest) {
     }
 }
 
-/// An error's text can quote a URL.
+/// Removes URL credentials from an error's text, which can quote a URL.
 pub(crate) fn without_credentials(text: &str) -> String {
     match (text.find("://"), text.rfind('@')) {
         (Some(scheme), Some(at)) if scheme < at => format!("{}{}", &text[..scheme + 3], &text[at + 1..]),
@@ -318,7 +320,7 @@ fn describe_lease(fields: &mut Fields, lease: i64) -> &mut Fields {
     }
 }
 
-/// Without any credentials in them.
+/// Adds the peer URLs, without credentials.
 fn describe_urls<'f>(fields: &'f mut Fields, urls: &[String]) -> &'f mut Fields {
     let redact = |url: &String| match url.rsplit_once('@') {
         Some((before, host)) => format!("{}{host}", before.find("://").map_or("", |end| &before[..end + 3])),

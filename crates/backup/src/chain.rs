@@ -1,25 +1,25 @@
-//! Format 1: the pieces of one chain, and which moments they lead to.
+//! Format 1: the objects of one chain (format 1's term for a history), and the indexes that they can restore.
 
 use std::io;
 
 use crate::target::{Item, Target};
 use crate::{ChainName, LogName, SnapshotName};
 
-/// What lies in a chain's folder.
+/// The listing of a chain's directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chain {
     pub name: ChainName,
-    /// By index.
+    /// Sorted by index.
     pub snapshots: Vec<SnapshotName>,
-    /// By their first index. They may overlap: two members may have written at a time.
+    /// The segments, sorted by first index. They overlap if two members uploaded at once.
     pub logs: Vec<LogName>,
-    /// All of it together.
+    /// The size of all objects.
     pub bytes: u64,
-    /// Names that are none of a backup's.
+    /// Names that are not backup objects.
     pub strange: Vec<String>,
 }
 
-/// Entries of a chain that nothing holds.
+/// A range of Raft indexes that no segment holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hole {
     pub first: u64,
@@ -27,10 +27,10 @@ pub struct Hole {
 }
 
 impl Chain {
-    /// The chains of a target, by cluster and time.
+    /// The chains of a target, sorted by cluster ID and start time.
     ///
     /// # Errors
-    /// The target's.
+    /// Listing the target failed.
     pub fn names(target: &Target) -> io::Result<Vec<ChainName>> {
         let mut names: Vec<ChainName> = target.folders()?.iter().filter_map(|name| ChainName::parse(name)).collect();
         names.sort_unstable();
@@ -40,7 +40,7 @@ impl Chain {
     /// Lists a chain.
     ///
     /// # Errors
-    /// The target's.
+    /// Listing the target failed.
     pub fn list(target: &Target, name: ChainName) -> io::Result<Chain> {
         Ok(Chain::of(name, &target.list(&name.to_string(), "")?))
     }
@@ -68,19 +68,18 @@ impl Chain {
         chain
     }
 
-    /// The pieces that lead on behind the entry with this index, as far as there is no hole.
+    /// The fewest segments that hold the entries after `from`, up to the first gap.
     pub fn way(&self, from: u64) -> Vec<LogName> {
         let path = crate::history::cover(&self.logs, from, |log| (log.first, log.last));
         path.into_iter().copied().collect()
     }
 
-    /// The last entry that can be reached from the snapshot at this index.
+    /// The last index that replay from the snapshot at `from` reaches.
     pub fn reach(&self, from: u64) -> u64 {
         self.way(from).last().map_or(from, |log| log.last)
     }
 
-    /// What is missing between the first snapshot and the last entry. A chain is written without a hole: something was
-    /// lost.
+    /// Entries after the first snapshot that no segment holds. Members leave no gaps, so objects were lost.
     pub fn holes(&self) -> Vec<Hole> {
         let Some(first) = self.snapshots.first() else { return Vec::new() };
         let (mut holes, mut end) = (Vec::new(), first.index);

@@ -27,7 +27,7 @@ impl History {
     /// Lists every history of a target, oldest first.
     ///
     /// # Errors
-    /// The target's.
+    /// Listing the target failed.
     pub fn list_all(target: &Target) -> io::Result<Vec<History>> {
         let mut names: Vec<_> = target.folders()?.iter().filter_map(|name| HistoryName::parse(name)).collect();
         names.sort_unstable();
@@ -35,7 +35,7 @@ impl History {
     }
 
     /// # Errors
-    /// The target's.
+    /// Listing the target failed.
     pub fn list(target: &Target, name: HistoryName) -> io::Result<History> {
         Ok(History::of(name, &target.objects(name, "")?))
     }

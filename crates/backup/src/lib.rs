@@ -10,7 +10,7 @@
 //! | `state` | what a data directory remembers of its backup |
 //! | `seal` | encryption |
 //! | `target` | file systems and object stores |
-//! | `name`, `piece`, `chain` | format 1, which members no longer write |
+//! | `name`, `segment_v1`, `chain` | format 1, which members no longer write |
 
 pub mod chain;
 pub mod history;

@@ -89,7 +89,8 @@ pub struct Match {
     pub is_certain: bool,
 }
 
-/// Finds each place in consecutive marks where the clock showed `time`. A clock that was set back gives several.
+/// Finds each interval between consecutive marks in which the clock showed `time`. There are several if the clock was
+/// set back.
 pub fn find(marks: &[Mark], time: u64) -> Vec<Match> {
     let mut matches = Vec::new();
     let mut start = marks.first().map_or(0, |mark| mark.time);

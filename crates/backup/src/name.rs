@@ -1,4 +1,4 @@
-//! Times, and format 1's names: what pieces and the folders of chains are called.
+//! Timestamps, and format 1's names of chain directories, snapshots and segments.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,7 +9,7 @@ use jiff::tz::TimeZone;
 
 const TIME: &str = "%Y%m%dT%H%M%SZ";
 
-/// A second of the wall clock.
+/// A wall clock time, in seconds since 1970.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment {
     pub seconds: i64,
@@ -22,8 +22,8 @@ impl Moment {
         }
     }
 
-    /// Milliseconds since 1970 of a time as people write it: `2026-12-18T08:00:00Z`, or with the distance from UTC at
-    /// its end.
+    /// Parses an RFC 3339 time, such as `2026-12-18T08:00:00Z`, to milliseconds since 1970. `Z` or a UTC offset is
+    /// required.
     pub fn read_millis(text: &str) -> Option<u64> {
         let time: Timestamp = text.parse().ok()?;
         u64::try_from(time.as_millisecond()).ok()
@@ -34,7 +34,7 @@ impl Moment {
         Moment::from_millis(millis.saturating_add(999))
     }
 
-    /// The second behind it.
+    /// One second later.
     #[must_use]
     pub fn next(self) -> Moment {
         Moment { seconds: self.seconds + 1 }
@@ -50,7 +50,7 @@ impl Moment {
         Some(Moment { seconds })
     }
 
-    /// For people: `2026-12-18T08:00:00Z`.
+    /// Formats the time as `2026-12-18T08:00:00Z`.
     pub fn rfc3339(self) -> String {
         Timestamp::from_second(self.seconds).map_or_else(|_| self.seconds.to_string(), |time| time.to_string())
     }
@@ -68,13 +68,13 @@ impl fmt::Display for Moment {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match Timestamp::from_second(self.seconds) {
             Ok(time) => write!(out, "{}", time.strftime(TIME)),
-            // Beyond the year 9999 no clock is right.
+            // Only a broken clock shows a time after the year 9999.
             Err(_) => write!(out, "{}", Timestamp::MAX.strftime(TIME)),
         }
     }
 }
 
-/// A chain's folder: the cluster, and when the chain began.
+/// A chain's directory: the cluster ID, and when the chain began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChainName {
     pub cluster: u64,
@@ -97,7 +97,7 @@ impl fmt::Display for ChainName {
     }
 }
 
-/// A snapshot file: the last entry whose effects it holds, when it was taken, its newest revision.
+/// A snapshot's name: its consistent index, when it was taken, and its revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SnapshotName {
     pub index: u64,
@@ -123,8 +123,7 @@ impl fmt::Display for SnapshotName {
     }
 }
 
-/// A piece of the log: its first and last entry, and a digest of all of them, which any member can make from its own
-/// log.
+/// A segment's name: its first and last index, and a digest of its entries, which any member can compute from its WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogName {
     pub first: u64,

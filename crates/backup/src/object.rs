@@ -158,8 +158,8 @@ pub struct Link {
 }
 
 impl Link {
-    /// Whether the other history is of an earlier restore from the same parent. Nobody has chosen to give up its writes,
-    /// so it never expires.
+    /// Whether the other history is from an earlier restore of the same parent. No operator has chosen to discard its
+    /// writes, so it never expires.
     pub fn is_to_sibling(&self) -> bool {
         self.relation == Relation::Replaces && self.index != 0
     }

@@ -1,8 +1,8 @@
-//! Format 1: committed entries as a file.
+//! Format 1 segments: committed entries as a file.
 //!
-//! Two lines of text (the format; then as JSON the cluster, the first and last index, and until when which index was
-//! committed), the entries, each behind its length in four bytes, and the CRC-32C of all that. The digest in the name
-//! is of the entries alone: the times are those of whoever writes, the entries are the same on every member.
+//! A segment has two lines of text (the format, then JSON with the cluster ID, the first and last index, and the time
+//! marks), the entries, each after a four-byte length, and a CRC-32C of all that. The digest in the name covers only
+//! the entries, because they are the same on every member while the times depend on the uploader.
 
 use std::fmt;
 
@@ -17,7 +17,7 @@ const FORMAT: &[u8] = b"quorate log 1\n";
 const ANY_FORMAT: &[u8] = b"quorate log ";
 const CRC_BYTES: usize = 4;
 
-/// At this time of the wall clock, in milliseconds since 1970, entries up to this index were applied.
+/// A wall clock time in milliseconds since 1970, and the index up to which entries were applied by then.
 pub type Mark = (u64, u64);
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -28,7 +28,7 @@ struct Head {
     times: Vec<Mark>,
 }
 
-/// A piece in the making.
+/// Builds a segment.
 #[derive(Clone, Debug)]
 pub struct Draft {
     first: u64,
@@ -37,7 +37,7 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// An empty one that begins at this index.
+    /// An empty segment whose first entry will have this index.
     pub fn new(first: u64) -> Draft {
         Draft {
             first,
@@ -68,7 +68,7 @@ impl Draft {
         self.last
     }
 
-    /// Bytes of entries.
+    /// The size of the encoded entries.
     pub fn len(&self) -> usize {
         self.body.len()
     }
@@ -81,7 +81,7 @@ impl Draft {
         }
     }
 
-    /// The file.
+    /// Encodes the file.
     pub fn to_bytes(&self, cluster: u64, times: Vec<Mark>) -> Vec<u8> {
         let head = Head {
             cluster,
@@ -117,7 +117,7 @@ fn digest(body: &[u8]) -> u64 {
     u64::from_be_bytes(hash[..8].try_into().expect("eight of 32 bytes"))
 }
 
-/// A piece as it was read.
+/// A decoded format 1 segment.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Piece {
     pub cluster: u64,
@@ -125,7 +125,7 @@ pub struct Piece {
     pub entries: Vec<Entry>,
 }
 
-/// What is wrong with a file.
+/// Describes how an object is corrupt. The text follows the object's name in a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage(pub String);
 
@@ -140,10 +140,10 @@ pub(crate) fn damage<T>(text: impl Into<String>) -> Result<T, Damage> {
 }
 
 impl Piece {
-    /// Reads the file of this name.
+    /// Decodes a segment, and verifies it against its name.
     ///
     /// # Errors
-    /// It is not what was written under this name.
+    /// The bytes are corrupt, or are not those that were written under this name.
     pub fn read(name: &LogName, bytes: &[u8]) -> Result<Piece, Damage> {
         let Some(rest) = bytes.strip_prefix(FORMAT) else {
             return damage(match bytes.strip_prefix(ANY_FORMAT) {
@@ -178,7 +178,8 @@ impl Piece {
         })
     }
 
-    /// The last of its entries that were applied by this time, in milliseconds since 1970; all of them without one.
+    /// The last index that was applied by `millis` (since 1970), or 0 if none was. For `None`, the segment's last
+    /// index.
     pub fn last_until(&self, millis: Option<u64>) -> u64 {
         let last = self.entries.last().and_then(|entry| entry.index).unwrap_or(0);
         let Some(millis) = millis else { return last };
@@ -239,7 +240,7 @@ mod tests {
         let until = |millis| piece.last_until(Some(millis));
         assert_eq!([until(999), until(1000), until(1999), until(2000)], [0, 7, 7, 9]);
         assert_eq!(piece.last_until(None), 9);
-        // Another member has other times, and the same name.
+        // The name does not depend on the times, which differ between members.
         assert_eq!(draft.clone().name(), name);
     }
 

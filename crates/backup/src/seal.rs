@@ -1,5 +1,4 @@
-//! Pieces that only the holders of a key can read, in the format of age (age-encryption.org): its own tools open them,
-//! too.
+//! Encrypts and decrypts objects in the age format (age-encryption.org), so that age's own tools can also open them.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, Read, Write};
@@ -12,7 +11,7 @@ use sha2::{Digest, Sha256};
 use crate::segment::short_hash;
 use crate::target::Upload;
 
-/// Those who can read what is written.
+/// The public keys to which objects are encrypted. Empty disables encryption.
 #[derive(Clone, Default)]
 pub struct Recipients {
     keys: Arc<[Box<dyn age::Recipient + Send + Sync>]>,
@@ -23,8 +22,8 @@ impl Recipients {
     /// Reads public keys: `age1...`, as `age-keygen` prints them.
     ///
     /// # Errors
-    /// In words for whoever gave them.
-    // Most keys that people have are of the older kind.
+    /// A message for the operator, if a key is invalid or the keys cannot be combined.
+    // The age crate deprecates X25519 recipients, but most existing keys are of that type.
     #[allow(deprecated)]
     pub fn parse(texts: &[String]) -> Result<Recipients, String> {
         let parse = |text: &String| -> Result<Box<dyn age::Recipient + Send + Sync>, String> {
@@ -66,7 +65,7 @@ impl Recipients {
         Encryptor::with_recipients(self.keys.iter().map(|recipient| &**recipient as &dyn age::Recipient))
     }
 
-    /// Encrypts what is written from here on.
+    /// Wraps an upload so that its content is encrypted.
     pub(crate) fn seal(&self, to: Box<dyn Upload>) -> io::Result<Box<dyn Upload>> {
         let encryptor = self.encryptor().map_err(io::Error::other)?;
         Ok(Box::new(Sealing(encryptor.wrap_output(to)?)))
@@ -151,7 +150,7 @@ fn name_error(path: &str, error: &io::Error) -> io::Error {
     }
 }
 
-/// Gives errors the name of the piece.
+/// Adds the object's path to read errors.
 struct Opened<R> {
     path: String,
     reader: R,
@@ -180,14 +179,14 @@ mod tests {
         target.put("a/piece", b"secret").unwrap();
         let raw = std::fs::read(temp.path().join("target/a/piece.age")).unwrap();
         assert!(raw.starts_with(b"age-encryption.org/v1") && !raw.windows(6).any(|part| part == b"secret"));
-        // Whoever lists finds the same names.
+        // `list` strips the `.age` suffix.
         assert_eq!(target.list("a", "").unwrap()[0].name, "piece");
         assert!(target.read("a/piece").is_err_and(|error| error.to_string().contains("--identity")));
         let holder = Target::open(&crate::target::with_identity(&url, key.to_str().unwrap())).unwrap();
         let mut read = String::new();
         holder.read("a/piece").unwrap().read_to_string(&mut read).unwrap();
         assert_eq!(read, "secret");
-        // What is not encrypted stays readable.
+        // Unencrypted objects stay readable.
         Target::open(&url).unwrap().put("a/plain", b"old").unwrap();
         assert!(holder.read("a/plain").is_ok());
         target.remove("a/piece").unwrap();

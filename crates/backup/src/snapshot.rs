@@ -7,19 +7,19 @@ use sha2::{Digest, Sha256};
 use crate::piece::Damage;
 use crate::target::Upload;
 
-/// Bytes of the hash at the end.
+/// The length of the trailing hash.
 pub const HASH_BYTES: usize = 32;
-/// Databases end at a multiple of this, so what is over is the hash.
+/// A database's size is a multiple of this, so the remainder is the hash.
 const SECTOR: u64 = 512;
-/// How much is read at once.
+/// The size of one read.
 const CHUNK: usize = 256 << 10;
 
-/// Why a file was not read to its end.
+/// A failure to read a snapshot.
 #[derive(Debug)]
 pub enum Fault {
-    /// It is not what was written.
+    /// The snapshot is truncated or corrupt.
     Damage(Damage),
-    /// It can't be reached, or what is made of it can't be written.
+    /// Reading the object failed, or the consumer of the image did.
     Io(io::Error),
 }
 
@@ -29,11 +29,11 @@ impl From<io::Error> for Fault {
     }
 }
 
-/// Reads a snapshot through and hands its image over piece by piece; gives the image's length. That it is whole is
-/// known only at the end.
+/// Streams a snapshot's database image to `consume`, and returns the image's length. The hash is verified only at the
+/// end, after `consume` has seen the data.
 ///
 /// # Errors
-/// `Fault`.
+/// The snapshot is corrupt, or reading or `consume` failed.
 pub fn read(from: &mut dyn Read, take: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> Result<u64, Fault> {
     let mut buffer = vec![0; CHUNK + HASH_BYTES];
     let (mut hash, mut image, mut held) = (Sha256::new(), 0, 0);
@@ -63,7 +63,7 @@ pub fn read(from: &mut dyn Read, take: &mut dyn FnMut(&[u8]) -> io::Result<()>) 
     Ok(image)
 }
 
-/// Writes a snapshot: takes the image, and puts its hash behind it.
+/// Writes a snapshot: the image, followed by its hash.
 pub struct Writer {
     to: Box<dyn Upload>,
     hash: Sha256,
@@ -74,17 +74,17 @@ impl Writer {
         Writer { to, hash: Sha256::new() }
     }
 
-    /// The next piece of the image.
+    /// Appends the next chunk of the image.
     ///
     /// # Errors
-    /// The target's.
+    /// The upload failed.
     pub fn write(&mut self, image: &[u8]) -> io::Result<()> {
         self.hash.update(image);
         self.to.write_all(image)
     }
 
     /// # Errors
-    /// The target's.
+    /// The upload failed.
     pub fn finish(mut self) -> io::Result<()> {
         self.to.write_all(&self.hash.finalize())?;
         self.to.finish()

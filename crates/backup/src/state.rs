@@ -42,7 +42,7 @@ pub struct State {
     /// `Target::parameters` of `target`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub parameters: String,
-    /// `restored_from` is where a surviving member's data ended, so nobody has chosen to give up later writes.
+    /// `restored_from` is where a surviving member's data ended, so no operator has chosen to discard later writes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_recovered: bool,
 }
@@ -91,7 +91,7 @@ impl State {
     /// Replaces the file atomically.
     ///
     /// # Errors
-    /// The disk's.
+    /// Writing, syncing or renaming the file failed.
     pub fn save(&self, disk: &DynDisk, member_dir: &Path) -> io::Result<()> {
         let path = State::path(member_dir);
         let temporary = path.with_extension("tmp");

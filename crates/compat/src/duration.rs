@@ -1,7 +1,7 @@
-//! Go's `time.Duration`: a signed count of nanoseconds, its text and its parser.
+//! Parses and formats Go's `time.Duration`, a signed count of nanoseconds.
 //!
-//! Flags, `ETCD_*` variables and log lines carry durations in this shape, and scripts compare the texts, so both
-//! directions are Go's to the letter ("1h0m0s", "1.5s", "100ms"). Never measures time.
+//! Flags, `ETCD_*` variables and log lines use this format ("1h0m0s", "1.5s", "100ms"). Scripts compare the text, so
+//! both directions match Go exactly.
 
 use std::fmt;
 use std::time::Duration;
@@ -16,18 +16,15 @@ impl GoDuration {
         GoDuration(nanos)
     }
 
-    /// From milliseconds.
     pub const fn from_millis(millis: i64) -> Self {
         GoDuration(millis * 1_000_000)
     }
 
-    /// The count of nanoseconds.
     pub const fn nanos(self) -> i64 {
         self.0
     }
 
-    /// The same as an unsigned duration; negative ones become zero, which is what every reader of these settings means
-    /// by them.
+    /// Converts to an unsigned duration. A negative one becomes zero, which is what it means for every setting.
     pub const fn to_std(self) -> Duration {
         if self.0 < 0 {
             Duration::ZERO
@@ -44,7 +41,7 @@ impl GoDuration {
         parse(text, false)
     }
 
-    /// As [`GoDuration::parse`], with the further units `d` (24 h) and `w` (7 d), for settings that etcd lacks.
+    /// Like [`GoDuration::parse`], but also accepts `d` (24 h) and `w` (7 d), for settings that etcd lacks.
     ///
     /// # Errors
     /// `DurationError`.
@@ -87,7 +84,7 @@ impl fmt::Display for GoDuration {
     }
 }
 
-/// `.0 / .1` in decimals without trailing zeros.
+/// Displays `.0 / .1` as a decimal without trailing zeros. `.1` is a power of ten.
 struct Fraction(u64, u64);
 
 impl fmt::Display for Fraction {
@@ -103,14 +100,14 @@ impl fmt::Display for Fraction {
     }
 }
 
-/// Why a duration was refused; the text is Go's.
+/// A duration parse error, with Go's message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DurationError {
-    /// Not a duration at all, or out of range.
+    /// Malformed or out of range.
     Invalid(String),
     /// A number without its unit.
     MissingUnit(String),
-    /// A unit Go does not know.
+    /// The unknown unit, and the input.
     UnknownUnit(String, String),
 }
 
@@ -142,7 +139,7 @@ fn parse(text: &str, with_days: bool) -> Result<GoDuration, DurationError> {
     if rest.is_empty() {
         return Err(invalid());
     }
-    // In 128 bits nothing below overflows before the range is checked.
+    // With 128 bits, the sum cannot overflow before the range check.
     let mut total: u128 = 0;
     while !rest.is_empty() {
         let digits = rest.len() - rest.trim_start_matches(|c: char| c.is_ascii_digit()).len();
@@ -190,7 +187,7 @@ fn parse(text: &str, with_days: bool) -> Result<GoDuration, DurationError> {
     }
 }
 
-/// `0.digits` of `scale` nanoseconds, rounded down; digits beyond what nanoseconds can show do not count.
+/// `0.digits * scale`, rounded down. Digits after the 18th are ignored: they are below nanosecond precision.
 fn fraction(digits: &str, scale: u128) -> u128 {
     let kept = &digits.as_bytes()[..digits.len().min(18)];
     let value = kept.iter().fold(0u128, |sum, digit| sum * 10 + u128::from(digit - b'0'));

@@ -1,9 +1,9 @@
-//! The operating system's errors as Go prints them: lower case, without a number.
+//! Formats OS errors as Go does: in lower case, without the error number.
 
 use std::io;
 use std::path::Path;
 
-/// The reason alone, as `syscall.Errno` prints it: `no such file or directory`.
+/// Formats the error as `syscall.Errno` does: `no such file or directory`.
 pub fn reason(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();
@@ -14,18 +14,17 @@ pub fn reason(error: &io::Error) -> String {
     }
 }
 
-/// As `*fs.PathError` prints it: `open d/x: no such file or directory`.
+/// Formats the error as `*fs.PathError` does: `open d/x: no such file or directory`.
 pub fn at_path(operation: &str, path: &Path, error: &io::Error) -> String {
     format!("{operation} {}: {}", path.display(), reason(error))
 }
 
-/// As `*net.OpError` prints it when an address can't be listened on: `listen tcp 127.0.0.1:2379: bind: address already
-/// in use`.
+/// Formats a bind failure as `*net.OpError` does: `listen tcp 127.0.0.1:2379: bind: address already in use`.
 pub fn listen(network: &str, address: &str, error: &io::Error) -> String {
     format!("listen {network} {address}: bind: {}", reason(error))
 }
 
-/// How a process was ended by a signal, as `*os.ProcessState` prints it: `signal: killed`.
+/// Describes the signal that terminated a process, as `*os.ProcessState` does: `signal: killed`.
 pub fn signalled(number: i32) -> String {
     let names = [
         "hangup",

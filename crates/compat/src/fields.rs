@@ -4,13 +4,13 @@ use std::fmt::{Display, Write};
 
 use crate::strconv::quote_bytes;
 
-/// Appends a line with a value as it prints itself: numbers, booleans, enum names.
+/// Appends a line with an unquoted value: a number, a boolean or an enum name.
 pub fn plain(out: &mut String, name: &str, value: impl Display) {
     // Writing into a String cannot fail.
     let _ = writeln!(out, "\"{name}\" : {value}");
 }
 
-/// Appends a line with a text or bytes in quotes, as Go's `%q` prints them.
+/// Appends a line with a string or bytes, quoted like Go's `%q`.
 pub fn quoted(out: &mut String, name: &str, value: impl AsRef<[u8]>) {
     plain(out, name, quote_bytes(value.as_ref()));
 }

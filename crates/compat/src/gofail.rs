@@ -1,8 +1,8 @@
-//! gofail's pages: failpoints set, listed and cleared over HTTP while the process runs.
+//! gofail's HTTP API, which sets, lists and clears failpoints at run time. Requires the `failpoints` feature.
 //!
-//! `GOFAIL_HTTP=127.0.0.1:22381` makes the process serve them, as a Go binary with gofail does, so that etcd's own
-//! robustness tests can drive this one. Only in builds with the feature `failpoints`. A small blocking HTTP/1.1 server
-//! on threads of its own: it must answer while the rest of the process hangs in a failpoint.
+//! `GOFAIL_HTTP=127.0.0.1:22381` enables it, as in a Go binary built with gofail, so etcd's robustness tests can drive
+//! Quorate. The server is blocking HTTP/1.1 on its own threads, because it must respond while the rest of the process
+//! is stuck in a failpoint.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -11,16 +11,15 @@ use std::time::Duration;
 
 use world::fail;
 
-/// The longest list of terms that is read.
 const MAX_BODY_BYTES: u64 = 1 << 20;
 const MAX_HEAD_BYTES: u64 = 64 << 10;
-/// A connection that is silent for so long is closed, so that its thread ends.
+/// An idle connection is closed after this time, so that its thread exits.
 const IDLE: Duration = Duration::from_secs(60);
 
-/// Serves the pages at the address in `GOFAIL_HTTP`, if there is one.
+/// Serves the API at the address in `GOFAIL_HTTP`, if that is set.
 ///
 /// # Errors
-/// The address can't be listened on; gofail ends the process then.
+/// Binding the address failed. gofail exits in that case.
 pub fn serve_from_env() -> io::Result<()> {
     match std::env::var("GOFAIL_HTTP") {
         Ok(address) if !address.is_empty() => serve(&address).map(drop),
@@ -28,16 +27,16 @@ pub fn serve_from_env() -> io::Result<()> {
     }
 }
 
-/// Serves the pages at `address`, on threads that live as long as the process.
+/// Serves the API at `address` until the process exits, and returns the bound address.
 ///
 /// # Errors
-/// The address can't be listened on.
+/// Binding the address failed.
 pub fn serve(address: &str) -> io::Result<SocketAddr> {
     let listener = TcpListener::bind(address)?;
     let bound = listener.local_addr()?;
     thread::Builder::new().name("gofail".to_owned()).spawn(move || {
         for connection in listener.incoming().flatten() {
-            // A connection that can't be served is the client's loss alone.
+            // If the thread cannot start, only this connection is dropped.
             let _ = thread::Builder::new()
                 .name("gofail-conn".to_owned())
                 .spawn(move || serve_connection(connection));
@@ -84,7 +83,7 @@ fn serve_connection(mut connection: TcpStream) {
     let mut reader = BufReader::new(reading);
     while let Ok(Some(request)) = read_request(&mut reader) {
         let mut sent = false;
-        // Written before a term can fire: a panic must not take the answer with it.
+        // A callback, so that the response is written before a new `panic` failpoint can fire.
         let mut respond = |answer: &Answer| {
             sent = write_answer(&mut connection, answer).is_ok();
         };
@@ -146,7 +145,7 @@ fn write_answer(connection: &mut TcpStream, answer: &Answer) -> io::Result<()> {
     connection.write_all(format!("HTTP/1.1 {status}\r\n{head}\r\n{body}").as_bytes())
 }
 
-/// Does what is asked and answers once.
+/// Handles a request, and calls `respond` exactly once.
 fn handle(request: &Request, respond: &mut dyn FnMut(&Answer)) {
     let name = request.path.strip_prefix('/').unwrap_or(&request.path);
     match request.method.as_str() {
@@ -180,7 +179,7 @@ fn arm(name: &str, body: &str, respond: &mut dyn FnMut(&Answer)) {
     }
 }
 
-/// `GET /` lists all, `GET /NAME` shows the terms, `GET /NAME/count` how often one fired.
+/// `GET /` lists all failpoints, `GET /NAME` returns one's terms, and `GET /NAME/count` how often it fired.
 fn show(name: &str) -> Answer {
     if name.is_empty() {
         let lines: Vec<String> = fail::list()

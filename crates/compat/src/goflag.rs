@@ -1,36 +1,36 @@
-//! Go's `flag` package: how arguments are split into flags and values, and what is said about wrong ones.
+//! The argument parsing and error messages of Go's `flag` package.
 //!
-//! One dash or two; `-name=value` or `-name value`; a boolean flag takes no second argument. Parsing ends before the
-//! first argument that is no flag, or after `--`. Knows no flag itself: the caller says which exist and keeps the
-//! values.
+//! A flag has one or two dashes, and is `-name=value` or `-name value`. A boolean flag never consumes the next
+//! argument. Parsing stops at the first positional argument, or after `--`. The caller defines the flags and stores
+//! their values.
 
 use crate::strconv::quote;
 use std::fmt;
 
-/// The flags a command knows.
+/// A command's flag set.
 pub trait Flags {
-    /// Whether the flag may stand without a value; `None` if there is no such flag.
+    /// Whether the flag is boolean, and so needs no value. `None` if there is no such flag.
     fn is_bool(&self, name: &str) -> Option<bool>;
 
     /// Sets a flag.
     ///
     /// # Errors
-    /// The reason, in the words after the colon of Go's message.
+    /// The reason, which follows the colon in Go's message.
     fn set(&mut self, name: &str, value: &str) -> Result<(), String>;
 }
 
-/// Why arguments were refused; the text is Go's.
+/// A command-line error, with Go's message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ParseError {
     /// `-h` or `-help`: the caller prints its help.
     Help,
-    /// A dash too many, or no name.
+    /// Too many dashes, or an empty name.
     Syntax(String),
     /// No such flag.
     Unknown(String),
     /// The value is missing.
     NeedsValue(String),
-    /// A value that was refused: flag, value, reason.
+    /// An invalid value: flag, value, reason.
     Value(String, String, String),
     /// The same for a boolean flag.
     BoolValue(String, String, String),
@@ -55,10 +55,10 @@ impl fmt::Display for ParseError {
 
 impl std::error::Error for ParseError {}
 
-/// Sets the flags that the arguments give, in their order, and returns the arguments after them.
+/// Sets the flags in order, and returns the remaining arguments.
 ///
 /// # Errors
-/// The first argument that is wrong; the flags before it are set by then.
+/// The first invalid argument. The flags before it have been set.
 pub fn parse<'a>(mut arguments: &'a [String], flags: &mut dyn Flags) -> Result<&'a [String], ParseError> {
     while let Some((argument, after)) = arguments.split_first() {
         let Some(body) = argument.strip_prefix('-').filter(|body| !body.is_empty()) else {
@@ -72,7 +72,7 @@ pub fn parse<'a>(mut arguments: &'a [String], flags: &mut dyn Flags) -> Result<&
         if body.is_empty() || body.starts_with(['-', '=']) {
             return Err(ParseError::Syntax(argument.clone()));
         }
-        // The name has at least one letter, so an equals sign ends it only after the first.
+        // The name is not empty, because a leading `=` was rejected above.
         let (name, value) = match body.split_once('=') {
             Some((name, value)) => (name, Some(value)),
             None => (body, None),

@@ -1,18 +1,17 @@
-//! JSON as Go's `encoding/json` writes it, for values that are no protobuf message (those are
-//! [`crate::protojson::encode_struct`]'s).
+//! JSON as Go's `encoding/json` writes it. For protobuf messages, see [`crate::protojson::encode_struct`].
 
 use serde::Serialize;
 
-/// A value as compact JSON. Go makes all texts safe inside HTML.
+/// Encodes compact JSON, with Go's HTML-safe escaping of strings.
 ///
 /// # Panics
-/// For maps whose keys are no texts, which only a fault of the caller makes.
+/// If a map has keys that are not strings, which is a bug in the caller.
 pub fn encode(value: &impl Serialize) -> String {
     let text = serde_json::to_string(value).expect("the keys of maps are texts");
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
         match c {
-            // Outside texts JSON has none of these.
+            // In JSON, these can only occur inside strings.
             '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => out.push_str(&format!("\\u{:04x}", c as u32)),
             c => out.push(c),
         }

@@ -1,7 +1,6 @@
-//! `--initial-cluster`: the members a new cluster begins with, and whether this member is rightly one of them.
+//! Parses `--initial-cluster`, and checks that it lists the local member correctly.
 //!
-//! Asked by a member at its first start, and by `etcdutl snapshot restore` in its place. The refusals are etcd's, word
-//! for word.
+//! Used at a member's first start and by `etcdutl snapshot restore`. The error messages are etcd's.
 
 use crate::strconv::quote;
 use crate::url::{self, Url, UrlError};
@@ -11,15 +10,14 @@ use std::fmt;
 use std::net::ToSocketAddrs;
 use std::time::{Duration, Instant};
 
-/// How long a peer host name may take to be known to the resolver: in a new cluster the names come up while the members
-/// start.
+/// How long to retry resolving a peer's host name. In a new cluster, DNS records appear while the members start.
 pub const RESOLVE_DEADLINE: Duration = Duration::from_secs(30);
 const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Takes the log lines about names that are being resolved.
+/// Logs the progress of name resolution.
 pub type Tell = fn(Level, &str, &[Field<'_>]);
 
-/// Members by name, each with its peer URLs in the order of their text.
+/// Members by name, each with its sorted peer URLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InitialCluster {
     members: BTreeMap<String, Vec<Url>>,
@@ -38,10 +36,10 @@ impl fmt::Display for InitialCluster {
 }
 
 impl InitialCluster {
-    /// Reads `NAME=URL,NAME=URL`; a member with several URLs stands there several times.
+    /// Parses `NAME=URL,NAME=URL`. A member with several URLs has an entry for each.
     ///
     /// # Errors
-    /// The first URL that is refused.
+    /// The first invalid URL.
     pub fn parse(text: &str) -> Result<Self, UrlError> {
         let mut members: BTreeMap<String, Vec<Url>> = BTreeMap::new();
         for part in text.split(',').filter(|part| !part.is_empty()) {
@@ -59,19 +57,19 @@ impl InitialCluster {
         &self.members
     }
 
-    /// Whether a URL stands there twice.
+    /// Whether any URL occurs twice.
     pub fn has_duplicates(&self) -> bool {
         let mut seen = BTreeSet::new();
         !self.members.values().flatten().all(|url| seen.insert(url.to_string()))
     }
 
-    /// Whether a member's URL is one with TLS.
+    /// Whether any peer URL uses TLS.
     pub fn is_secure(&self) -> bool {
         self.members.values().flatten().any(Url::is_secure)
     }
 
-    /// The URLs of the member that these belong to, written as they stand here: equal as texts, or once names are
-    /// resolved.
+    /// Finds the member whose peer URLs equal `urls`, literally or after name resolution, and returns its URLs as this
+    /// list spells them.
     pub fn same_urls(&self, urls: &[String], deadline: Instant, tell: Tell) -> Option<Vec<String>> {
         let texts = |urls: &[Url]| urls.iter().map(Url::to_string).collect::<Vec<_>>();
         let mut wanted = urls.to_vec();
@@ -95,11 +93,11 @@ impl InitialCluster {
         Some(texts(own))
     }
 
-    /// Checks that the member `name` is one of these, and that no two share a URL. `advertised` are its
-    /// `--initial-advertise-peer-urls` where a cluster begins: they must be what the others will find it under.
+    /// Checks that the member `name` is listed and that no URL occurs twice. For a new cluster, `advertised` is its
+    /// `--initial-advertise-peer-urls`, which must match its entries because the other members dial those.
     ///
     /// # Errors
-    /// The reason in etcd's words.
+    /// etcd's message for the failed check.
     pub fn check(&self, name: &str, advertised: Option<&[Url]>, tell: Tell) -> Result<(), String> {
         let own = self
             .members
@@ -143,12 +141,12 @@ fn check_advertised(name: &str, own: &[Url], advertised: &[Url], tell: Tell) -> 
     ))
 }
 
-/// The member alone, as `--initial-cluster` has it.
+/// Formats one member's entries for `--initial-cluster`.
 pub fn pairs(name: &str, urls: &[Url]) -> String {
     urls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(",")
 }
 
-/// Why the two lists don't name the same addresses; `None` if they do.
+/// Describes how the addresses of the two lists differ. `None` if they match.
 fn difference(a: &[Url], b: &[Url], tell: Tell) -> Option<String> {
     let mut sorted: [Vec<&Url>; 2] = [a.iter().collect(), b.iter().collect()];
     for list in &mut sorted {
@@ -179,24 +177,23 @@ fn difference(a: &[Url], b: &[Url], tell: Tell) -> Option<String> {
     }
 }
 
-/// The first pair of resolved URLs of which one shares no address with the other list.
+/// The first pair of resolved URLs in which either one shares no address with the other list.
 fn mismatch<'u>(a: &'u [Vec<String>], b: &'u [Vec<String>]) -> Option<(&'u String, &'u String)> {
     let is_among = |one: &[String], all: &[Vec<String>]| all.iter().flatten().any(|text| one.contains(text));
     let (one, other) = a.iter().zip(b).find(|(one, other)| !is_among(one, b) || !is_among(other, a))?;
     one.first().zip(other.first())
 }
 
-/// A list of texts as Go's `%q` prints it.
+/// Formats the URLs as Go's `%q` formats a `[]string`.
 fn go_list(urls: &[&Url]) -> String {
     let quoted: Vec<String> = urls.iter().map(|url| quote(&url.to_string())).collect();
     format!("[{}]", quoted.join(" "))
 }
 
-/// Where `HOST:PORT` leads. Names that end with a dot stand without it in the system's own table (`/etc/hosts`), which
-/// is only found by those.
+/// Resolves `HOST:PORT`. A name with a trailing dot is retried without it, because `/etc/hosts` matches only that form.
 ///
 /// # Errors
-/// The name leads nowhere.
+/// The name does not resolve.
 pub fn addresses(host: &str) -> std::io::Result<std::vec::IntoIter<std::net::SocketAddr>> {
     let found = host.to_socket_addrs();
     if found.is_err() && host.contains(".:") {
@@ -206,8 +203,8 @@ pub fn addresses(host: &str) -> std::io::Result<std::vec::IntoIter<std::net::Soc
     }
 }
 
-/// The URL once for each address of its host. `localhost` stays: it means this machine whatever the resolver
-/// says.
+/// Returns the URL once per address of its host, retrying until `deadline`. Unix sockets are returned unchanged, and so
+/// is `localhost`, which means this host regardless of the resolver.
 fn resolved(url: &Url, deadline: Instant, tell: Tell) -> Result<Vec<String>, String> {
     let Some((host, _)) = url.host_port().filter(|(host, _)| host != "localhost" && !url.is_unix()) else {
         return Ok(vec![url.to_string()]);

@@ -1,8 +1,8 @@
-//! What is only there because Go was there first: the texts of `strconv`, `flag`, `cobra` and `net/url`, JSON and
-//! tables as its libraries draw them, zap's log lines and how requests stand in them, gofail's pages.
+//! Go's text formats: those of `strconv`, `flag`, `cobra` and `net/url`, JSON, YAML and tables as etcd's libraries
+//! handle them, zap's log lines and the requests in them, and gofail's HTTP API.
 //!
-//! Users' scripts, dashboards and tests read these texts, so they are part of the contract although nothing here is
-//! etcd's own business. Knows nothing of members, logs or keys.
+//! Scripts, dashboards and tests parse this text, so it is part of compatibility with etcd although it comes from
+//! libraries. This crate has no knowledge of members, the Raft log or the store.
 
 pub mod cobra;
 pub mod duration;

@@ -1,20 +1,20 @@
-//! The standard streams as Go's programs write to them: who writes to a pipe that nobody reads any more ends by its
-//! signal, which shells and scripts forgive, where a status of failure would stop them.
+//! Writes to stdout and stderr as Go programs do: a broken pipe terminates the process with SIGPIPE. Shells and scripts
+//! tolerate that, but would stop on a failure status.
 
 use std::io::{self, Write, stderr, stdout};
 
-/// Writes to stdout at once, so that what comes over a pipe is there when it is said.
+/// Writes to stdout and flushes, so that the reader of a pipe sees the output immediately.
 ///
 /// # Errors
-/// Whatever is wrong with what stdout is, but for a pipe without a reader: that ends the process.
+/// Any write error except a broken pipe, which terminates the process.
 pub fn to_stdout(bytes: &[u8]) -> io::Result<()> {
     let mut out = stdout().lock();
     unless_broken(out.write_all(bytes).and_then(|()| out.flush()))
 }
 
-/// Writes to stderr.
+/// Writes to stderr. A broken pipe terminates the process.
 pub fn to_stderr(bytes: &[u8]) {
-    // There is nobody left to tell of a failure.
+    // There is nowhere to report other errors.
     let _ = unless_broken(stderr().write_all(bytes));
 }
 
@@ -25,7 +25,7 @@ fn unless_broken(written: io::Result<()>) -> io::Result<()> {
     written
 }
 
-/// Ends the process as the signal does by itself: the parent sees which one it was. Comes back if that can't be had.
+/// Terminates the process with the signal's default action, so that the parent sees the signal. Returns if that fails.
 pub fn end_by(signal: i32) {
     let _ = signal_hook::low_level::emulate_default_handler(signal);
 }

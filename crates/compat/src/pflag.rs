@@ -1,8 +1,8 @@
-//! The `pflag` package under Go's cobra commands: long flags with two dashes, letters with one, flags and arguments
-//! mixed.
+//! The argument parsing of Go's `pflag`, which cobra uses: `--long` flags and `-s` shorthands, interspersed with
+//! positional arguments.
 //!
-//! Knows no flag itself: the caller says which exist and keeps the values. The messages are pflag's; cobra writes
-//! `Error: ` before them.
+//! The caller defines the flags and stores their values. The messages are pflag's, and cobra prefixes them with `Error:
+//! `.
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -10,50 +10,50 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use crate::strconv::{quote, quote_bytes};
 
-/// What the parser needs to know of a flag.
+/// The parser's view of a flag.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Spec {
     /// The long name, without dashes.
     pub name: String,
-    /// The letter, if it has one.
+    /// The one-letter shorthand, if any.
     pub letter: Option<char>,
-    /// What it means without a value; `None` if it needs one. `true` for booleans.
+    /// The implied value of a bare flag (pflag's `NoOptDefVal`): `true` for booleans, `None` if a value is required.
     pub alone: Option<String>,
 }
 
-/// The flags a command knows.
+/// A command's flag set.
 pub trait Flags {
-    /// The flag of this long name.
+    /// Looks a flag up by its long name.
     fn long(&self, name: &str) -> Option<Spec>;
 
-    /// The flag of this letter.
+    /// Looks a flag up by its shorthand.
     fn short(&self, letter: char) -> Option<Spec>;
 
     /// Sets a flag, by its long name.
     ///
     /// # Errors
-    /// The reason, in the words after the colon of pflag's message.
+    /// The reason, which follows the colon in pflag's message.
     fn set(&mut self, name: &str, value: &str) -> Result<(), String>;
 }
 
-/// Why arguments were refused; the text is pflag's.
+/// A command-line error, with pflag's message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ParseError {
     /// `-h` or `--help`, where the command has no such flag of its own.
     Help,
-    /// A dash too many, or no name.
+    /// Too many dashes, or an empty name.
     Syntax(String),
     /// No such flag.
     Unknown(String),
-    /// No flag of this letter, in this argument.
+    /// An unknown shorthand, and the rest of its argument.
     UnknownLetter(char, String),
     /// The value is missing.
     NeedsValue(String),
-    /// The value is missing after a letter, in this argument.
+    /// A shorthand without its value, and the rest of its argument.
     LetterNeedsValue(char, String),
-    /// A value that was refused: flag, value, reason.
+    /// An invalid value: flag, value, reason.
     Value(Box<Spec>, String, String),
-    /// A flag or its value in bytes that are no text. It would mean another file, user or key if it were read as one.
+    /// A flag or flag value that is not UTF-8. A lossy conversion would name a different file, user or key.
     NoText(String),
 }
 
@@ -86,19 +86,19 @@ impl fmt::Display for ParseError {
 
 impl std::error::Error for ParseError {}
 
-/// What is left when the flags are taken out.
+/// The positional arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rest<A> {
-    /// The other arguments, as they came: keys may be any bytes.
+    /// Unconverted, because keys may be any bytes.
     pub arguments: Vec<A>,
-    /// How many of them stood before `--`; nothing when there was none.
+    /// The number of arguments before `--`, if present.
     pub before_dashes: Option<usize>,
 }
 
-/// Sets the flags among the arguments, in their order, and returns the others. After `--` all are others.
+/// Sets the flags in order, and returns the positional arguments. Everything after `--` is positional.
 ///
 /// # Errors
-/// The first argument that is wrong; the flags before it are set by then.
+/// The first invalid argument. The flags before it have been set.
 pub fn parse<A: AsRef<OsStr> + Clone>(arguments: &[A], flags: &mut dyn Flags) -> Result<Rest<A>, ParseError> {
     let mut rest = Vec::new();
     let mut before_dashes = None;
@@ -138,7 +138,7 @@ fn no_text(argument: &OsStr) -> ParseError {
     ParseError::NoText(quote_bytes(argument.as_bytes()))
 }
 
-/// Gives the argument that follows, if there is one.
+/// Consumes the next argument, if there is one.
 type Next<'a> = dyn FnMut() -> Result<Option<String>, ParseError> + 'a;
 
 fn set(flags: &mut dyn Flags, spec: Spec, value: &str) -> Result<(), ParseError> {
@@ -169,8 +169,7 @@ fn long(body: &str, argument: &str, next: &mut Next<'_>, flags: &mut dyn Flags) 
     set(flags, spec, &value)
 }
 
-/// One dash and letters: each a flag, the last of which may have its value right behind it, after `=`, or as the next
-/// argument.
+/// Parses a group of shorthands. The last one may take a value: `-wjson`, `-w=json` or `-w json`.
 fn short(letters: &str, next: &mut Next<'_>, flags: &mut dyn Flags) -> Result<(), ParseError> {
     let mut left = letters;
     while let Some(letter) = left.chars().next() {

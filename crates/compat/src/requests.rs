@@ -1,7 +1,7 @@
-//! Requests as etcd's log lines show them: values by their size, no passwords.
+//! Formats requests as etcd's log lines do: values are replaced by their size, and passwords are omitted.
 //!
-//! Go prints most of them in protobuf's text form, and those that hold values in an older one, with `<` and a blank
-//! behind each field.
+//! etcd prints most requests in the protobuf text format. Those with values use an older form, with `<>` around
+//! messages and a space after each field.
 
 use std::fmt::Write;
 
@@ -12,7 +12,7 @@ use prost::{Message, Name};
 
 use crate::protojson::{message, to_text};
 
-/// A message that hides nothing.
+/// Formats a message without redaction. Only for types that hold no value or password.
 pub fn plain<M: Message + Name>(request: &M) -> String {
     message(&M::full_name()).map_or_else(String::new, |kind| to_text(kind, &request.encode_to_vec()))
 }
@@ -34,9 +34,9 @@ pub fn txn(txn: &pb::TxnRequest) -> String {
     out
 }
 
-/// A request as it stands in the log of entries.
+/// Formats the encoded `InternalRaftRequest` of a Raft entry.
 pub fn entry(data: &[u8]) -> String {
-    // The requests of 3.5's v2 store have another form, and are neither slow nor refused.
+    // v2 API requests from etcd 3.5 have another encoding, and are never logged as slow or failed.
     let Ok(mut request) = pb::InternalRaftRequest::decode(data) else {
         return String::new();
     };
@@ -51,7 +51,7 @@ pub fn entry(data: &[u8]) -> String {
         pb::InternalRaftRequest {
             lease_revoke: Some(it), ..
         } => format!("lease_revoke:<id:{:016x}>", it.id),
-        // Go shows the token as well, with which whoever reads the log could go on.
+        // etcd also logs the token, which would let a reader of the log impersonate the user.
         pb::InternalRaftRequest {
             authenticate: Some(it), ..
         } => format!("authenticate:<name:{}>", it.name),
@@ -67,14 +67,14 @@ pub fn entry(data: &[u8]) -> String {
     format!("header:<{header}> {body}")
 }
 
-/// Fields with a value, each with a blank behind it.
+/// Builds a list of the non-zero fields, each followed by a space.
 #[derive(Default)]
 struct Fields(String);
 
 impl Fields {
     fn bytes(mut self, name: &str, value: &[u8]) -> Fields {
         if !value.is_empty() {
-            // Writing into a String cannot fail, so the results of write! say nothing.
+            // Writing into a String cannot fail.
             let _ = write!(self.0, "{name}:{} ", quote(value));
         }
         self
@@ -99,7 +99,7 @@ impl Fields {
     }
 }
 
-/// All but ASCII in octal digits.
+/// Quotes bytes, with octal escapes for those that are not printable ASCII.
 fn quote(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len() + 2);
     out.push('"');
@@ -145,7 +145,7 @@ fn push_txn(txn: &pb::TxnRequest, out: &mut String) {
     out.push('>');
 }
 
-/// All into one text: nested ones are not copied at every level.
+/// Appends to `out`, so that a nested transaction's text is not copied once per level.
 fn push_ops(ops: &[pb::RequestOp], out: &mut String) {
     for (n, op) in ops.iter().enumerate() {
         if n > 0 {
@@ -181,7 +181,7 @@ mod tests {
         }
     }
 
-    /// As etcd 3.7.4 wrote them, but for blanks that its build doubles.
+    /// The expected text is from etcd 3.7.4, except for the spaces that its build doubles.
     #[test]
     fn as_etcd_shows_them() {
         assert_eq!(put(&secret(b"a\"b\xe9")), r#"key:"a\"b\351" value_size:6 lease:7 "#);

@@ -1,8 +1,8 @@
-//! Sizes for people, as Go's `humanize` prints them: `29 kB`, `2.1 GB`.
+//! Human-readable sizes, as Go's `humanize` prints them: `29 kB`, `2.1 GB`.
 
 const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
 
-/// A number of bytes in the largest unit that it reaches, with one digit behind the point below 10.
+/// Formats a size in the largest SI unit that it reaches, with one decimal if the number is below 10.
 pub fn text(bytes: u64) -> String {
     if bytes < 10 {
         return format!("{bytes} B");

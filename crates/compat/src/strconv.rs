@@ -1,27 +1,25 @@
-//! Go's `strconv`: numbers, booleans and quoting, with Go's error texts.
+//! Go's `strconv`: numbers, booleans and quoting, with Go's error messages.
 //!
-//! The texts reach users through flag errors and feature gates. Base 0 as in Go: `0x`, `0o`, `0b`, a leading `0` for
-//! octal, and underscores between digits.
+//! Users see the messages in errors about flags and feature gates. Base 0 works as in Go: `0x`, `0o`, `0b`, a leading
+//! `0` for octal, and underscores between digits.
 
 use std::fmt;
 
-/// Which of the two things went wrong.
+/// Go's `ErrSyntax` and `ErrRange`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NumErrorKind {
-    /// Not such a value at all.
+    /// The input is malformed.
     Syntax,
-    /// A number that does not fit.
+    /// The number does not fit the type.
     Range,
 }
 
-/// A refused text; prints as Go's `*strconv.NumError`.
+/// A parse error that displays as Go's `*strconv.NumError`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NumError {
-    /// The Go function the text would have been given to.
+    /// The name of the equivalent Go function, such as `ParseInt`.
     pub function: &'static str,
-    /// The refused text.
     pub input: String,
-    /// What is wrong with it.
     pub kind: NumErrorKind,
 }
 
@@ -56,7 +54,7 @@ pub fn parse_bool(text: &str) -> Result<bool, NumError> {
 /// `strconv.ParseUint(text, base, bits)`.
 ///
 /// # Errors
-/// `NumError` for what Go refuses.
+/// The input is malformed or out of range.
 pub fn parse_uint(text: &str, base: u32, bits: u32) -> Result<u64, NumError> {
     unsigned(text, base, bits).map_err(|kind| NumError {
         function: "ParseUint",
@@ -68,7 +66,7 @@ pub fn parse_uint(text: &str, base: u32, bits: u32) -> Result<u64, NumError> {
 /// `strconv.ParseInt(text, base, bits)`.
 ///
 /// # Errors
-/// `NumError` for what Go refuses.
+/// The input is malformed or out of range.
 pub fn parse_int(text: &str, base: u32, bits: u32) -> Result<i64, NumError> {
     let error = |kind| NumError {
         function: "ParseInt",
@@ -113,7 +111,7 @@ fn unsigned(text: &str, base: u32, bits: u32) -> Result<u64, NumErrorKind> {
     }
 }
 
-/// The radix a base-0 text asks for, its digits, and whether underscores may stand in them.
+/// For base 0: the radix that the prefix selects, the digits, and whether underscores are allowed.
 fn prefix(text: &str) -> (u32, &str, bool) {
     let bytes = text.as_bytes();
     if bytes.len() >= 3 && bytes[0] == b'0' {
@@ -141,12 +139,12 @@ fn underscores_are_placed_well(text: &str) -> bool {
     })
 }
 
-/// `strconv.Quote`: a Go string literal. Printable characters stay, the rest is escaped.
+/// `strconv.Quote`: a Go string literal, with unprintable characters escaped.
 pub fn quote(text: &str) -> String {
     quote_bytes(text.as_bytes())
 }
 
-/// The same of any bytes: what is no UTF-8 becomes `\xff`.
+/// Like [`quote`], for arbitrary bytes. A byte that is not valid UTF-8 becomes an escape such as `\xff`.
 pub fn quote_bytes(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len() + 2);
     out.push('"');
@@ -164,14 +162,14 @@ pub fn escape(bytes: &[u8]) -> String {
     quoted[1..quoted.len() - 1].to_owned()
 }
 
-/// The bytes that [`escape`] turned into this text. Text that is no valid escape, as users may type it, is taken literally.
+/// The inverse of [`escape`]. Text that is not validly escaped, as users may type it, is taken literally.
 pub fn parse_escaped(text: &str) -> Vec<u8> {
     let quoted = format!("\"{text}\"");
     let parsed = unquote_prefix(quoted.as_bytes()).filter(|(_, rest)| rest.is_empty());
     parsed.map_or_else(|| text.as_bytes().to_vec(), |(bytes, _)| bytes)
 }
 
-/// Text for a terminal: escapes only what is not printable, so that escaped text stays as it is.
+/// Makes text safe for a terminal. Escapes only unprintable characters, so text that is already escaped is unchanged.
 pub fn printable(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
@@ -202,8 +200,8 @@ fn push_quoted(c: char, out: &mut String) {
     }
 }
 
-/// Reads a Go string literal in double quotes at the beginning of a text: its bytes, and what follows it. What is no
-/// UTF-8 stays as it is.
+/// Parses the double-quoted Go string literal at the start of `text`, and returns its bytes and the remaining input.
+/// Invalid UTF-8 is passed through.
 pub fn unquote_prefix(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let mut out = Vec::new();
     let mut rest = text.strip_prefix(b"\"")?;
@@ -219,7 +217,7 @@ pub fn unquote_prefix(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     }
 }
 
-/// Reads what follows a backslash; gives what follows that.
+/// Decodes the escape sequence after a backslash, and returns the remaining input.
 fn unescape<'a>(text: &'a [u8], out: &mut Vec<u8>) -> Option<&'a [u8]> {
     let (kind, rest) = text.split_first()?;
     let digits = |from: &'a [u8], count: usize, radix: u32| {
@@ -259,8 +257,8 @@ fn unescape<'a>(text: &'a [u8], out: &mut Vec<u8>) -> Option<&'a [u8]> {
     Some(rest)
 }
 
-/// What Go prints as it is: everything but controls, separators other than the space, and unassigned or private code
-/// points. The unassigned ones are not told apart here.
+/// Approximates Go's `IsPrint`, which excludes controls, separators other than the space, and private-use and
+/// unassigned code points. Unassigned ones are not detected here.
 fn is_printable(c: char) -> bool {
     !(c.is_control()
         || (c.is_whitespace() && c != ' ')

@@ -1,14 +1,14 @@
-//! Tables for people, as etcd's tools draw them.
+//! Text tables, as etcd's tools print them for `-w table`.
 //!
-//! Up to etcd 3.6 they were drawn with `+`, `-` and `|`, and scripts cut them at those; 3.7 draws box characters. The
-//! old style is the default here, `ETCDCTL_TABLE_STYLE=unicode` asks for the new one.
+//! Up to etcd 3.6 the borders were `+`, `-` and `|`, and scripts split on those. etcd 3.7 uses box-drawing characters.
+//! The old style is the default here, and `ETCDCTL_TABLE_STYLE=unicode` selects the new one.
 
 use std::fmt::Write;
 
-/// The variable that chooses the style.
+/// The environment variable that selects the style.
 pub const STYLE_VARIABLE: &str = "ETCDCTL_TABLE_STYLE";
 
-/// Which characters the lines are made of.
+/// The character set of the borders.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Style {
     #[default]
@@ -19,12 +19,12 @@ pub enum Style {
 struct Lines {
     vertical: char,
     horizontal: char,
-    /// Left end, crossing, right end; of the top, the line below the headings, and the bottom.
+    /// The left, junction and right characters of the top, header and bottom rules.
     rules: [[char; 3]; 3],
 }
 
 impl Style {
-    /// The style that the environment asks for.
+    /// The style that [`STYLE_VARIABLE`] selects.
     pub fn from_env() -> Style {
         match std::env::var(STYLE_VARIABLE).as_deref() {
             Ok("unicode") => Style::Unicode,
@@ -48,10 +48,10 @@ impl Style {
     }
 }
 
-/// Draws a table: headings in capitals, in the middle; all else on the right, without spaces around it.
+/// Draws a table with centered upper-case headings, and cells that are trimmed and right-aligned.
 ///
 /// # Panics
-/// If a row has not as many cells as there are headings.
+/// If a row does not have one cell per heading.
 pub fn draw(headings: &[&str], rows: &[Vec<String>], style: Style) -> String {
     let lines = style.lines();
     let cell = |row: &[String], column: usize| row[column].trim().to_owned();

@@ -1,28 +1,28 @@
-//! Go's `net/url` as far as etcd's listen and advertise URLs need it, and etcd's own rules for them.
+//! The part of Go's `net/url` that listen and advertise URLs need, and etcd's rules for those URLs.
 //!
-//! The refusals are start-up errors that people search for, so they are Go's, word for word. Never resolves a name.
+//! Operators search for these startup errors, so the messages are exactly Go's. No name is resolved here.
 
 use crate::strconv::quote;
 use std::fmt;
 use std::net::IpAddr;
 
-/// An URL of the four schemes etcd listens on: `http`, `https`, `unix`, `unixs`.
+/// A URL with one of the schemes that etcd listens on: `http`, `https`, `unix` or `unixs`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Url {
     /// In lower case.
     pub scheme: String,
-    /// A user, with or without a password, and its `@`, as given; never part of the address.
+    /// The userinfo, verbatim and including its `@`. Not part of the address.
     user: String,
-    /// `host:port`, or the first path element of a socket file.
+    /// `host:port`, or the first path element of a Unix socket.
     pub host: String,
     /// Empty for `http` and `https`.
     pub path: String,
-    /// What follows the path: opaque data, query and fragment as given.
+    /// The opaque part, query and fragment, verbatim.
     rest: String,
     opaque: bool,
 }
 
-/// A refused URL; the text is Go's or etcd's.
+/// An invalid URL, with Go's or etcd's message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UrlError(String);
 
@@ -42,17 +42,17 @@ impl fmt::Display for Url {
 }
 
 impl Url {
-    /// Whether the listener speaks TLS.
+    /// Whether the scheme uses TLS.
     pub fn is_secure(&self) -> bool {
         matches!(self.scheme.as_str(), "https" | "unixs")
     }
 
-    /// Whether this is a socket file.
+    /// Whether this is a Unix socket.
     pub fn is_unix(&self) -> bool {
         matches!(self.scheme.as_str(), "unix" | "unixs")
     }
 
-    /// What to bind or dial: `host:port`, or the path of the socket file.
+    /// The address to bind or dial: `host:port`, or the path of the Unix socket.
     pub fn address(&self) -> String {
         if self.is_unix() {
             format!("{}{}", self.host, self.path)
@@ -61,7 +61,7 @@ impl Url {
         }
     }
 
-    /// Host and port apart; `None` where there is no port.
+    /// The host and the port. `None` if there is no port.
     pub fn host_port(&self) -> Option<(String, String)> {
         split_host_port(&self.host)
     }
@@ -70,7 +70,7 @@ impl Url {
 /// Parses one URL as `types.NewURLs` does.
 ///
 /// # Errors
-/// `UrlError` with Go's text.
+/// `UrlError` with Go's message.
 pub fn parse(text: &str) -> Result<Url, UrlError> {
     let text = text.trim();
     let parsed = parse_any(text).map_err(|reason| UrlError(format!("parse {}: {reason}", quote(text))))?;
@@ -89,17 +89,17 @@ pub fn parse(text: &str) -> Result<Url, UrlError> {
     Ok(parsed)
 }
 
-/// Parses a comma-separated list and sorts it by text, which is the order of all lists etcd prints and hashes.
+/// Parses a comma-separated list and sorts it as strings, as etcd does for every list that it prints or hashes.
 ///
 /// # Errors
-/// The first refused URL.
+/// The first invalid URL.
 pub fn parse_list(text: &str) -> Result<Vec<Url>, UrlError> {
     let mut urls = text.split(',').map(parse).collect::<Result<Vec<Url>, UrlError>>()?;
     urls.sort_by_cached_key(Url::to_string);
     Ok(urls)
 }
 
-/// Go's `url.Parse`, without the schemes' rules.
+/// Go's `url.Parse`, without etcd's checks per scheme.
 fn parse_any(text: &str) -> Result<Url, String> {
     if text.bytes().any(|b| b < 0x20 || b == 0x7f) {
         return Err("net/url: invalid control character in URL".to_owned());
@@ -141,7 +141,7 @@ fn parse_any(text: &str) -> Result<Url, String> {
     Ok(url)
 }
 
-/// The scheme in lower case (empty if there is none) and what follows its colon.
+/// Splits off the scheme, in lower case or empty if there is none, from the text after its colon.
 fn scheme_of(text: &str) -> Result<(String, &str), String> {
     for (at, byte) in text.bytes().enumerate() {
         match byte {
@@ -196,7 +196,7 @@ fn check_escapes(text: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Go's `net.SplitHostPort`, without its reasons.
+/// Go's `net.SplitHostPort`, with `None` for any error.
 pub fn split_host_port(text: &str) -> Option<(String, String)> {
     let colon = text.rfind(':')?;
     let (host, port) = (&text[..colon], &text[colon + 1..]);
@@ -208,11 +208,11 @@ pub fn split_host_port(text: &str) -> Option<(String, String)> {
     (!host.contains(['[', ']']) && !port.contains(['[', ']'])).then(|| (host.to_owned(), port.to_owned()))
 }
 
-/// etcd's rule for URLs to listen on: an IP address or `localhost`, since a name could resolve to something else
-/// tomorrow.
+/// Checks etcd's rule for listen URLs: the host is an IP address or `localhost`, because the address of a name can
+/// change.
 ///
 /// # Errors
-/// The first URL that breaks it.
+/// The first URL that violates the rule.
 pub fn check_bind(urls: &[Url]) -> Result<(), UrlError> {
     for url in urls.iter().filter(|url| !url.is_unix()) {
         let Some((host, _)) = url.host_port() else {
@@ -221,7 +221,7 @@ pub fn check_bind(urls: &[Url]) -> Result<(), UrlError> {
         if host == "localhost" {
             continue;
         }
-        // A zone ("%eth0") is part of the address, not of the number.
+        // `IpAddr` does not parse an IPv6 zone such as `%eth0`.
         let number = host.split('%').next().unwrap_or_default();
         if number.parse::<IpAddr>().is_err() {
             return Err(UrlError(format!("expected IP in URL for binding ({url})")));
@@ -230,10 +230,10 @@ pub fn check_bind(urls: &[Url]) -> Result<(), UrlError> {
     Ok(())
 }
 
-/// etcd's rule for URLs to advertise: they name a host.
+/// Checks etcd's rule for advertised URLs: the host is not empty.
 ///
 /// # Errors
-/// The first URL that breaks it.
+/// The first URL that violates the rule.
 pub fn check_advertised(urls: &[Url]) -> Result<(), UrlError> {
     for url in urls {
         match url.host_port() {

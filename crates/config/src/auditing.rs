@@ -38,7 +38,7 @@ impl Config {
         Ok(Some((policy, rotation)))
     }
 
-    /// Valid settings that are probably slips, and would lose records.
+    /// Warnings about settings that are valid but probably mistakes, and would lose records.
     pub fn audit_warnings(&self) -> Vec<String> {
         let is_odd = |prefix: &String| prefix.contains(['"', '\'', '*', '[', ']', ',', ' ']);
         let lists = [
@@ -60,7 +60,7 @@ impl Config {
     }
 }
 
-/// An empty entry, as a trailing comma leaves it, would exclude every key or every anonymous caller.
+/// Drops empty entries, such as from a trailing comma, which would exclude every key or every anonymous caller.
 fn entries(list: &[String]) -> Vec<String> {
     list.iter()
         .map(|entry| entry.trim().to_owned())

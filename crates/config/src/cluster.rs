@@ -6,17 +6,17 @@ use telemetry::log;
 
 pub use compat::initial_cluster::{InitialCluster, RESOLVE_DEADLINE};
 
-/// Checks that a cluster can begin or be joined, with this member as `config` describes it.
+/// Checks this member's entry in `cluster`. Its advertised peer URLs are compared only for a new cluster.
 ///
 /// # Errors
-/// The reason in etcd's words.
+/// etcd's message for the failed check.
 pub(super) fn check(cluster: &InitialCluster, config: &Config) -> Result<(), String> {
     let begins = config.initial_cluster_state == "new";
     let advertised = begins.then_some(config.initial_advertise_peer_urls.as_slice());
     cluster.check(&config.name, advertised, log_resolving)
 }
 
-/// Logs what happens to names that are being resolved.
+/// Writes the messages of name resolution in `compat::initial_cluster` to the log.
 pub fn log_resolving(level: Level, message: &str, fields: &[Field<'_>]) {
     match level {
         Level::Warn => log::warn(message, fields),

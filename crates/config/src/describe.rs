@@ -1,4 +1,4 @@
-//! The settings as the line "starting an etcd server" shows them: what support asks for first.
+//! The settings in the "starting an etcd server" log line.
 
 use super::Retention;
 use super::help::{ETCD_VERSION, arch};
@@ -69,7 +69,7 @@ fn limits(prepared: &Prepared) -> Vec<Field<'_>> {
         config.quota_bytes().and_then(|bytes| i64::try_from(bytes).ok()).unwrap_or(-1)
     };
     let endpoints: Vec<&str> = config.discovery_endpoints.iter().map(String::as_str).collect();
-    // etcd shows revisions as nanoseconds.
+    // etcd logs a revision count as a duration of that many nanoseconds.
     let retention = match prepared.retention {
         Retention::All => Duration::ZERO,
         Retention::Time(period) => period,

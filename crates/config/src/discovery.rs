@@ -1,8 +1,8 @@
-//! `--discovery-endpoints`: members that do not know each other yet meet in another etcd.
+//! v3 discovery (`--discovery-endpoints`): the members of a new cluster find each other through another etcd cluster.
 //!
-//! Whoever makes the cluster writes its size to `/_etcd/registry/TOKEN/_config/size`. Each member writes `NAME=URL` to
-//! `/_etcd/registry/TOKEN/members/ID`; the first of them, in the order in which they came, are the cluster. Runs before
-//! a member's data directory is made, and never again after that.
+//! The operator writes the cluster size to `/_etcd/registry/TOKEN/_config/size`. Each member writes `NAME=URL` to
+//! `/_etcd/registry/TOKEN/members/ID`, and the first `size` members to register form the cluster. Discovery runs only
+//! while the member has no WAL.
 
 use std::time::Duration;
 
@@ -18,11 +18,10 @@ use telemetry::log::{self, Field, error_field, field};
 use crate::startup::Prepared;
 use crate::{Config, InitialCluster};
 
-/// The pause after a failure doubles up to 2^3 s. (Up to 2^8 s in etcd, which so sleeps for minutes while the others
-/// wait for it.)
+/// Caps the retry backoff at 2^3 s. etcd's cap is 2^8 s, so a member can sleep for minutes while the others wait.
 const MOST_DOUBLINGS: u32 = 3;
 
-/// Why there is no cluster to be found.
+/// A permanent failure of discovery.
 #[derive(Debug, thiserror::Error)]
 pub enum DiscoveryError {
     #[error("failed to join discovery cluster ({0})")]
@@ -38,11 +37,11 @@ const BAD_SIZE: &str = "discovery: size key is bad";
 const FULL: &str = "discovery: cluster is full";
 const INVALID_URL: &str = "discovery: invalid peer URL";
 
-/// Finds the cluster to begin with, if the flags say that it is to be discovered. Waits until all its members are
-/// there.
+/// Registers this member, waits for the others, and returns `prepared` with the discovered initial cluster. `None` if
+/// discovery does not apply.
 ///
 /// # Errors
-/// `DiscoveryError`; a service that can't be reached is none: it is asked again.
+/// `DiscoveryError`. An unreachable discovery service is not an error: it is retried indefinitely.
 pub async fn join(prepared: &Prepared) -> Result<Option<Prepared>, DiscoveryError> {
     let config = &prepared.config;
     if config.discovery_endpoints.is_empty() {
@@ -116,7 +115,7 @@ struct Discovery {
     own_key: String,
 }
 
-/// Those who have registered, the first first.
+/// The registered members in order of registration, as of `revision`.
 struct Registered {
     members: Vec<KeyValue>,
     revision: i64,
@@ -160,7 +159,7 @@ impl Discovery {
         }
     }
 
-    /// Does something until the service has answered.
+    /// Retries `work` with exponential backoff until it succeeds.
     async fn insist<T, F: Future<Output = Result<T, Status>>>(&self, step: &str, work: impl Fn() -> F) -> T {
         let mut failures = 0;
         loop {
@@ -178,7 +177,7 @@ impl Discovery {
 
     async fn login(&self, config: &Config) -> Result<(), Status> {
         match self.client.login(&config.discovery_user, &config.discovery_password).await {
-            // Nobody asks for it there.
+            // The discovery service does not require authentication.
             Err(status) if status == Error::AuthNotEnabled.into() => Ok(()),
             other => other,
         }
@@ -197,7 +196,7 @@ impl Discovery {
         Ok(number.filter(|size| *size > 0).ok_or(BAD_SIZE))
     }
 
-    /// The range of the members' keys. What follows `members` in etcd's own prefix is always a slash.
+    /// The key range of the registrations: all keys with the prefix `members/`.
     fn members(&self) -> (Vec<u8>, Vec<u8>) {
         let prefix = format!("{}/members", self.registry);
         (format!("{prefix}/").into(), format!("{prefix}0").into())
@@ -228,7 +227,7 @@ impl Discovery {
         })
     }
 
-    /// Refuses to be one too many.
+    /// Fails if the cluster is full and does not include this member.
     fn check_place(&self, registered: &Registered, size: usize) -> Result<(), DiscoveryError> {
         let first = registered.members.iter().take(size);
         if registered.members.len() >= size && !first.into_iter().any(|member| member.key == self.own_key.as_bytes()) {
@@ -237,7 +236,7 @@ impl Discovery {
         Ok(())
     }
 
-    /// Waits until somebody registers after this revision, over as many connections as it takes.
+    /// Waits for a change of the registrations after `revision`. The watch resumes after a reconnect.
     async fn change_after(&self, revision: i64) -> Result<(), Status> {
         let (key, range_end) = self.members();
         let create = WatchCreateRequest {
@@ -249,7 +248,7 @@ impl Discovery {
         let mut watch = Watch::new(&self.client, create);
         loop {
             let answer = watch.next().await?;
-            // What is compacted has happened.
+            // A compaction may have hidden a change, so the caller must read the registrations again.
             if !answer.events.is_empty() || answer.compact_revision > 0 {
                 return Ok(());
             }

@@ -1,12 +1,12 @@
-//! The feature gates: which there are, how `--feature-gates` switches them.
+//! The feature gates, and the parsing of `--feature-gates`.
 //!
-//! The texts are those of Kubernetes' gates, which etcd uses.
+//! The error messages are those of Kubernetes' feature gate library, which etcd uses.
 
 use compat::strconv;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// How far along a gate is.
+/// A gate's maturity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// Off by default.
@@ -16,7 +16,7 @@ pub enum Stage {
 }
 
 impl Stage {
-    /// As metrics name it.
+    /// The name in metrics and help.
     pub fn title(self) -> &'static str {
         match self {
             Stage::Alpha => "ALPHA",
@@ -25,28 +25,27 @@ impl Stage {
     }
 }
 
-/// One gate.
+/// The definition of a feature gate.
 #[derive(Debug)]
 pub struct Gate {
-    /// The name users write.
     pub name: &'static str,
-    /// How far along it is; also its default.
+    /// Determines the default.
     pub stage: Stage,
 }
 
 impl Gate {
-    /// Whether it stands for all gates of its stage.
+    /// Whether this is `AllAlpha` or `AllBeta`, which set all gates of a stage.
     pub fn is_generic(&self) -> bool {
         self.name.starts_with("All")
     }
 
-    /// As `--help` tells it.
+    /// Whether the gate is enabled by default.
     pub fn default(&self) -> bool {
         self.stage == Stage::Beta && !self.is_generic()
     }
 }
 
-/// All gates, in the order of their names.
+/// All gates, sorted by name.
 pub const GATES: &[Gate] = &[
     gate("AllAlpha", Stage::Alpha),
     gate("AllBeta", Stage::Beta),
@@ -59,7 +58,7 @@ pub const GATES: &[Gate] = &[
     gate("LeaseCheckpointPersist", Stage::Alpha),
     gate("PriorityRequest", Stage::Alpha),
     gate("SetMemberLocalAddr", Stage::Alpha),
-    // Defragmentation pauses nothing here, so there is nothing to stop for it.
+    // No effect: defragmentation runs online, so there is no need to stop serving.
     gate("StopGRPCServiceOnDefrag", Stage::Alpha),
     gate("TxnModeWriteWithSharedBuffer", Stage::Beta),
 ];
@@ -68,7 +67,7 @@ const fn gate(name: &'static str, stage: Stage) -> Gate {
     Gate { name, stage }
 }
 
-/// Why a list of gates was refused; the text is the gates' own.
+/// An invalid `--feature-gates` value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GateError {
     /// A name without a value.
@@ -82,17 +81,17 @@ pub enum GateError {
     Unknown(String),
 }
 
-/// The gates that were switched; the others have their default.
+/// The gates that were set explicitly. The others have their default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FeatureGates {
     switched: BTreeMap<&'static str, bool>,
 }
 
 impl FeatureGates {
-    /// Switches gates as `NAME=true,NAME=false` says; nothing is switched when anything is wrong.
+    /// Applies `NAME=true,NAME=false`. On an error, no gate changes.
     ///
     /// # Errors
-    /// `GateError` for the first wrong part.
+    /// The first malformed entry, or else an unknown gate.
     pub fn set(&mut self, text: &str) -> Result<(), GateError> {
         let mut wanted: BTreeMap<&str, bool> = BTreeMap::new();
         for part in text.split(',').filter(|part| !part.is_empty()) {
@@ -113,7 +112,7 @@ impl FeatureGates {
         Ok(())
     }
 
-    /// Whether the gate of this name is on. A name that stands in no list is off.
+    /// Whether the gate is enabled. An unknown gate is disabled.
     pub fn is_on(&self, name: &str) -> bool {
         let Some(gate) = find(name) else { return false };
         if let Some(on) = self.switched.get(gate.name) {
@@ -126,7 +125,7 @@ impl FeatureGates {
         }
     }
 
-    /// What was said about a gate; `None` when it was left at its default.
+    /// The gate's value if it or `AllAlpha` was set explicitly, otherwise `None`. Only meaningful for alpha gates.
     pub fn asked_for(&self, name: &str) -> Option<bool> {
         let said = self.switched.contains_key(name) || self.switched.contains_key("AllAlpha");
         said.then(|| self.is_on(name))

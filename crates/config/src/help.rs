@@ -1,13 +1,13 @@
-//! What `etcd --help` and `etcd --version` print. The flags come from the list, the words around them from here.
+//! The output of `etcd --help` and `etcd --version`.
 
 use super::flags::{Bind, Flag, GROUPS};
 use crate::feature_gates::GATES;
 use std::fmt::Write;
 
-/// The version of etcd that this server stands in for.
+/// The etcd version that Quorate is compatible with, and reports.
 pub const ETCD_VERSION: &str = "3.7.4";
 
-/// How the command is called; follows every complaint about the command line, on stderr.
+/// The synopsis, which is printed to stderr for `--help` and after every command-line error.
 pub const USAGE: &str = "Usage:
 
   etcd [flags]
@@ -23,7 +23,7 @@ pub const USAGE: &str = "Usage:
     Start a server from a YAML configuration file; other flags and environment variables are ignored.
 ";
 
-/// All flags, by groups.
+/// The help for all flags, by group.
 pub fn flags_text() -> String {
     let mut out = String::new();
     for (group, flags) in GROUPS.iter().filter(|(group, _)| *group != "ignored") {
@@ -63,7 +63,7 @@ fn entry(flag: &Flag, out: &mut String) {
     }
 }
 
-/// The four lines of `--version`. Tools parse the first; the others keep etcd's shape, with what this build can say.
+/// The four lines of `--version`. Tools parse the first. The others keep etcd's labels, with Quorate's values.
 pub fn version_text() -> String {
     format!(
         "etcd Version: {ETCD_VERSION}\nGit SHA: quorate-{}\nGo Version: none (Rust)\nGo OS/Arch: {}/{}\n",
@@ -73,7 +73,7 @@ pub fn version_text() -> String {
     )
 }
 
-/// The processor's name as Go writes it.
+/// The CPU architecture, by its `GOARCH` name.
 pub fn arch() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",

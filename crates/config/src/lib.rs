@@ -1,7 +1,7 @@
-//! The configuration of a server: flags, `ETCD_*` variables, the configuration file, their defaults and their checks.
+//! Server configuration: flags, `ETCD_*` variables, the configuration file, defaults and validation.
 //!
-//! `load` turns arguments and variables into a checked `Config`, `startup::prepare` looks at disk and certificates on
-//! top; both end in a refusal with etcd's own words otherwise. Nothing here runs once the server serves.
+//! `load` turns arguments and variables into a validated `Config`. `startup::prepare` then checks the data directory
+//! and the certificates. Both fail with etcd's messages. Nothing here runs after startup.
 
 mod auditing;
 mod cluster;
@@ -29,7 +29,7 @@ pub use settings::Config;
 pub use validate::{check_tls_versions, tls_version};
 pub use yaml::{FileError, parse as parse_file};
 
-/// A command line for the log and `/debug/vars`: a backup's URL may hold credentials.
+/// The command line for the log and `/debug/vars`, with the credentials in `--backup-to` redacted.
 pub fn shown_arguments(arguments: impl Iterator<Item = String>) -> Vec<String> {
     let mut follows_flag = false;
     let show = |word: String| {

@@ -1,7 +1,7 @@
-//! The TLS that listeners and connections to other members speak, checked before anything is listened on.
+//! Builds and checks the TLS configuration of listeners and outgoing peer connections, before any port is bound.
 //!
-//! Makes nothing but the certificates of `--auto-tls` and `--peer-auto-tls`. Order and words are those of etcd's own
-//! start.
+//! The only files it creates are the certificates of `--auto-tls` and `--peer-auto-tls`. The order of the checks and
+//! their messages are etcd's.
 
 use super::Config;
 use super::startup::{Refusal, StartupError, start};
@@ -10,18 +10,18 @@ use net::tls::{self, ClientTls, ServerTls, TlsSettings, Trust};
 use std::sync::Arc;
 use telemetry::log::{self, field};
 
-/// How TLS is spoken.
+/// A member's TLS configuration.
 #[derive(Clone)]
 pub struct Tls {
-    /// By client listeners, if any of them does.
+    /// For client and metrics listeners, if any uses TLS.
     pub clients: Option<Arc<ServerTls>>,
-    /// By peer listeners, if any of them does.
+    /// For peer listeners, if any uses TLS.
     pub peers: Option<Arc<ServerTls>>,
-    /// By connections to other members.
+    /// For outgoing connections to other members.
     pub dialling: (TlsSettings, Trust),
 }
 
-/// Peers first, then clients, as etcd opens its listeners.
+/// Checks peer TLS before client TLS, the order in which etcd opens its listeners.
 pub(super) fn check(config: &Config) -> Result<Tls, StartupError> {
     tls::check_suites(&config.cipher_suites).map_err(|error| Refusal::Start(error.to_string()))?;
     let (peers, dialling) = check_peers(config)?;
@@ -75,7 +75,7 @@ fn check_peers(config: &Config) -> Result<PeerSide, StartupError> {
             server = Some(Arc::new(ServerTls::for_peers(settings.clone()).map_err(failed)?));
         }
     }
-    // What can't be used to dial is better known now than at the first connection.
+    // Fail at startup on unusable client files, instead of at the first connection.
     if !settings.is_empty() {
         ClientTls::new(settings.clone(), trust).map_err(failed)?;
     }
@@ -190,7 +190,7 @@ impl tls::TlsFlags for Config {
     }
 }
 
-/// Where certificates of one's own are kept, and how their failure is told.
+/// The subdirectory of `fixtures` for a self-signed certificate, and the log message if creating it fails.
 type Kind = (&'static str, &'static str);
 const CLIENT: Kind = ("client", "failed to get client self-signed certs");
 const PEER: Kind = ("peer", "failed to get peer self-signed certs");

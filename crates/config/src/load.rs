@@ -1,7 +1,7 @@
-//! From arguments and variables to a checked configuration: the first thing the process does.
+//! Builds a validated [`Config`] from the arguments and the environment. This is the first step of startup.
 //!
-//! The command line is read first. Then either the configuration file counts, alone, or the variables join the command
-//! line.
+//! The command line is parsed first. A configuration file then replaces it entirely. Without one, `ETCD_*` variables
+//! set the remaining flags.
 
 use super::validate::{self, Invalid};
 use super::variables::{self, EnvironmentError};
@@ -10,38 +10,36 @@ use compat::goflag::{self, ParseError};
 use std::io::Write;
 use telemetry::log::{self, error_field, field};
 
-/// The process ends here, with this status; all that is to be said has been said.
+/// The process must exit with this status. The reason has already been printed or logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Exit(pub i32);
 
 impl Exit {
-    /// All is well.
     pub const OK: Exit = Exit(0);
-    /// The settings can't be used.
+    /// The settings are invalid, or a startup check failed.
     pub const REFUSED: Exit = Exit(1);
-    /// The command line is wrong, or the process could not go on.
+    /// A usage error, or an invalid setting on which etcd panics.
     pub const USAGE: Exit = Exit(2);
 }
 
-/// The process's arguments, its own name first. What is not UTF-8 is shown as far as it is, and then refused like any
-/// wrong value.
+/// The process's arguments, including the program name. Invalid UTF-8 is replaced with U+FFFD instead of panicking.
 pub fn arguments() -> Vec<String> {
     std::env::args_os()
         .map(|argument| argument.to_string_lossy().into_owned())
         .collect()
 }
 
-/// The process's variables, in the same way: one that is not UTF-8 must not stop a server it does not concern.
+/// The environment, converted lossily, so that an unrelated variable that is not UTF-8 does not prevent startup.
 pub fn environment() -> Vec<(String, String)> {
     let text = |part: std::ffi::OsString| part.to_string_lossy().into_owned();
     std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect()
 }
 
-/// Reads the settings, from the process's arguments (its own name first) and variables.
+/// Reads the settings from `arguments`, which start with the program name, and from `environment`.
 ///
 /// # Errors
-/// `Exit` when there is nothing to serve: help, version, or settings that can't be used. The reason has been printed or
-/// logged.
+/// `Exit` if the server must not start: after `--help` or `--version`, or for invalid settings. The reason has been
+/// printed or logged.
 pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Config, Exit> {
     let mut config = Config::new();
     let rest = match goflag::parse(arguments.get(1..).unwrap_or_default(), &mut CommandLine(&mut config)) {
@@ -71,7 +69,7 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Co
 /// Reads the settings from flag names and values. It reads no environment variable, and prints nothing.
 ///
 /// # Errors
-/// The first setting that cannot be used.
+/// The first invalid setting.
 pub fn from_flags(flags: &[(String, String)]) -> Result<Config, String> {
     let mut config = Config::new();
     for (name, value) in flags {
@@ -82,19 +80,19 @@ pub fn from_flags(flags: &[(String, String)]) -> Result<Config, String> {
     Ok(config)
 }
 
-/// Prints to stdout. Whoever closed it (`etcd --help | head`) has read enough.
+/// Flushes the log and prints to stdout. Ignores errors, because the reader may have closed it (`etcd --help | head`).
 pub fn say(text: &str) {
     telemetry::log::flush();
     let _ = std::io::stdout().lock().write_all(text.as_bytes());
 }
 
-/// Prints to stderr, likewise.
+/// Flushes the log and prints to stderr, ignoring errors.
 pub fn complain(text: &str) {
     telemetry::log::flush();
     let _ = std::io::stderr().lock().write_all(text.as_bytes());
 }
 
-/// The list of flags as the parser of the command line wants it.
+/// Adapts the flag table to the command-line parser.
 struct CommandLine<'a>(&'a mut Config);
 
 impl goflag::Flags for CommandLine<'_> {
@@ -112,7 +110,6 @@ impl goflag::Flags for CommandLine<'_> {
     }
 }
 
-/// Why the settings can't be used.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     #[error("{} is not a valid flag", compat::strconv::quote(.0))]
@@ -125,7 +122,7 @@ enum Failure {
     Invalid(#[from] Invalid),
 }
 
-/// Brings in the configuration file, or else the variables, and checks the whole.
+/// Applies the configuration file, or else the environment, and validates the result.
 fn settle(config: &mut Config, environment: &[(String, String)]) -> Result<(), Failure> {
     let variable = |wanted: &str| environment.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());
     let file = match config.config_file.as_str() {
@@ -139,7 +136,7 @@ fn settle(config: &mut Config, environment: &[(String, String)]) -> Result<(), F
         let contents = yaml::read(&file).inspect_err(|error| error.tell(&file))?;
         config.clone_from(&contents.config);
         config.config_file.clone_from(&file);
-        // The command line counts no more, but it says again what the file says.
+        // The command line is otherwise ignored, but a flag there counts as a repetition of the file's setting.
         config.repeated.clone_from(&given);
         let checked = validate::check(config);
         contents.warn(&file);
@@ -164,7 +161,7 @@ fn settle(config: &mut Config, environment: &[(String, String)]) -> Result<(), F
     Ok(())
 }
 
-/// Flags that warn when they are given; etcd's words.
+/// Flags that log a warning when set, with etcd's text.
 const DEPRECATED: &[(&str, &str)] = &[
     (
         "max-snapshots",
@@ -177,13 +174,13 @@ const DEPRECATED: &[(&str, &str)] = &[
     ),
 ];
 
-/// The shortest time for which peer connections may be silent.
+/// etcd's minimum for `--raft-read-timeout` and `--raft-write-timeout`.
 const MIN_PEER_TIMEOUT: compat::duration::GoDuration = compat::duration::GoDuration::from_millis(5_000);
 
 fn from_command_line(config: &mut Config, environment: &[(String, String)]) -> Result<(), Failure> {
     let mut usable = environment.to_vec();
     usable.retain(|(name, value)| {
-        // It would print the version and end every server of whoever exported it.
+        // `ETCD_VERSION` would set `--version`, so no server could start in an environment that exports it.
         let special = name == "ETCD_VERSION" && !value.is_empty();
         if special {
             log::warn(
@@ -218,10 +215,10 @@ fn from_command_line(config: &mut Config, environment: &[(String, String)]) -> R
     Ok(validate::check(config)?)
 }
 
-/// Says in the log how the process was called and what is wrong with that.
+/// Logs the command line and the failure, if any, and maps that to an exit status.
 fn report(arguments: &[String], result: Result<(), Failure>) -> Result<(), Exit> {
     let failure = match result {
-        // The reference dies before it has a logger, and so does whoever watches for the status.
+        // etcd panics here, before it has a logger, and exits with status 2.
         Err(Failure::Invalid(error @ Invalid::LogLevel(_))) => {
             complain(&format!("panic: {error}\n"));
             return Err(Exit::USAGE);
@@ -230,7 +227,7 @@ fn report(arguments: &[String], result: Result<(), Failure>) -> Result<(), Exit>
             log::current().log(log::Level::Fatal, variables::SHADOWED, &[field("environment-variable", &variable)]);
             return Err(Exit::REFUSED);
         }
-        // A file whose URLs are wrong is reported outside the log.
+        // etcd reports an invalid URL in the file on stderr, not in the log.
         Err(Failure::File(error)) if error.is_url() => {
             complain(&format!("{error}\n"));
             return Err(Exit::REFUSED);

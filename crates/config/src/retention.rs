@@ -5,21 +5,21 @@ use std::time::Duration;
 use compat::duration::GoDuration;
 use compat::strconv;
 
-/// What `--auto-compaction-mode` and `--auto-compaction-retention` say together.
+/// The combination of `--auto-compaction-mode` and `--auto-compaction-retention`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retention {
-    /// Nothing is compacted by itself.
+    /// Automatic compaction is disabled.
     All,
     Time(Duration),
     Revisions(i64),
 }
 
 impl Retention {
-    /// A whole number counts hours or revisions; all else is a duration (which counts revisions by its nanoseconds, as
-    /// in etcd).
+    /// An integer is a number of hours or revisions, and anything else is a duration. As in etcd, a duration in
+    /// revision mode means as many revisions as it has nanoseconds.
     ///
     /// # Errors
-    /// The reason in Go's words.
+    /// The value is malformed, negative or too large.
     pub fn parse(mode: &str, text: &str) -> Result<Retention, String> {
         let text = if text.is_empty() { "0" } else { text };
         let by_revision = mode == "revision";

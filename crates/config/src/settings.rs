@@ -1,8 +1,7 @@
-//! The settings of a server as flags, variables and the configuration file give them, each under its flag's name.
+//! [`Config`], the server's settings, each named after its flag.
 //!
-//! `Config::new()` is built from the list in `flags`, so that a default stands in one place only. Zeros that mean "the
-//! usual" stay zeros here; the methods give what they mean. Never reads flags or files, and checks nothing: `validate`
-//! does.
+//! `Config::new()` takes the defaults from the table in `flags`, so each is defined once. A field keeps a 0 that means
+//! "use the default", and a method returns the effective value. Parsing is in `load`, and validation in `validate`.
 
 use super::feature_gates::FeatureGates;
 use super::flags;
@@ -13,214 +12,205 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// All settings of one server. `new` gives the defaults of the flags; `default` gives nothing but empty values.
+/// All settings of a server. `new` has the flags' defaults, while `default` has only zero values.
 #[derive(Clone, Debug, Default)]
 pub struct Config {
     // member
-    /// Longest time before the database commits; 0 means 100ms.
+    /// Maximum time between backend commits; 0 means 100ms under load.
     pub backend_batch_interval: GoDuration,
-    /// Most operations before the database commits; 0 means 10000.
+    /// Maximum number of operations per backend commit; 0 means 10000.
     pub backend_batch_limit: i64,
-    /// How free pages are kept in memory: array or map. Accepted, without effect here.
+    /// `array` or `map`. No effect.
     pub backend_bbolt_freelist_type: String,
-    /// Where the data lives; empty means NAME.etcd.
+    /// The data directory; empty means `NAME.etcd`.
     pub data_dir: String,
-    /// Milliseconds without a leader before a member stands for election.
+    /// In milliseconds.
     pub election_timeout: u64,
     /// Serve the JSON gateway.
     pub enable_grpc_gateway: bool,
-    /// Features to switch, as NAME=true or NAME=false, comma-separated:
     pub feature_gates: FeatureGates,
-    /// Time between pings to idle clients; 0 turns them off.
+    /// Interval between keepalive pings to idle clients; 0 disables them.
     pub grpc_keepalive_interval: GoDuration,
-    /// Shortest time between pings a client may leave.
+    /// Minimum interval allowed between a client's keepalive pings.
     pub grpc_keepalive_min_time: GoDuration,
-    /// Longest wait for the answer to a ping; 0 turns the limit off.
+    /// Timeout for the response to a keepalive ping; 0 disables it.
     pub grpc_keepalive_timeout: GoDuration,
-    /// Milliseconds between heartbeats.
+    /// In milliseconds.
     pub heartbeat_interval: u64,
-    /// Shorten the first election timeout after start-up.
+    /// Shorten the first election timeout after startup.
     pub initial_election_tick_advance: bool,
-    /// Where to serve HTTP only; listen-client-urls then serve gRPC only.
+    /// HTTP-only listeners. If set, `listen_client_urls` serves only gRPC.
     pub listen_client_http_urls: Vec<Url>,
-    /// Where to serve clients, comma-separated.
     pub listen_client_urls: Vec<Url>,
-    /// Where to serve peers, comma-separated.
     pub listen_peer_urls: Vec<Url>,
-    /// Most open streams of one client connection.
+    /// Per client connection.
     pub max_concurrent_streams: u32,
-    /// Most bytes of a request.
     pub max_request_bytes: u64,
-    /// Most snapshot files kept; 0 means all. Deprecated, to be removed in v3.8.
+    /// Maximum number of `.snap` files; 0 disables purging. Deprecated, to be removed in v3.8.
     pub max_snapshots: u64,
-    /// Most operations of a transaction.
+    /// Maximum number of operations in a transaction.
     pub max_txn_ops: u64,
-    /// Most log files kept; 0 means all.
+    /// Maximum number of WAL segments; 0 disables purging.
     pub max_wals: u64,
-    /// Keep all memory from being swapped out.
+    /// Lock the process's memory, so that it is never swapped out.
     pub memory_mlock: bool,
     /// Name of this member.
     pub name: String,
-    /// Size at which the database takes no more writes; 0 means 2 GiB, negative turns it off.
+    /// Database size above which NOSPACE is raised; 0 means 2 GiB, and a negative value disables the quota.
     pub quota_backend_bytes: i64,
-    /// Longest read from a peer connection; at least 5s.
+    /// No effect: the timeout is always 5s.
     pub raft_read_timeout: GoDuration,
-    /// Longest write to a peer connection; at least 5s.
+    /// No effect: the timeout is always 5s.
     pub raft_write_timeout: GoDuration,
-    /// Applied entries between snapshots.
+    /// Number of applied entries between snapshots; 0 means 10000.
     pub snapshot_count: u64,
-    /// Set SO_REUSEADDR on listeners.
+    /// No effect: `SO_REUSEADDR` is always set.
     pub socket_reuse_address: bool,
-    /// Set SO_REUSEPORT on listeners.
+    /// Set `SO_REUSEPORT` on listeners.
     pub socket_reuse_port: bool,
-    /// Where the log lives; empty means below data-dir.
+    /// The WAL directory; empty means `member/wal` in the data directory.
     pub wal_dir: String,
     // clustering
-    /// Client URLs this member tells the others and its clients.
+    /// Client URLs that this member advertises to the cluster and to clients.
     pub advertise_client_urls: Vec<Url>,
-    /// What auto-compaction-retention counts: periodic (hours or a duration) or revision.
+    /// The unit of `auto_compaction_retention`: `periodic` (hours or a duration) or `revision`.
     pub auto_compaction_mode: String,
-    /// How much history automatic compaction keeps; 0 turns it off.
+    /// How much history automatic compaction keeps; 0 disables it.
     pub auto_compaction_retention: String,
-    /// Certificate authority of the discovery service.
+    /// CA file for verifying the discovery service.
     pub discovery_cacert: String,
-    /// Certificate shown to the discovery service.
+    /// Client certificate file for the discovery service.
     pub discovery_cert: String,
-    /// Longest time to connect to the discovery service.
     pub discovery_dial_timeout: GoDuration,
-    /// Members of the discovery service, comma-separated.
+    /// Endpoints of the v3 discovery service; empty disables it.
     pub discovery_endpoints: BTreeSet<String>,
-    /// What to do when discovery fails; only exit is left.
+    /// The action when discovery fails. Only `exit` is supported.
     pub discovery_fallback: String,
-    /// Trust any certificate of the discovery service.
+    /// Do not verify the discovery service's certificate.
     pub discovery_insecure_skip_tls_verify: bool,
-    /// Speak to the discovery service without TLS.
+    /// Connect to the discovery service without TLS, unless another discovery TLS flag is set.
     pub discovery_insecure_transport: bool,
-    /// Time between keep-alive probes to the discovery service.
+    /// Interval between keepalive pings to the discovery service; 0 disables them.
     pub discovery_keepalive_time: GoDuration,
-    /// Longest wait for the answer to such a probe.
+    /// Timeout for the response to such a ping.
     pub discovery_keepalive_timeout: GoDuration,
-    /// Key of discovery-cert.
+    /// Private key file for `discovery_cert`.
     pub discovery_key: String,
-    /// Password for the discovery service.
     pub discovery_password: String,
-    /// Longest time of a request to the discovery service.
     pub discovery_request_timeout: GoDuration,
-    /// Domain whose SRV records name the members.
+    /// Domain whose SRV records list the initial members.
     pub discovery_srv: String,
-    /// Suffix of the SRV record names.
+    /// Suffix of the service name in SRV queries.
     pub discovery_srv_name: String,
-    /// Token of this cluster at the discovery service.
+    /// Identifies this cluster at the discovery service.
     pub discovery_token: String,
-    /// User for the discovery service.
     pub discovery_user: String,
-    /// Peer URLs this member tells the others.
+    /// Peer URLs that this member advertises to the other members.
     pub initial_advertise_peer_urls: Vec<Url>,
-    /// Members a new cluster begins with, as NAME=URL, comma-separated.
+    /// The members at bootstrap, as `NAME=URL`, comma-separated.
     pub initial_cluster: String,
-    /// new for a new cluster, existing to join one.
+    /// `new` to create a cluster, `existing` to join one.
     pub initial_cluster_state: String,
-    /// Token that keeps clusters with equal members apart.
+    /// Makes the IDs of otherwise identical clusters differ.
     pub initial_cluster_token: String,
-    /// Ask before standing for election, so that a member that comes back does not disturb.
+    /// Run a Raft pre-vote before each election, so that a rejoining member does not disrupt the leader.
     pub pre_vote: bool,
-    /// Refuse changes of members that would lose the quorum.
+    /// Reject membership changes that would cause a loss of quorum.
     pub strict_reconfig_check: bool,
     /// Accepted and ignored. Deprecated, to be removed in v3.8.
     pub v2_deprecation: Vec<String>,
     // security
-    /// Serve clients with a certificate made at start-up.
+    /// Serve client TLS with a generated self-signed certificate.
     pub auto_tls: bool,
-    /// Certificate of the client listeners.
+    /// Server certificate file of the client listeners.
     pub cert_file: String,
-    /// Suites of TLS 1.2 that listeners accept, comma-separated; empty means all supported ones.
+    /// TLS 1.2 cipher suites that listeners accept; empty means all supported suites.
     pub cipher_suites: Vec<String>,
-    /// Names of which a client certificate must hold one, comma-separated.
+    /// A client certificate must be valid for one of these host names; empty disables the check.
     pub client_cert_allowed_hostname: Vec<String>,
-    /// Ask clients for a certificate.
+    /// Require a client certificate from a trusted CA (mTLS).
     pub client_cert_auth: bool,
-    /// Certificate this member shows as a client; empty means cert-file.
+    /// No effect beyond a check that the file loads.
     pub client_cert_file: String,
-    /// File of revoked client certificates.
+    /// CRL file for client certificates.
     pub client_crl_file: String,
-    /// Key of client-cert-file.
+    /// Private key file for `client_cert_file`.
     pub client_key_file: String,
-    /// Origins that browsers may call from, comma-separated; * means all.
+    /// Origins allowed to make cross-origin requests; `*` allows all.
     pub cors: BTreeSet<String>,
-    /// Host names that plain HTTP requests may ask for, comma-separated; * means all.
+    /// `Host` header values accepted in HTTP requests without TLS; `*` allows all.
     pub host_whitelist: BTreeSet<String>,
-    /// Key of cert-file.
+    /// Private key file for `cert_file`.
     pub key_file: String,
-    /// Serve peers with a certificate made at start-up.
+    /// Use a generated self-signed certificate for peer TLS.
     pub peer_auto_tls: bool,
-    /// Common names of which a peer certificate must hold one.
+    /// A peer certificate must have one of these common names; empty disables the check.
     pub peer_cert_allowed_cn: Vec<String>,
-    /// Names of which a peer certificate must hold one.
+    /// A peer certificate must be valid for one of these host names; empty disables the check.
     pub peer_cert_allowed_hostname: Vec<String>,
-    /// Certificate of the peer listeners.
+    /// Server certificate file of the peer listeners.
     pub peer_cert_file: String,
-    /// Ask peers for a certificate.
+    /// Require a peer certificate from a trusted CA (mTLS).
     pub peer_client_cert_auth: bool,
-    /// Certificate this member shows to peers; empty means peer-cert-file.
+    /// Client certificate file for outgoing peer connections; empty means `peer_cert_file`.
     pub peer_client_cert_file: String,
-    /// Key of peer-client-cert-file.
+    /// Private key file for `peer_client_cert_file`.
     pub peer_client_key_file: String,
-    /// File of revoked peer certificates.
+    /// CRL file for peer certificates.
     pub peer_crl_file: String,
-    /// Key of peer-cert-file.
+    /// Private key file for `peer_cert_file`.
     pub peer_key_file: String,
-    /// Certificate authorities of peers.
+    /// CA file for verifying peer certificates.
     pub peer_trusted_ca_file: String,
-    /// Years that certificates made at start-up are valid.
+    /// Validity of generated certificates, in years.
     pub self_signed_cert_validity: u64,
-    /// Highest version of TLS: TLS1.2 or TLS1.3; empty means the highest known.
+    /// `TLS1.2` or `TLS1.3`; empty means `TLS1.3`.
     pub tls_max_version: String,
-    /// Lowest version of TLS: TLS1.2 or TLS1.3.
+    /// `TLS1.2` or `TLS1.3`.
     pub tls_min_version: String,
-    /// Certificate authorities of clients.
+    /// CA file for verifying client certificates.
     pub trusted_ca_file: String,
     // auth
-    /// How tokens are made: simple, or jwt with its options.
+    /// The token type: `simple`, or `jwt` with options.
     pub auth_token: String,
-    /// Seconds a simple token lives after its last use.
+    /// Seconds after its last use at which a simple token expires; 0 means 300.
     pub auth_token_ttl: u64,
-    /// Cost of hashing passwords, 4 to 31.
+    /// The bcrypt cost factor for passwords, 4 to 31.
     pub bcrypt_cost: u64,
     // profiling & monitoring
-    /// Serve profiles under /debug/pprof/.
+    /// Serve `/debug/pprof/`, with empty profiles.
     pub enable_pprof: bool,
-    /// Where to serve metrics and health pages besides, comma-separated.
+    /// Additional listeners for the metrics and health endpoints.
     pub listen_metrics_urls: Vec<Url>,
-    /// Detail of the metrics: basic or extensive.
+    /// `basic` or `extensive`.
     pub metrics: String,
     // logging
     /// Rotate the log file.
     pub enable_log_rotation: bool,
-    /// Form of log lines: json or console.
+    /// `json` or `console`.
     pub log_format: String,
-    /// Least level that is logged: debug, info, warn, error, panic or fatal.
+    /// The minimum log level: `debug`, `info`, `warn`, `error`, `panic` or `fatal`.
     pub log_level: String,
-    /// Where log lines go: default, stderr, stdout or files, comma-separated.
+    /// `default`, `stderr`, `stdout`, `systemd/journal` or file paths.
     pub log_outputs: BTreeSet<String>,
-    /// How log files are rotated.
     pub log_rotation_config_json: String,
-    /// Only zap is left.
+    /// Only `zap` is accepted.
     pub logger: String,
-    /// A request that takes longer is logged.
+    /// Log a warning when a unary request takes longer than this.
     pub warning_unary_request_duration: GoDuration,
     // distributed tracing
-    /// Where spans are sent.
+    /// Address of the OpenTelemetry collector.
     pub distributed_tracing_address: String,
-    /// Name of this instance in spans.
+    /// Service instance ID reported in spans.
     pub distributed_tracing_instance_id: String,
-    /// How many of a million requests are traced.
+    /// Number of requests sampled per million.
     pub distributed_tracing_sampling_rate: i64,
-    /// Name of the service in spans.
+    /// Service name reported in spans.
     pub distributed_tracing_service_name: String,
-    /// Send spans by OpenTelemetry.
+    /// Export traces to an OpenTelemetry collector.
     pub enable_distributed_tracing: bool,
     // beyond etcd
-    /// Give free space of the database back after compactions.
+    /// Defragment online after compactions, to reclaim free space.
     pub auto_defrag: bool,
     /// `--auto-compact-on-nospace`
     pub auto_compact_on_nospace: bool,
@@ -238,66 +228,68 @@ pub struct Config {
     pub audit_log_rotation_config_json: String,
     /// `--audit-prefixes`
     pub audit_prefixes: Vec<String>,
-    /// Time between two snapshots of the continuous backup.
+    /// Interval between snapshots of the continuous backup.
     pub backup_interval: GoDuration,
-    /// For how long back the continuous backup can be restored to any moment.
+    /// Retention of the continuous backup: the window of point-in-time recovery.
     pub backup_keep: GoDuration,
-    /// Who can read the continuous backup; everybody if there are none.
+    /// The age public keys to encrypt the backup to; empty disables encryption.
     pub backup_recipients: Vec<String>,
-    /// Where to back up continuously; empty means nowhere.
+    /// The URL of the continuous backup; empty disables it.
     pub backup_to: String,
     // features
-    /// Defragment at start-up if at least this many megabytes would be freed; 0 turns it off.
+    /// Defragment at startup if that would reclaim at least this many MiB; 0 disables it.
     pub bootstrap_defrag_threshold_megabytes: u64,
-    /// Time between checks of hashes at compaction among members.
+    /// Interval between comparisons of the members' compaction hashes.
     pub compact_hash_check_time: GoDuration,
-    /// Most revisions removed by one step of a compaction; 0 means 1000.
+    /// Maximum number of revisions per compaction batch; 0 means 1000.
     pub compaction_batch_limit: i64,
-    /// Pause between steps of a compaction; 0 means 10ms.
+    /// Pause between compaction batches; 0 means 10ms.
     pub compaction_sleep_interval: GoDuration,
-    /// Time between checks of the whole data among members; 0 turns them off.
+    /// Interval between comparisons of a hash of each member's keyspace; 0 disables them.
     pub corrupt_check_time: GoDuration,
-    /// Time between checks of a downgrade in progress; 0 turns them off.
+    /// Interval between checks of whether a downgrade has finished; 0 disables them.
     pub downgrade_check_time: GoDuration,
-    /// Most learners in the cluster.
+    /// Maximum number of learners in the cluster.
     pub max_learners: i64,
-    /// Do not compare the names in peer certificates with addresses.
+    /// Do not check the SANs of a peer's client certificate against its address.
     pub peer_skip_client_san_verification: bool,
-    /// Log entries kept for slow followers after a snapshot.
+    /// Number of Raft entries kept for slow followers after a snapshot; 0 means 5000.
     pub snapshot_catchup_entries: u64,
-    /// A request whose apply takes longer is logged.
+    /// Log a warning when applying a request takes longer than this.
     pub warning_apply_duration: GoDuration,
-    /// Time between progress notifications of watches; 0 means 10m.
+    /// Interval between watch progress notifications; 0 means 10m.
     pub watch_progress_notify_interval: GoDuration,
     // only in the configuration file
-    /// Common names of which a client certificate must hold one.
+    /// A client certificate must have one of these common names; empty disables the check.
     pub client_cert_allowed_cn: Vec<String>,
-    /// Token shown to the discovery service, in the place of user and password.
+    /// Auth token for the discovery service, used instead of a user name and password.
     pub discovery_auth_token: String,
-    /// Most bytes of an answer of the discovery service; 0 means the usual.
+    /// Maximum size of a response from the discovery service; 0 means 2 GiB.
     pub discovery_max_recv_bytes: i64,
-    /// Most bytes of a request to the discovery service; 0 means the usual.
+    /// Maximum size of a request to the discovery service; 0 means 2 MiB.
     pub discovery_max_request_bytes: i64,
-    /// The name that the discovery service's certificate must be for.
+    /// The server name to verify in the discovery service's certificate.
     pub discovery_server_name: String,
     // unsafe
-    /// Make a one-member cluster of this data directory.
+    /// Force a one-member cluster from this data directory.
     pub force_new_cluster: bool,
-    /// Do not wait for the disk. A power cut then loses data.
+    /// Disable fsync. A power failure can then lose data.
     pub unsafe_no_fsync: bool,
     // config
-    /// Configuration file in YAML; all other flags and variables are then ignored.
+    /// The YAML configuration file. If set, all other flags and variables are ignored.
     pub config_file: String,
     /// Print the version and exit.
     pub print_version: bool,
 
-    /// The flags that were set, on the command line or by a variable; empty when the configuration file was used.
+    /// The flags that were set explicitly: in the configuration file if there is one, otherwise on the command line or
+    /// by a variable.
     pub(super) set: BTreeSet<&'static str>,
-    /// Flags that were given more than once: on the command line, or there and in the configuration file.
+    /// The flags that were on the command line more than once. With a configuration file, all flags on the command
+    /// line.
     pub(super) repeated: BTreeSet<&'static str>,
 }
 
-/// What 0 means where 0 is not a value.
+/// The effective values of settings that are 0.
 mod zero {
     use std::time::Duration;
 
@@ -321,10 +313,10 @@ impl Config {
         config
     }
 
-    /// Where to back up continuously.
+    /// The target of the continuous backup, with its encryption recipients.
     ///
     /// # Errors
-    /// In words for whoever gave the flags.
+    /// A message that names the invalid flag.
     pub fn backup_target(&self) -> Result<backup::Target, String> {
         let target = backup::Target::open(&self.backup_to).map_err(|error| format!("--backup-to={error}"))?;
         let recipients = backup::Recipients::parse(&self.backup_recipients)
@@ -332,7 +324,7 @@ impl Config {
         Ok(target.sealed_for(recipients))
     }
 
-    /// Where the data lives: `--data-dir`, or `NAME.etcd`.
+    /// The data directory: `--data-dir`, or `NAME.etcd`.
     pub fn data_dir_path(&self) -> PathBuf {
         if self.data_dir.is_empty() {
             PathBuf::from(format!("{}.etcd", self.name))
@@ -346,7 +338,7 @@ impl Config {
         self.data_dir_path().join("member")
     }
 
-    /// Where the log lives: `--wal-dir`, or `member/wal` in the data directory.
+    /// The WAL directory: `--wal-dir`, or `member/wal` in the data directory.
     pub fn wal_dir_path(&self) -> PathBuf {
         if self.wal_dir.is_empty() {
             self.member_dir().join("wal")
@@ -355,13 +347,13 @@ impl Config {
         }
     }
 
-    /// Where snapshots and the database live.
+    /// The directory of the `.snap` files and the database.
     pub fn snap_dir(&self) -> PathBuf {
         self.member_dir().join("snap")
     }
 
-    /// Where connections to other members come from, if that is to be an advertised address (`SetMemberLocalAddr`): the
-    /// first that others can mean by it.
+    /// With `SetMemberLocalAddr`, the source address of outgoing peer connections: the first advertised peer IP address
+    /// that is neither loopback nor unspecified.
     pub fn member_local_address(&self) -> Option<IpAddr> {
         let addresses = self
             .initial_advertise_peer_urls
@@ -371,7 +363,7 @@ impl Config {
         usable.next().filter(|_| self.feature_gates.is_on("SetMemberLocalAddr"))
     }
 
-    /// Time between heartbeats: one tick.
+    /// The heartbeat interval, which is one Raft tick.
     pub fn heartbeat(&self) -> Duration {
         Duration::from_millis(self.heartbeat_interval)
     }
@@ -386,12 +378,12 @@ impl Config {
         self.election_timeout / self.heartbeat_interval
     }
 
-    /// How long a request may take before it is given up: 5 s and two election timeouts.
+    /// The request timeout: 5 s plus two election timeouts.
     pub fn request_timeout(&self) -> Duration {
         Duration::from_secs(5) + 2 * self.election()
     }
 
-    /// How long a simple token lives after its last use; 0 stands for the default.
+    /// The time after its last use at which a simple token expires.
     pub fn token_ttl(&self) -> Duration {
         match self.auth_token_ttl {
             0 => member::limits::TOKEN_TTL,
@@ -399,7 +391,7 @@ impl Config {
         }
     }
 
-    /// The time between two commits of the database. If the flag is not set, one with little to commit may be skipped.
+    /// The time between backend commits. If the flag is not set, a commit with few changes may be skipped.
     pub fn batch_interval(&self) -> Duration {
         if self.backend_batch_interval.nanos() == 0 {
             zero::BATCH_INTERVAL
@@ -408,12 +400,12 @@ impl Config {
         }
     }
 
-    /// Most operations before the database commits.
+    /// The maximum number of operations per backend commit.
     pub fn batch_limit(&self) -> usize {
         or(self.backend_batch_limit, zero::BATCH_LIMIT)
     }
 
-    /// Size in bytes at which the database takes no more writes; `None` when the quota is off.
+    /// The database quota. `None` if it is disabled.
     pub fn quota_bytes(&self) -> Option<u64> {
         match self.quota_backend_bytes {
             0 => Some(zero::QUOTA_BYTES),
@@ -430,7 +422,7 @@ impl Config {
         }
     }
 
-    /// Log entries kept for slow followers after a snapshot.
+    /// The number of Raft entries kept for slow followers after a snapshot.
     pub fn catchup_entries(&self) -> u64 {
         if self.snapshot_catchup_entries == 0 {
             zero::SNAPSHOT_CATCHUP_ENTRIES
@@ -439,12 +431,12 @@ impl Config {
         }
     }
 
-    /// Most revisions removed by one step of a compaction.
+    /// The maximum number of revisions per compaction batch.
     pub fn compaction_batch(&self) -> usize {
         or(self.compaction_batch_limit, zero::COMPACTION_BATCH)
     }
 
-    /// Pause between steps of a compaction.
+    /// The pause between compaction batches.
     pub fn compaction_sleep(&self) -> Duration {
         if self.compaction_sleep_interval.nanos() == 0 {
             zero::COMPACTION_SLEEP
@@ -453,7 +445,7 @@ impl Config {
         }
     }
 
-    /// Time between progress notifications of watches.
+    /// The interval between watch progress notifications.
     pub fn watch_progress_interval(&self) -> Duration {
         if self.watch_progress_notify_interval.nanos() == 0 {
             zero::WATCH_PROGRESS
@@ -462,18 +454,17 @@ impl Config {
         }
     }
 
-    /// Whether a flag was set, on the command line or by a variable.
+    /// Whether a flag was set explicitly: on the command line, by a variable or in the configuration file.
     pub fn is_set(&self, flag: &str) -> bool {
         self.set.contains(flag)
     }
 
-    /// Whether a flag was given more than once.
+    /// Whether a flag was on the command line twice, or once together with a configuration file.
     pub fn is_repeated(&self, flag: &str) -> bool {
         self.repeated.contains(flag)
     }
 }
 
-/// `value`, or `usual` where it is not positive.
 fn or(value: i64, usual: usize) -> usize {
     usize::try_from(value).ok().filter(|value| *value != 0).unwrap_or(usual)
 }

@@ -1,8 +1,7 @@
-//! `--discovery-srv`: the members a new cluster begins with, from a domain's SRV records.
+//! DNS discovery (`--discovery-srv`): builds the initial cluster from a domain's SRV records.
 //!
-//! Both kinds of records count, `_etcd-server-ssl._tcp` for members with TLS and `_etcd-server._tcp` for those without.
-//! The record that leads to this member's own peer URLs bears its name; nobody knows the names of the others yet, so
-//! they are numbered.
+//! Both `_etcd-server-ssl._tcp` (TLS) and `_etcd-server._tcp` (plaintext) are queried. A record that resolves to this
+//! member's peer URLs gets its name. The names of the others are not known yet, so they are numbered.
 
 use super::Config;
 use super::cluster::InitialCluster;
@@ -12,10 +11,10 @@ use compat::url::Url;
 use std::net::SocketAddr;
 use telemetry::log::{self, error_field, field};
 
-/// Asks for the cluster's members.
+/// Looks up the initial cluster.
 ///
 /// # Errors
-/// Why there are none, in etcd's words.
+/// etcd's message, if there are no usable records or none is this member's.
 pub(super) fn initial_cluster(config: &Config, resolver: &Resolver) -> Result<InitialCluster, String> {
     let mut others = 0;
     let secure = members(config, resolver, true, &mut others);
@@ -43,7 +42,7 @@ pub(super) fn initial_cluster(config: &Config, resolver: &Resolver) -> Result<In
     Ok(cluster)
 }
 
-/// `NAME=URL` for each record of one kind.
+/// Returns `NAME=URL` for each record of one service. `others` numbers the other members across both services.
 fn members(config: &Config, resolver: &Resolver, tls: bool, others: &mut usize) -> Result<Vec<String>, String> {
     let (scheme, service) = (
         if tls { "https" } else { "http" },
@@ -85,7 +84,7 @@ fn find(
     for record in records {
         let (host, reached) = match lead(&record) {
             Ok(found) => found,
-            // A member whose host is not known yet is left out, as etcd does: the others go on without it.
+            // As in etcd, a member whose host does not resolve yet is skipped, and the others start without it.
             Err(error) => {
                 log::warn(
                     "failed to resolve the host of an SRV record",
@@ -113,9 +112,9 @@ fn find(
     if found.is_empty() { Err(refuse(failure)) } else { Ok(found) }
 }
 
-/// A record's `HOST:PORT` and where it leads. etcd leaves out the dot at the name's end, and then the resolver tries
-/// other domains first. Where that leads elsewhere, the dot stays, so that every member that looks for this one later
-/// finds it.
+/// Returns a record's `HOST:PORT` and its addresses. etcd strips the trailing dot, which makes the resolver try its
+/// search domains first. If that yields other addresses, the dot is kept, so that members which dial this URL later
+/// reach the right host.
 fn lead(record: &Record) -> Result<(String, Vec<SocketAddr>), String> {
     let (whole, short) = (
         format!("{}:{}", record.host(), record.port),

@@ -1,8 +1,7 @@
-//! The checks between reading the settings and listening: data directory, certificates, initial cluster, and what this
-//! version can't do yet.
+//! The checks between loading the settings and listening: data directory, certificates and initial cluster.
 //!
-//! Makes nothing but the certificates of `--auto-tls` and `--peer-auto-tls`. Their order and words are those of etcd's
-//! own start, since the first failure is what a user sees.
+//! The only files created are the certificates of `--auto-tls` and `--peer-auto-tls`. The order of the checks and their
+//! messages are etcd's, because the operator sees only the first failure.
 
 use super::cluster::{self, InitialCluster};
 use super::listeners::{self, Tls};
@@ -14,34 +13,33 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 use telemetry::log::{self, Level, error_field, field};
 
-/// Everything the server needs to begin.
+/// The checked configuration from which a member starts.
 #[derive(Clone)]
 pub struct Prepared {
-    /// The settings, with the defaults that depend on others filled in.
+    /// The settings, with derived defaults filled in.
     pub config: Config,
-    /// There is a log already: the initial cluster is history.
+    /// Whether a WAL exists, in which case the bootstrap flags are ignored.
     pub member_initialized: bool,
-    /// The members a new cluster begins with; empty when there is a log already.
+    /// The members at bootstrap. Empty if a WAL exists.
     pub initial_cluster: InitialCluster,
-    /// How TLS is spoken.
     pub tls: Tls,
     /// How much history automatic compaction keeps.
     pub retention: Retention,
 }
 
-/// Why a start is refused.
+/// A startup failure, classified by the message under which etcd logs it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// Under etcd's heading "discovery failed", which it uses for all that goes wrong before it serves.
+    /// "discovery failed", which etcd logs for any failure before it serves.
     #[error("{0}")]
     Start(String),
-    /// Under "listener failed": what etcd finds out only when it serves.
+    /// "listener failed", for failures that etcd detects only when it serves.
     #[error("{0}")]
     Listener(String),
 }
 
 impl Refusal {
-    /// Says it in the log, as etcd would.
+    /// Logs the failure as etcd does, and returns the exit status.
     pub fn report(&self) -> Exit {
         StartupError::from(self.clone()).report()
     }
@@ -94,7 +92,7 @@ pub(super) fn start<T>(error: impl ToString) -> Result<T, StartupError> {
     Err(Refusal::Start(error.to_string()).into())
 }
 
-/// Fills in what depends on the machine, looks at the data directory and checks the rest.
+/// Fills in derived defaults, then checks the data directory, the certificates and the initial cluster.
 ///
 /// # Errors
 /// `Exit` after the reason was logged.
@@ -129,8 +127,7 @@ pub fn try_prepare(mut config: Config) -> Result<Prepared, StartupError> {
             initial_cluster(&config)?
         };
         if !config.discovery_srv.is_empty() && initial_cluster.is_secure() && config.peer_trusted_ca_file.is_empty() {
-            // Whoever can answer for the domain's names may not pass for its members: their certificates are for
-            // the domain.
+            // Verify peer certificates against the domain, so that forged DNS responses cannot introduce a member.
             tls.dialling.0.server_name.clone_from(&config.discovery_srv);
         }
         let retention = Retention::parse(&config.auto_compaction_mode, &config.auto_compaction_retention)
@@ -148,7 +145,7 @@ pub fn try_prepare(mut config: Config) -> Result<Prepared, StartupError> {
     })
 }
 
-/// The defaults that follow from other settings and from the machine.
+/// Fills in the defaults that depend on other settings or on the host.
 fn fill_in(config: &mut Config) {
     let usual = Config::new();
     let host = default_host();
@@ -213,8 +210,7 @@ fn use_fallback_dir(config: &mut Config) {
     resolve(&mut config.wal_dir, has_log);
 }
 
-/// The address this machine has on its default route. Connecting a datagram socket sends nothing; it only chooses the
-/// address.
+/// This host's address on its default route. Connecting a UDP socket sends nothing; it only selects the source address.
 fn default_host() -> Option<String> {
     let socket = UdpSocket::bind(("0.0.0.0", 0)).ok()?;
     socket.connect(("192.0.2.1", 9)).ok()?;
@@ -222,7 +218,7 @@ fn default_host() -> Option<String> {
     (!address.is_unspecified() && !address.is_loopback()).then(|| address.to_string())
 }
 
-/// What the data directory holds: `member` or `empty`, in etcd's words.
+/// Classifies the data directory as `member` or `empty`, the values of etcd's `dir-type` log field.
 fn identify(directory: &Path) -> Result<&'static str, StartupError> {
     let refuse = |heading, reason| StartupError {
         heading,
@@ -267,7 +263,7 @@ fn identify(directory: &Path) -> Result<&'static str, StartupError> {
     }
 }
 
-/// A folder that the member makes itself is for its own user alone.
+/// Warns if other users can access the directory. One that the member creates itself has mode 0700.
 fn warn_if_open(directory: &Path, mode: u32) {
     if mode & 0o077 != 0 {
         let text = format!(
@@ -279,7 +275,7 @@ fn warn_if_open(directory: &Path, mode: u32) {
     }
 }
 
-/// Whether there is a log: any segment file.
+/// Whether the directory contains a WAL segment.
 fn has_log(directory: &Path) -> bool {
     std::fs::read_dir(directory).is_ok_and(|entries| {
         entries
@@ -291,7 +287,7 @@ fn has_log(directory: &Path) -> bool {
 fn initial_cluster(config: &Config) -> Result<InitialCluster, Refusal> {
     let parse = |text: &str| InitialCluster::parse(text).map_err(|error| error.to_string());
     let cluster = if !config.discovery_endpoints.is_empty() {
-        // The others are known once this member has told the discovery service of itself.
+        // The other members are known only after this one has registered with the discovery service.
         parse(&initial_cluster::pairs(&config.name, &config.initial_advertise_peer_urls))
     } else if !config.discovery_srv.is_empty() {
         srv::initial_cluster(config, &Resolver::system())

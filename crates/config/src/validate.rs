@@ -1,6 +1,6 @@
-//! The checks of a configuration by itself: what can be said without looking at disk, network or certificates.
+//! Validates the settings, and installs the logger. `startup` checks the data directory and the certificates.
 //!
-//! The order is etcd's, because the first failure is the one that is reported, and so are the words.
+//! The messages are etcd's, and so is the order, because only the first failure is reported.
 
 use super::Config;
 use compat::duration::GoDuration;
@@ -8,23 +8,22 @@ use compat::strconv::quote;
 use compat::url::{self, Url};
 use telemetry::log::{self, Format, Level, Logger, Rotation, Sinks, field};
 
-/// The longest election timeout, in milliseconds.
 const MAX_ELECTION_MS: u64 = 50_000;
-/// What `--name` is by default; a name that several members would share.
+/// The default of `--name`, which several members could end up sharing.
 const DEFAULT_NAME: &str = "default";
-/// Spans are counted by the million.
+/// The sampling rate is per million.
 const MAX_SAMPLING_RATE: i64 = 1_000_000;
 
-/// A setting that can't be used.
+/// An invalid setting.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
-    /// In etcd's words.
+    /// With etcd's message.
     #[error("{0}")]
     Setting(String),
-    /// Listening somewhere else than usual without telling clients; reported a second time in words of its own.
+    /// Client listeners without advertised client URLs. etcd logs an additional line for this error.
     #[error("--advertise-client-urls is required when --listen-client-urls is set explicitly")]
     AdvertiseClientUrls,
-    /// Not a level. The reference dies of it, with status 2.
+    /// An unknown log level. etcd panics on it, and exits with status 2.
     #[error("unrecognized level: {}", quote(.0))]
     LogLevel(String),
 }
@@ -37,11 +36,10 @@ fn setting(error: impl ToString) -> Invalid {
     Invalid::Setting(error.to_string())
 }
 
-/// Checks everything and gives the logger that the settings describe; warnings are written to it, and it is installed
-/// as soon as it exists.
+/// Validates all settings. The logger that they describe is installed first, so that it receives the warnings.
 ///
 /// # Errors
-/// The first setting that can't be used.
+/// The first invalid setting.
 pub(super) fn check(config: &Config) -> Result<(), Invalid> {
     log::install(logger(config)?);
     check_urls(config)?;
@@ -111,7 +109,7 @@ fn rotation(config: &Config) -> Result<Rotation, Invalid> {
         .iter()
         .filter(|output| !matches!(output.as_str(), "default" | "stderr" | "stdout"))
         .count();
-    // The others are not rotated: beside one file they may be.
+    // Standard streams are not rotated, and may be listed together with one file.
     if files > 1 || files == 0 && config.log_outputs.len() <= 1 {
         return invalid("--log-outputs requires a single file path when --log-rotate-config-json is defined");
     }
@@ -119,7 +117,7 @@ fn rotation(config: &Config) -> Result<Rotation, Invalid> {
     Rotation::parse(json).or_else(|error| match json.trim_start().chars().next() {
         None => invalid("improperly formatted log rotation config: unexpected end of JSON input"),
         Some(_) if error.is_data() => invalid(format!("invalid log rotation config: {error}")),
-        // Go names the first character it can't use; for text that is no JSON at all that is the first one.
+        // Go names the offending character. For text that is not JSON at all, that is the first one.
         Some(first) if error.is_syntax() && error.column() <= 1 => invalid(format!(
             "improperly formatted log rotation config: invalid character '{first}' looking for beginning of value"
         )),
@@ -149,7 +147,7 @@ fn check_urls(config: &Config) -> Result<(), Invalid> {
     advertised("advertise-client-urls", &config.advertise_client_urls)
 }
 
-/// How the cluster comes to be: exactly one way, and that one whole.
+/// Checks that at most one bootstrap method is set, and that its settings are complete.
 fn check_bootstrap(config: &Config) -> Result<(), Invalid> {
     if !matches!(config.initial_cluster_state.as_str(), "new" | "existing") {
         return invalid(format!("unexpected clusterState {}", quote(&config.initial_cluster_state)));
@@ -243,7 +241,7 @@ fn check_gates(config: &Config) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// A TLS version's number behind the point; 0 for none.
+/// The minor version of `TLS1.x`, or 0 for an empty string.
 pub fn tls_version(text: &str) -> Result<u8, Invalid> {
     match text {
         "" => Ok(0),

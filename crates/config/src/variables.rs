@@ -1,39 +1,30 @@
-//! The `ETCD_*` variables: each sets the flag of its name, unless the command line did.
+//! Applies the `ETCD_*` environment variables, each to the flag of the same name.
 //!
-//! A flag that is given twice, on the command line and by its variable, is fatal: one of the two would be ignored
-//! without a word.
+//! Setting both a flag and its variable is fatal, because one of them would be silently ignored.
 
 use super::Config;
 use super::flags;
 use std::collections::BTreeSet;
 use telemetry::log::{self, field};
 
-/// A variable that can't be used.
+/// An invalid environment variable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EnvironmentError {
-    /// A value that was refused.
     #[error("invalid value {} for {variable}: {reason}", compat::strconv::quote(value))]
-    Value {
-        /// The variable's name.
-        variable: String,
-        /// What it holds.
-        value: String,
-        /// Why that is wrong.
-        reason: String,
-    },
-    /// The flag was given on the command line too. Logged as fatal, with the variable's name.
+    Value { variable: String, value: String, reason: String },
+    /// The flag is also on the command line. Logged as fatal, with the variable's name.
     #[error("{0} is shadowed by the command line")]
     Shadowed(String),
 }
 
-/// What the log says of a shadowed variable; etcd's own words.
+/// etcd's log message for a shadowed variable.
 pub(super) const SHADOWED: &str = "conflicting environment variable is shadowed by corresponding command-line flag \
                                    (either unset environment variable or disable flag))";
 
-/// Sets flags from variables, in the order of the flags' names. Of several wrong ones the last is reported.
+/// Sets flags from variables, in the order of the flags' names. If several are invalid, the last is reported.
 ///
 /// # Errors
-/// `EnvironmentError`; the flags of good variables are set nevertheless.
+/// `EnvironmentError`. Valid variables are still applied.
 pub(super) fn apply(config: &mut Config, environment: &[(String, String)]) -> Result<(), EnvironmentError> {
     let given: BTreeSet<String> = config
         .set

@@ -1,8 +1,8 @@
-//! The configuration file.
+//! Reads the configuration file.
 //!
-//! YAML is turned into JSON and JSON into settings, because that is how etcd reads it and users know the corners of
-//! that path: keys of any case, durations as nanoseconds, of a key that stands twice the last counts. The messages are
-//! Go's. Unlike etcd, it says which keys nobody knows, and on which line it found what can't be used.
+//! etcd converts the YAML to JSON and unmarshals that. Existing files rely on the resulting quirks, so they are
+//! reproduced: keys are case-insensitive, durations are nanoseconds, and the last of duplicate keys wins. The messages
+//! are Go's. Unlike etcd, Quorate warns of unknown keys and logs the line of an invalid setting.
 
 mod values;
 
@@ -21,22 +21,22 @@ use super::flags::{self, Bind, Flag, YamlForm};
 use super::{Config, feature_gates::GateError};
 use values::{boolean, kind, list, number, text, wrong};
 
-/// A configuration file that can't be used; prints in Go's words.
+/// An invalid configuration file. Displays Go's message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct FileError {
     reason: Box<Reason>,
-    /// The key that is at fault, if it is one.
+    /// The offending key, or empty.
     key: String,
     line: Option<usize>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 enum Reason {
-    /// It can't be read.
+    /// An I/O error.
     #[error("{0}")]
     Read(String),
-    /// It is not YAML.
+    /// Invalid YAML.
     #[error("error converting YAML to JSON: {0}")]
     Syntax(yaml::Error),
     /// A value of the wrong type.
@@ -50,12 +50,12 @@ enum Reason {
     },
     #[error("invalid {0}")]
     Section(&'static str),
-    /// A key that sets a part of etcd's own Go structures, past all that users know.
+    /// A key that names an internal field of etcd's Go configuration, and the documented alternative.
     #[error("{} is an internal field of etcd's Go configuration and cannot be set here: use {}", quote(.0), .1)]
     Field(String, &'static str),
     #[error(transparent)]
     Gates(#[from] GateError),
-    /// A refused URL, under the name that etcd prints.
+    /// An invalid URL, with the setting's name as etcd prints it.
     #[error("unexpected error setting up {0}: {1}")]
     Url(&'static str, UrlError),
 }
@@ -71,13 +71,13 @@ impl Reason {
 }
 
 impl FileError {
-    /// Whether it is about an URL: etcd tells those outside its log.
+    /// Whether this is an invalid URL, which etcd reports on stderr instead of in the log.
     pub fn is_url(&self) -> bool {
         matches!(*self.reason, Reason::Url(..))
     }
 
-    /// Says in the log where it is. Of an URL, which etcd tells without its log, only where people read it: on a
-    /// terminal or in the journal.
+    /// Logs the key and line of the error. etcd logs nothing for an invalid URL, so in that case the line is logged
+    /// only if stderr is a terminal or the journal, where a person reads it.
     pub fn tell(&self, path: &str) {
         let is_read = || std::io::stderr().is_terminal() || std::env::var_os("JOURNAL_STREAM").is_some();
         if let Some(line) = self.line.filter(|_| !self.is_url() || is_read()) {
@@ -91,19 +91,19 @@ fn tell(path: &str, key: &str, line: usize) {
     log::warn("invalid setting in the configuration file", &fields);
 }
 
-/// What a file says.
+/// The settings of a configuration file, with their locations.
 pub struct Contents {
     pub config: Config,
-    /// Each key that was found, the text it has if that is its value, and its line.
+    /// Each known key in the file, with its value if that is a string, and its line.
     found: Vec<(&'static str, String, usize)>,
-    /// Keys that nobody knows, and their lines.
+    /// Unknown keys and their lines.
     unknown: Vec<(String, usize)>,
-    /// Where a second document begins.
+    /// The line at which a second document starts.
     rest: Option<usize>,
 }
 
 impl Contents {
-    /// Says in the log what has no effect.
+    /// Warns of unknown keys and additional documents.
     pub fn warn(&self, path: &str) {
         for (key, line) in &self.unknown {
             let fields = [field("path", path), field("line", *line), field("key", key)];
@@ -115,7 +115,7 @@ impl Contents {
         }
     }
 
-    /// Says in the log where the settings are that were refused with these words: they name them, or quote them.
+    /// Logs the location of each setting whose key or quoted value occurs in the validation error `message`.
     pub fn tell(&self, path: &str, refusal: &str) {
         let words = refusal.replace(' ', "-");
         for (key, text, line) in &self.found {
@@ -127,14 +127,14 @@ impl Contents {
     }
 }
 
-/// Reads a file into settings; what it does not name has its default.
+/// Reads a configuration file. Settings that it omits have their defaults.
 ///
 /// # Errors
-/// `FileError` in Go's words.
+/// `FileError` with Go's message.
 pub(super) fn read(path: &str) -> Result<Contents, FileError> {
     let path = Path::new(path);
     let bytes = std::fs::read(path).map_err(|error| {
-        // A folder can be opened, but not read.
+        // In Go, opening a directory succeeds and reading it fails.
         let action = if error.kind() == std::io::ErrorKind::IsADirectory {
             "read"
         } else {
@@ -149,10 +149,10 @@ pub(super) fn read(path: &str) -> Result<Contents, FileError> {
     contents(&bytes)
 }
 
-/// The settings that a file's content gives.
+/// Parses the content of a configuration file.
 ///
 /// # Errors
-/// `FileError` in Go's words.
+/// `FileError` with Go's message.
 pub fn parse(bytes: &[u8]) -> Result<Config, FileError> {
     contents(bytes).map(|contents| contents.config)
 }
@@ -199,7 +199,7 @@ fn contents(bytes: &[u8]) -> Result<Contents, FileError> {
     Ok(contents)
 }
 
-/// Texts that are only parsed once the whole file has the right types: gates first, then URLs, in etcd's order.
+/// Strings that are parsed only after all types have been checked: gates first, then URLs, in etcd's order.
 #[derive(Default)]
 struct Late {
     texts: BTreeMap<&'static str, (String, usize)>,
@@ -242,7 +242,7 @@ impl Late {
     }
 }
 
-/// The maps in the file, the Go structure that holds their keys, and its type as errors print it.
+/// The nested maps of the file: path, Go struct name, and Go type name as errors print them.
 const SECTIONS: &[(&str, &str, &str)] = &[
     ("client-transport-security", "securityConfig", "embed.securityConfig"),
     ("peer-transport-security", "securityConfig", "embed.securityConfig"),
@@ -253,8 +253,8 @@ const SECTIONS: &[(&str, &str, &str)] = &[
     ("discovery-config.client.auth", "AuthConfig", "clientv3.AuthConfig"),
 ];
 
-/// Fields of etcd's Go program that its file reaches under their own names, and what users have for them. To pass over
-/// one of these could open a door that etcd keeps shut.
+/// Internal fields of etcd's configuration struct that a file can set by their Go names, each with the documented
+/// alternative. They are rejected, because ignoring one could drop a restriction that etcd enforces.
 const GO_FIELDS: &[(&str, &str)] = &[
     ("AdvertiseClientUrls", "advertise-client-urls"),
     ("AdvertisePeerUrls", "initial-advertise-peer-urls"),
@@ -271,13 +271,13 @@ const GO_FIELDS: &[(&str, &str)] = &[
 ];
 
 impl Contents {
-    /// Sets what one map of the file holds, in the order of its keys. `path` is the map's own place, with a dot at its
-    /// end.
+    /// Applies one map of the file, in key order. `path` is the map's own key with a trailing dot, or empty at the
+    /// root.
     fn section(&mut self, late: &mut Late, path: &str, map: BTreeMap<String, Node>) -> Result<(), FileError> {
         for (key, node) in map {
             let place = format!("{path}{key}");
             if node.value == Value::Null {
-                // etcd looks at this one again, by its exact name.
+                // etcd reads this section a second time, by its exact name, and rejects null.
                 if place == "peer-transport-security" {
                     return Err(Reason::Section("peer-transport-security").at(&place, node.line));
                 }

@@ -82,7 +82,7 @@ pub async fn serve(listener: TcpListener, token: String, source: impl Source) {
     tokio::task::LocalSet::new().run_until(accept).await
 }
 
-/// The path after the token.
+/// Checks the host, the token and the method, and returns the path after the token.
 fn admit<'r>(request: &'r Request<()>, token: &str) -> Result<&'r str, (StatusCode, &'static str)> {
     // Any port, since an SSH tunnel may forward another one.
     let authority = request

@@ -1,4 +1,4 @@
-//! The JSON that the page reads; `page/api.js` has its types. Keys travel escaped, as in a Go string literal.
+//! The JSON that the page reads; `page/api.js` has its types. Keys are escaped as in a Go string literal.
 
 use api::pb::etcdserverpb::{RangeRequest, RangeResponse};
 use api::pb::mvccpb::KeyValue;

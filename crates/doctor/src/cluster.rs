@@ -8,7 +8,7 @@ use compat::strconv::printable;
 use crate::metrics::label;
 use crate::{Evidence, Probe, Scrape, Status};
 
-/// etcd records two every 30 s, and the first two include its startup.
+/// etcd records two round trips every 30 s, and the first two include its startup.
 const MIN_ROUND_TRIPS: f64 = 6.0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,9 +31,9 @@ pub(crate) struct Member<'e> {
     pub is_learner: bool,
     pub info: Option<&'e MemberInfo>,
     pub state: State,
-    /// Those that it answered.
+    /// The probes to which it responded.
     pub probes: Vec<&'e Probe>,
-    /// Of its advertised endpoints that failed.
+    /// The errors of its advertised endpoints.
     pub errors: Vec<String>,
 }
 
@@ -101,7 +101,7 @@ impl<'e> Member<'e> {
         self.probes.iter().find_map(|probe| probe.status.as_ref())
     }
 
-    /// The one with key names, if there is one.
+    /// Its report, preferably one that is not redacted.
     pub fn report(&self) -> Option<&'e ReportResponse> {
         let with_report = self.probes.iter().filter(|probe| probe.report.is_some());
         with_report.min_by_key(|probe| probe.errors.contains_key("Report"))?.report.as_ref()
@@ -161,7 +161,7 @@ impl<'e> Member<'e> {
         self.flag("election-timeout").and_then(|ms| ms.parse().ok()).unwrap_or(1000.0) / 1e3
     }
 
-    /// The recorder's intervals that ended within so many seconds, newest first.
+    /// The recorder's intervals that ended within the last `seconds`, newest first.
     pub fn intervals(&self, seconds: u64) -> impl Iterator<Item = &'e Interval> + use<'e> {
         let all = self.report().map_or(&[][..], |report| &report.intervals);
         all.iter().rev().take_while(move |interval| interval.age_ms / 1000 < seconds)

@@ -29,20 +29,20 @@ pub(crate) const LISTEN_PEER_URLS: &str = "listen-peer-urls";
 pub struct Evidence {
     /// The Unix time at which the examination began. Other times count from it.
     pub time_ms: i64,
-    /// Of the cluster that most endpoints belong to. Empty, like its members, if none listed them.
+    /// The cluster that most endpoints belong to. Empty, like `members`, if no endpoint returned a member list.
     pub cluster_id: String,
     pub members: Vec<MemberInfo>,
     pub probes: Vec<Probe>,
 }
 
-/// What one endpoint gave.
+/// The evidence from one endpoint.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Probe {
     pub endpoint: String,
     /// The ID of the member that advertises this endpoint, if any does.
     pub advertised_by: Option<String>,
-    /// What failed, by the name of the request.
+    /// Error messages, by the name of the failed request.
     pub errors: BTreeMap<String, String>,
     pub status: Option<Status>,
     /// `/metrics` at the start and at the end.
@@ -51,17 +51,17 @@ pub struct Probe {
     pub report: Option<ReportResponse>,
     /// At the start and at the end.
     pub space: Vec<SpaceResponse>,
-    /// Of etcd, from [`flags_of_command_line`].
+    /// An etcd member's flags, from [`flags_of_command_line`].
     pub flags: BTreeMap<String, String>,
     /// The bounds of how far its clock is ahead of ours.
     pub clock_offset_ms: Option<(i64, i64)>,
-    /// Of trivial HTTP requests on one connection.
+    /// The latencies of trivial HTTP requests on one connection.
     pub response_times_us: Vec<u64>,
-    /// Of the certificate that it serves, in Unix time.
+    /// The expiry of the certificate that it serves, in Unix time.
     pub certificate_expiry_seconds: Option<i64>,
     /// The key through which Kubernetes compacts exists.
     pub is_kubernetes: bool,
-    /// Of a member without a recorder: the key of the prefix quotas exists.
+    /// The key of the prefix quotas exists. Checked only for a member without a recorder.
     pub has_prefix_quotas: bool,
 }
 

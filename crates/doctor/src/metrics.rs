@@ -14,12 +14,12 @@ pub(crate) const QUOTA_BYTES: &str = "etcd_server_quota_backend_bytes";
 pub struct Scrape {
     /// Since the start of the examination.
     pub at_ms: u64,
-    /// By name with labels, as on the page.
+    /// By name with labels, as in the text format.
     pub series: BTreeMap<String, f64>,
 }
 
 impl Scrape {
-    /// `None` if the page is not a member's.
+    /// `None` if the text is not from a member's `/metrics`.
     pub fn parse(page: &str, at_ms: u64) -> Option<Scrape> {
         let sample = |line: &str| {
             let (series, value) = line.trim_end().rsplit_once(' ')?;

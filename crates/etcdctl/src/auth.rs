@@ -1,4 +1,4 @@
-//! `auth`, `user`, `role`.
+//! The commands `auth`, `user` and `role`.
 
 use api::Error;
 use api::pb::authpb::{Permission, UserAddOptions, permission};
@@ -14,7 +14,7 @@ use crate::{Context, Run, terminal};
 
 const ROOT: &str = "root";
 
-/// Prints an answer that people see as one line.
+/// Prints a response, as `line` in the `simple` format.
 fn say(session: &Session, answer: &impl Answer, line: &str) -> Result<(), Exit> {
     session
         .printer()
@@ -22,7 +22,7 @@ fn say(session: &Session, answer: &impl Answer, line: &str) -> Result<(), Exit> 
 }
 
 impl Context {
-    /// Refuses unless there are as many arguments as that.
+    /// Fails with the message `text` unless there are exactly `count` arguments.
     pub fn expect(&self, count: usize, text: &str) -> Result<(), Exit> {
         match self.arguments.len() == count {
             true => Ok(()),
@@ -57,7 +57,7 @@ async fn enable(mut context: Context) -> Result<(), Exit> {
         if error.message != Error::RootRoleNotExist.message() {
             return Err(error.into());
         }
-        // The root user is there; that it has the root role is all that is missing.
+        // The root user exists but lacks the root role: create and grant it, then retry.
         client.role_add(&AuthRoleAddRequest { name: ROOT.to_owned() }).await?;
         let grant = AuthUserGrantRoleRequest {
             user: ROOT.to_owned(),
@@ -79,7 +79,7 @@ async fn disable(mut context: Context) -> Result<(), Exit> {
     Ok(())
 }
 
-/// A new password: asked for twice, or the first word on stdin.
+/// Prompts twice for a new password or, if not `interactive`, reads the first word of stdin.
 fn new_password(user: &str, interactive: bool) -> Result<String, Exit> {
     if !interactive {
         return terminal::first_word();
@@ -259,7 +259,7 @@ fn push_permission(Permission { key, range_end, .. }: &Permission, out: &mut Vec
     out.push(b'\n');
 }
 
-/// `[a, b)`; an end of one zero byte means that there is none.
+/// Formats a range as `[a, b)`. A `range_end` of one zero byte means no upper bound.
 fn range_text(key: &[u8], range_end: &[u8]) -> Vec<u8> {
     match range_end {
         b"\0" => [b"[", key, b", <open ended>"].concat(),
@@ -276,7 +276,7 @@ async fn role_list(mut context: Context) -> Result<(), Exit> {
     session.printer().answer(&answer, |out| push_lines(&answer.roles, out))
 }
 
-/// The range that a permission is for; its arguments begin at `first`.
+/// The key and range end of a permission. `first` is the index of the key among the arguments.
 fn permitted(context: &Context, first: usize) -> Result<(Bytes, Bytes), Exit> {
     let (prefix, from_key) = (context.flags.flag("prefix"), context.flags.flag("from-key"));
     let key = context.bytes(first).unwrap_or_default();
@@ -285,7 +285,7 @@ fn permitted(context: &Context, first: usize) -> Result<(Bytes, Bytes), Exit> {
         return Err(Exit::arguments("--from-key and --prefix flags are mutually exclusive"));
     }
     if key.is_empty() {
-        // No key is empty, so a range of all begins behind that.
+        // Keys cannot be empty, so the smallest key is one zero byte.
         let end = if prefix || from_key { all.clone() } else { Bytes::new() };
         return Ok((all, end));
     }
@@ -343,7 +343,7 @@ async fn role_revoke_permission(mut context: Context) -> Result<(), Exit> {
     session.printer().answer(&answer, |out| {
         let what = match &request.range_end[..] {
             b"" => [b"key ", &request.key[..]].concat(),
-            // As it was given: what stands for no key at all is not to be read.
+            // Prints the argument, because the request has an unprintable zero byte in place of an empty key.
             end => [b"range ", &*range_text(&context.bytes(1).unwrap_or_default(), end)].concat(),
         };
         out.extend([b"Permission of ", &*what, b" is revoked from role ", request.role.as_bytes(), b"\n"].concat());

@@ -1,4 +1,4 @@
-//! `backup status` and `backup now`: the continuous backup, as running members see it.
+//! `backup status` and `backup now`: query and trigger the continuous backup of running members.
 
 use ::backup::Moment;
 use api::pb::quorate::{BackupSnapshotRequest, BackupStatusRequest, BackupStatusResponse};
@@ -119,7 +119,7 @@ fn explain(error: &Status) -> String {
     }
 }
 
-/// Asks every endpoint, and reports those without a backup on stderr.
+/// Queries every endpoint. Endpoints that fail or have no backup are reported on stderr.
 async fn ask(context: &Context, session: &Session) -> Result<Vec<Row>, Exit> {
     let mut rows = Vec::new();
     for endpoint in endpoints(context, &session.settings).await? {
@@ -150,7 +150,7 @@ async fn status(mut context: Context) -> Result<(), Exit> {
     }
 }
 
-/// One snapshot for each target, by its uploader where that is among the endpoints.
+/// Takes one snapshot per target. Prefers an endpoint without a backup error, then the uploader.
 async fn now(mut context: Context) -> Result<(), Exit> {
     let session = context.connect().await?;
     if session.printer().format == Format::Protobuf {

@@ -1,4 +1,4 @@
-//! `check`: writes for a while and says whether the cluster is up to it.
+//! `check perf` and `check datascale`: load tests that write to the cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::progress::Progress;
 use crate::settings::{Session, Settings};
 use crate::{Context, Run, print};
 
-/// How much is written: `perf` so many puts a second for a while, `datascale` so many in all.
+/// A value of `--load`. `perf` writes at `puts_per_second` for a fixed time; `datascale` writes `puts` keys in total.
 struct Load {
     names: [&'static str; 2],
     puts_a_second: u64,
@@ -57,7 +57,7 @@ const LOADS: [Load; 4] = [
 ];
 const PERF_DURATION: Duration = Duration::from_secs(60);
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(30);
-/// What `perf` must reach: of the wanted rate, and in seconds.
+/// `perf` must achieve more than this fraction of the workload's throughput.
 const LEAST_RATE: f64 = 0.9;
 const SLOWEST: f64 = 0.5;
 const LARGEST_DEVIATION: f64 = 0.1;
@@ -70,7 +70,7 @@ fn load(context: &Context) -> Result<&'static Load, Exit> {
         .ok_or_else(|| Exit::new(UNSUPPORTED, format!("unknown load option {name}")))
 }
 
-/// Clients with a connection each, and what they are to write.
+/// The load generator: clients with one connection each, which share a counter for unique keys.
 struct Writers {
     settings: Settings,
     clients: Vec<Client>,
@@ -80,7 +80,7 @@ struct Writers {
     next: Arc<AtomicU64>,
 }
 
-/// How the puts went; times in seconds.
+/// The latencies of the successful puts in seconds, and a count per error message.
 #[derive(Default)]
 struct Report {
     times: Vec<f64>,
@@ -125,7 +125,8 @@ impl Writers {
         })
     }
 
-    /// Writes until `may_write` says no; it is given the number of the put and waits as long as it wants.
+    /// Writes until `may_write` returns false. It gets each put's sequence number, and can sleep to limit the
+    /// throughput.
     async fn write<F: Future<Output = bool> + Send>(
         &self,
         may_write: impl Fn(u64) -> F + Clone + Send + 'static,
@@ -165,7 +166,7 @@ impl Writers {
         all
     }
 
-    /// Deletes what was written, and with `--auto-compact` and `--auto-defrag` its traces.
+    /// Deletes the test's keys, then compacts with `--auto-compact` and defragments with `--auto-defrag`.
     async fn clean_up(&self, context: &Context) -> Result<(), Exit> {
         let client = self.clients[0].within(Some(CLEAN_UP_TIMEOUT));
         let written = DeleteRangeRequest {
@@ -197,7 +198,7 @@ impl Writers {
     }
 }
 
-/// Prints what went wrong; whether anything did.
+/// Prints the failed puts, and returns whether there were any.
 fn failures(report: &Report) -> bool {
     if !report.errors.is_empty() {
         print::out(b"FAIL: too many errors\n");
@@ -311,7 +312,7 @@ async fn datascale(mut context: Context) -> Result<(), Exit> {
     Ok(())
 }
 
-/// The first endpoint's memory, from its metrics page.
+/// The resident memory of the first endpoint, from its `/metrics`.
 async fn resident_bytes(settings: &Settings) -> Result<f64, String> {
     const NAME: &str = "process_resident_memory_bytes ";
     let text = settings.endpoints.first().map_or("", String::as_str);

@@ -1,4 +1,4 @@
-//! `member`, `move-leader`, `downgrade`.
+//! The commands `member`, `move-leader` and `downgrade`.
 
 use std::io::{self, IsTerminal};
 
@@ -20,7 +20,7 @@ async fn member_list(mut context: Context) -> Result<(), Exit> {
     session.printer().members(&answer)
 }
 
-/// The peer URLs of `--peer-urls`, checked before anything is asked of the cluster.
+/// Validates `--peer-urls` locally, before any request is sent.
 pub fn peer_urls(context: &Context) -> Result<Vec<String>, Exit> {
     let text = context.flags.text("peer-urls");
     if text.is_empty() {
@@ -38,7 +38,8 @@ fn id(context: &Context) -> Result<u64, Exit> {
 
 pub const MEMBER_ADD: Run = |context| Box::pin(member_add(context));
 
-/// Whether the other voters that have ever started are too few to decide anything without this one.
+/// Whether `id` is a voter without which the others cannot form a quorum. Members that never started have no name, and
+/// are not counted.
 fn quorum_needs(members: &[Member], id: u64) -> bool {
     let voters = || members.iter().filter(|member| !member.is_learner);
     let others = voters().filter(|member| member.id != id && !member.name.is_empty()).count();
@@ -80,7 +81,7 @@ async fn member_add(mut context: Context) -> Result<(), Exit> {
     Ok(())
 }
 
-/// What a new member of this name is to be started with.
+/// The environment variables with which to start the new member under this name.
 pub fn settings_of(new: &Member, name: &str, members: &[Member]) -> String {
     let urls = members.iter().flat_map(|member| {
         let name = if member.id == new.id { name } else { &*member.name };
@@ -93,7 +94,7 @@ pub fn settings_of(new: &Member, name: &str, members: &[Member]) -> String {
     )
 }
 
-/// `Member ID removed from cluster ID`
+/// Prints a line such as `Member ID removed from cluster ID`.
 fn changed(session: &crate::settings::Session, answer: &impl print::Answer, id: u64, what: &str) -> Result<(), Exit> {
     let cluster = answer.header().map_or(0, |header| header.cluster_id);
     session.printer().answer(answer, |out| {
@@ -207,7 +208,7 @@ mod tests {
             member(9, "", false),
         ];
         assert!(!quorum_needs(&members, 9));
-        // One of them was added before and never started.
+        // An earlier new member never started.
         members[2].name.clear();
         assert!(quorum_needs(&members, 9));
     }

@@ -1,4 +1,4 @@
-//! Every command and flag of `etcdctl`, as data: help, completion and parsing come from here.
+//! Every command and flag of `etcdctl`, as data. Parsing, help and completion derive from it.
 
 mod cluster;
 mod diagnose;
@@ -24,7 +24,7 @@ const fn flag(name: &'static str, kind: Kind, default: &'static str, help: &'sta
     Flag::new(name, kind, default, help)
 }
 
-/// Off unless given.
+/// A boolean flag that defaults to false.
 const fn switch(name: &'static str, help: &'static str) -> Flag {
     Flag::new(name, Kind::Bool, "false", help)
 }
@@ -99,11 +99,11 @@ const GLOBAL: &[Flag] = &[
     .letter('w'),
 ];
 
-/// The whole command line.
+/// The root of the command tree.
 pub static ROOT: Command<Run> = Command {
     groups: &[KEYS, MAINTENANCE, CONCURRENCY, AUTHENTICATION, UTILITY],
     persistent: GLOBAL,
-    // In etcdctl's order: that is the order in which mistyped names are answered.
+    // In the order of etcd's etcdctl, because suggestions for a mistyped command are listed in this order.
     commands: &[
         GET,
         PUT,

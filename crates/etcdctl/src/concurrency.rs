@@ -1,7 +1,8 @@
-//! Who is first: the way of Go's `concurrency` package, so that locks and elections of both exclude each other.
+//! Locks and elections by the protocol of clientv3's `concurrency` package, so that Go clients and this one exclude
+//! each other.
 //!
-//! Everybody puts a key of their own under the name, bound to a lease; the key that was created first has the lock or
-//! leads. The others wait for the one before them.
+//! Each candidate puts its own key under the name, attached to a lease. The key with the lowest create revision holds
+//! the lock or leads. Every other candidate waits for the deletion of its predecessor's key.
 
 use api::Status;
 use api::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -16,15 +17,14 @@ use client::{Client, Watch};
 
 use crate::kv::prefix_end;
 
-/// One who has put their key.
+/// A participant in a lock or an election, whose key exists.
 pub struct Candidate {
     /// `name/`
     prefix: Bytes,
-    /// `name/` and the lease in hexadecimal.
+    /// `name/` followed by the lease ID in hexadecimal.
     pub key: Bytes,
-    /// At which the key was created.
     revision: i64,
-    /// Of the answer to the putting.
+    /// The revision in the response header of the transaction that put the key.
     pub answer_revision: i64,
 }
 
@@ -37,10 +37,10 @@ fn operation(request: Request) -> RequestOp {
 }
 
 impl Candidate {
-    /// Puts the key, unless this lease has it there already.
+    /// Puts the candidate's key, unless it already exists for this lease.
     ///
     /// # Errors
-    /// The call's status.
+    /// The transaction failed.
     pub async fn stand(client: &Client, name: &[u8], lease: i64, value: Bytes) -> Result<Candidate, Status> {
         let prefix = prefix(name);
         let key: Bytes = [&prefix, format!("{lease:x}").as_bytes()].concat().into();
@@ -81,10 +81,10 @@ impl Candidate {
         })
     }
 
-    /// Waits until all keys that were created before are gone.
+    /// Waits until all keys with a lower create revision are deleted.
     ///
     /// # Errors
-    /// The status of a call that failed.
+    /// A request failed.
     pub async fn wait_for_turn(&self, client: &Client) -> Result<(), Status> {
         loop {
             let answer = client
@@ -106,10 +106,10 @@ impl Candidate {
         }
     }
 
-    /// Waits until the own key is deleted.
+    /// Waits until this candidate's key is deleted.
     ///
     /// # Errors
-    /// The status of a call that failed.
+    /// A request failed.
     pub async fn deleted(&self, client: &Client) -> Result<(), Status> {
         loop {
             let answer = client.range(&self.own_key()).await?;
@@ -143,18 +143,18 @@ async fn wait_for_delete(client: &Client, key: Bytes, start_revision: i64) -> Re
     loop {
         let answer = watch.next().await?;
         let deleted = answer.events.iter().any(|event| event.r#type == i32::from(EventType::Delete));
-        // A watch that the server ended tells nothing: the caller looks again.
+        // A cancelled watch may have missed the deletion, so the caller reads again.
         if deleted || answer.canceled {
             return Ok(());
         }
     }
 }
 
-/// Sees who leads, each after the other.
+/// Follows the successive leaders of an election.
 pub struct Observer {
     client: Client,
     prefix: Bytes,
-    /// The leader's key, watched for a new value or its end.
+    /// A watch of the leader's key, for a new proposal or its deletion.
     leader: Option<Watch>,
 }
 
@@ -167,10 +167,10 @@ impl Observer {
         }
     }
 
-    /// The next leader's key and proposal, or the same one's next proposal.
+    /// Waits for a new leader, or a new proposal of the current one, and returns its key-value pair.
     ///
     /// # Errors
-    /// The status of a call that failed.
+    /// A request failed.
     pub async fn next(&mut self) -> Result<KeyValue, Status> {
         loop {
             let Some(watch) = &mut self.leader else {
@@ -209,7 +209,7 @@ impl Observer {
                 ));
                 return Ok(kv);
             }
-            // Nobody stands: the first who does leads.
+            // There is no candidate. Wait for the first, which becomes the leader.
             let mut anybody = Watch::new(
                 &self.client,
                 WatchCreateRequest {

@@ -1,4 +1,4 @@
-//! Connections to endpoints, with Go's words for what fails: `endpoint health` and the log lines show them.
+//! Connects to endpoints. Errors use Go's texts, because `endpoint health` and the log lines print them.
 
 use std::io::{self, IsTerminal as _};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::print;
 
-/// What an endpoint's text means. One that can't be dialled says so when it is.
+/// Parses an endpoint. An invalid one becomes `Target::Unusable`, and fails when it is dialled.
 pub fn endpoint(text: &str, use_tls: bool) -> Endpoint {
     let text = text.trim();
     if let Some(socket) = Endpoint::socket_file(text) {
@@ -22,7 +22,7 @@ pub fn endpoint(text: &str, use_tls: bool) -> Endpoint {
     Endpoint { target, is_tls }
 }
 
-/// `host:port`; the host of `:port` is this one.
+/// Parses `host:port`. An empty host means localhost.
 fn tcp(address: &str) -> Target {
     let unusable = |why: String| Target::Unusable(format!("dial tcp: {why}"));
     if address.is_empty() {
@@ -47,15 +47,15 @@ fn tcp(address: &str) -> Target {
     }
 }
 
-/// Commands without a time limit wait for an endpoint as long as it takes; after this long they say so to whoever sits
-/// before the terminal.
+/// Commands without a timeout wait for an endpoint indefinitely. After this long they warn once, if stderr is a
+/// terminal.
 const SILENCE: Duration = Duration::from_secs(3);
 
-/// Dials, with TLS where the endpoint wants it.
+/// Opens connections, with TLS if the endpoint uses it.
 #[derive(Clone)]
 pub struct Dialler {
     timeout: Duration,
-    /// Nothing when no endpoint wants it.
+    /// `None` if no endpoint uses TLS.
     tls: Option<TlsConnector>,
     begun: Instant,
     said: Arc<AtomicBool>,
@@ -71,7 +71,7 @@ impl Dialler {
         }
     }
 
-    /// For commands that report unreachable endpoints themselves.
+    /// Disables the warning, for commands that report unreachable endpoints themselves.
     pub fn quiet(self) -> Dialler {
         self.said.store(true, Ordering::Relaxed);
         self
@@ -129,7 +129,7 @@ fn dial_text(target: &Target, error: &io::Error) -> String {
         Target::Tcp { .. } if error.kind() == io::ErrorKind::HostUnreachable && error.raw_os_error().is_none() => {
             error.to_string()
         }
-        // The system's resolver has no error number.
+        // Errors of the system resolver have no errno.
         Target::Tcp { host, .. } if error.raw_os_error().is_none() => format!("dial tcp: lookup {host}: no such host"),
         Target::Tcp { host, port } => format!("dial tcp {host}:{port}: connect: {}", errno::reason(error)),
     }

@@ -1,4 +1,4 @@
-//! `endpoint`: each endpoint asked by itself.
+//! The command `endpoint`, which queries each endpoint separately.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use crate::settings::{Login, Session, Settings};
 use crate::{Context, Run};
 
 impl Session {
-    /// A client of one endpoint, with this one's login.
+    /// A client for one endpoint, with this session's login and the command timeout.
     pub fn at(&self, endpoint: &str) -> Result<Client, Exit> {
         let client = self.settings.client(&[endpoint.to_owned()], "etcd-client")?;
         client.share_login(&self.client);
@@ -25,7 +25,7 @@ impl Session {
 /// The endpoints of the flags, or with `--cluster` those that the members advertise.
 ///
 /// # Errors
-/// When the members can't be asked.
+/// The login or the member list request failed.
 pub async fn endpoints(context: &Context, settings: &Settings) -> Result<Vec<String>, Exit> {
     if !context.flags.flag("cluster") {
         return Ok(settings.endpoints.clone());
@@ -35,7 +35,7 @@ pub async fn endpoints(context: &Context, settings: &Settings) -> Result<Vec<Str
         let text = format!("failed to fetch endpoints from etcd cluster member list: {}", say(&error));
         Exit::new(ERROR, text)
     };
-    // A cluster that lets nobody in unknown says so below; asking for a password would be no help then.
+    // Without credentials, do not prompt for any: a cluster that requires them rejects the request below.
     if !matches!(settings.login, Login::Nobody) {
         settings.log_in(&client).await.map_err(failed)?;
     }
@@ -67,7 +67,7 @@ async fn health(mut context: Context) -> Result<(), Exit> {
     }
 }
 
-/// Asks for a key, which needs a leader and a quorum, and for alarms.
+/// Checks one endpoint with a linearizable read, which needs a leader and a quorum, and then lists its alarms.
 async fn check(settings: Settings, client: Client, endpoint: String) -> Health {
     if let Err(error) = settings.log_in(&client).await {
         return Health {
@@ -85,7 +85,7 @@ async fn check(settings: Settings, client: Client, endpoint: String) -> Health {
     let answer = client.range(&any_key).await;
     let took = took(begun.elapsed());
     let error = match answer {
-        // Who may not read the key was refused by the cluster, which works then.
+        // A permission error also shows that the cluster is serving.
         Err(error) if error.message != Error::PermissionDenied.message() => say(&error),
         _ => match client.alarm(&AlarmRequest::default()).await {
             Ok(answer) if answer.alarms.is_empty() => String::new(),
@@ -103,7 +103,7 @@ async fn check(settings: Settings, client: Client, endpoint: String) -> Health {
     Health { endpoint, took, error }
 }
 
-/// As Go prints durations.
+/// Formats a duration as Go does.
 pub fn took(duration: Duration) -> String {
     GoDuration::from(duration).to_string()
 }

@@ -1,4 +1,4 @@
-//! How a command ends that did not do what was asked.
+//! The exit statuses and error messages of failed commands.
 
 use api::{Code, Error, Status};
 
@@ -9,10 +9,10 @@ pub const UNSUPPORTED: i32 = 4;
 pub const INTERRUPTED: i32 = 5;
 pub const ARGUMENTS: i32 = 128;
 
-/// The status of a process that Go ends for a fault.
+/// The exit status of a Go panic.
 const CRASHED: i32 = 2;
 
-/// An exit status, and what is said behind `Error: `; nothing is said if that is empty.
+/// An exit status, and the message that is printed after `Error: `. An empty message prints nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exit {
     pub status: i32,
@@ -30,7 +30,7 @@ impl Exit {
         }
     }
 
-    /// For what etcdctl dies of.
+    /// For input on which etcd's etcdctl panics.
     pub fn crash(last_words: &'static str, message: impl Into<String>) -> Exit {
         Exit {
             crash: Some(last_words),
@@ -38,12 +38,12 @@ impl Exit {
         }
     }
 
-    /// For arguments that make no sense.
+    /// For invalid arguments.
     pub fn arguments(message: impl Into<String>) -> Exit {
         Exit::new(ARGUMENTS, message)
     }
 
-    /// When all has been said already.
+    /// For a failure that has already been reported.
     pub fn silent(status: i32) -> Exit {
         Exit::new(status, "")
     }
@@ -55,7 +55,7 @@ impl From<Status> for Exit {
     }
 }
 
-/// A failed call in etcd's words: its own errors by their text alone, others with their code.
+/// Formats a failed call as etcd's client does: etcd's own errors by their message alone, others with their gRPC code.
 pub fn say(status: &Status) -> String {
     match status.code {
         _ if Error::ALL.iter().any(|error| error.message() == status.message) => status.message.to_string(),

@@ -1,4 +1,4 @@
-//! `get`, `put`, `del`, `compaction`. What the flags mean is also what the lines of `txn` mean.
+//! The commands `get`, `put`, `del` and `compaction`. `txn` builds its operations with the same functions.
 
 use std::io::Read as _;
 use std::os::unix::ffi::OsStrExt as _;
@@ -22,7 +22,7 @@ impl Context {
         self.arguments.get(at).map(|argument| Bytes::copy_from_slice(argument.as_bytes()))
     }
 
-    /// An argument that has to be text: a name in another encoding would be another name. Empty if it is missing.
+    /// An argument that must be valid UTF-8, because a lossy conversion would change a name. Empty if it is missing.
     pub fn text(&self, at: usize) -> Result<String, Exit> {
         let Some(argument) = self.arguments.get(at) else {
             return Ok(String::new());
@@ -49,7 +49,7 @@ fn range(context: &Context) -> Result<(Bytes, Bytes), Exit> {
         return Err(Exit::arguments(text));
     }
     let end = if prefix { prefix_end(&key) } else { Bytes::from_static(b"\0") };
-    // No key is empty, so a range of all begins behind that.
+    // Keys cannot be empty, so the smallest key is one zero byte.
     let key = if key.is_empty() { Bytes::from_static(b"\0") } else { key };
     Ok((key, end))
 }
@@ -82,7 +82,7 @@ pub fn range_request(context: &Context) -> Result<RangeRequest, Exit> {
         "VERSION" => SortTarget::Version,
         _ => return Err(Exit::new(UNSUPPORTED, format!("bad sort target {}", flags.text("sort-by")))),
     };
-    // Keys come in ascending order by themselves.
+    // The server returns keys in ascending order without sorting.
     let order = match (target, order) {
         (SortTarget::Key, SortOrder::Ascend) => SortOrder::None,
         (_, order) => order,
@@ -104,7 +104,7 @@ pub fn range_request(context: &Context) -> Result<RangeRequest, Exit> {
     })
 }
 
-/// `--consistency`: whether the member that is asked may answer by itself.
+/// Parses `--consistency`, and returns whether the read is serializable.
 pub fn serializable(text: &str) -> Result<bool, Exit> {
     match text {
         "s" => Ok(true),
@@ -137,14 +137,14 @@ async fn get(mut context: Context) -> Result<(), Exit> {
     printer.range(&session.quick().range(&request).await?)
 }
 
-/// The pieces of a range put together.
+/// Calls RangeStream, and merges its chunks into one response.
 async fn range_stream(client: &client::Client, request: &RangeRequest) -> Result<RangeResponse, Exit> {
     let mut pieces = client.range_stream(request).await?;
     let mut whole = RangeResponse::default();
     while let Some(piece) = pieces.message().await? {
         let Some(piece) = piece.range_response else { continue };
         whole.kvs.extend(piece.kvs);
-        // Only the last piece has these.
+        // Only the last chunk has these fields.
         whole.header = piece.header.or(whole.header);
         whole.more |= piece.more;
         whole.count = whole.count.max(piece.count);
@@ -152,7 +152,7 @@ async fn range_stream(client: &client::Client, request: &RangeRequest) -> Result
     Ok(whole)
 }
 
-/// `input`: what is read where the value is no argument.
+/// `input` supplies the value if it is not an argument.
 pub fn put_request(context: &Context, input: impl FnOnce() -> Vec<u8>) -> Result<PutRequest, Exit> {
     let flags = &context.flags;
     let needs_value = || Exit::arguments("put command needs 1 argument and input from stdin or 2 arguments");
@@ -183,7 +183,7 @@ pub const PUT: Run = |context| Box::pin(put(context));
 async fn put(mut context: Context) -> Result<(), Exit> {
     let request = put_request(&context, || {
         let mut value = Vec::new();
-        // What can't be read to its end counts as not given: half a value is none.
+        // A read error counts as no input, so that a partial value is never written.
         std::io::stdin().read_to_end(&mut value).map_or_else(|_| Vec::new(), |_| value)
     })?;
     let session = context.connect().await?;
@@ -231,7 +231,7 @@ async fn compaction(mut context: Context) -> Result<(), Exit> {
     let physical = context.flags.flag("physical");
     let session = context.connect().await?;
     let client = match physical {
-        // Removing years of revisions takes its time.
+        // A physical compaction of a long history can take longer than the default timeout.
         true => context.patient(session.quick()),
         false => session.quick(),
     };

@@ -1,4 +1,4 @@
-//! `lease`: grant, revoke, timetolive, list, keep-alive.
+//! The command `lease`.
 
 use std::time::Duration;
 
@@ -114,7 +114,7 @@ async fn keep_alive(mut context: Context) -> Result<(), Exit> {
 /// Renews a lease.
 ///
 /// # Errors
-/// The call's status; also when there is no such lease.
+/// The call failed, or the lease does not exist.
 async fn keep_alive_once(client: &Client, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
     let answer = client.lease_keep_alive_once(id).await?;
     if answer.ttl > 0 {
@@ -124,8 +124,8 @@ async fn keep_alive_once(client: &Client, id: i64) -> Result<LeaseKeepAliveRespo
     }
 }
 
-/// Renews a lease three times per TTL, until it is gone or `kept` returns false. `kept` gets each response and the time
-/// of its request.
+/// Renews a lease three times per TTL, until it is gone or `on_renewal` returns false. `on_renewal` gets each response
+/// and the time at which its request was sent.
 ///
 /// # Errors
 /// The server denies the renewal, and a new login does not help.
@@ -153,7 +153,7 @@ pub async fn keep(
                 | Code::Unimplemented => return Err(error),
                 _ => tokio::time::sleep(PAUSE).await,
             },
-            // A paused or partitioned member keeps its connection for longer than a lease lives.
+            // The connection to a paused or partitioned member can stay open for longer than the TTL.
             Err(_) => {
                 timeout = (2 * timeout).min(MAX_TIMEOUT);
                 client.switch_endpoint();

@@ -1,11 +1,10 @@
-//! The command line client `etcdctl`: commands, flags, exit statuses and texts of etcd 3.7.4.
+//! The command-line client `etcdctl`, with the commands, flags, exit statuses and messages of etcd 3.7.4.
 //!
-//! Scripts and handbooks call it, so what it prints is a contract. Speaks to a cluster through `client` alone; never
-//! opens a data directory by itself.
+//! Scripts and runbooks depend on its output, so that is a contract. It reaches a cluster only through `client`, and
+//! leaves data directories to `etcdutl`.
 //!
-//! Code map: `commands` (the tree of commands as data), `settings` (flags and `ETCDCTL_*`, and the client that they
-//! make), `dial` (connections, with Go's words for what fails), `print` (each answer in each format), and a module a
-//! family of commands.
+//! Code map: `commands` (the command tree as data), `settings` (global flags, `ETCDCTL_*` and client construction),
+//! `dial` (connections, with Go's error texts), `print` (output formats), and one module per family of commands.
 
 mod auth;
 mod backup;
@@ -52,14 +51,14 @@ use compat::cobra::{Call, Said, Values};
 pub use commands::ROOT;
 pub use exit::Exit;
 
-/// What a command does; an error is its last words and its exit status.
+/// A command's implementation. An error holds its message and exit status.
 pub type Run = fn(Context) -> Pin<Box<dyn Future<Output = Result<(), Exit>>>>;
 
-/// What a command was given.
+/// A command's arguments and flags.
 #[derive(Clone, Debug)]
 pub struct Context {
     pub(crate) arguments: Vec<OsString>,
-    /// How many of them stood before `--`, if there was one.
+    /// How many arguments came before `--`, if there was one.
     pub(crate) before_dashes: Option<usize>,
     pub(crate) flags: Values,
 }
@@ -74,7 +73,7 @@ impl From<Call<Run>> for Context {
     }
 }
 
-/// Runs the process's own arguments and ends it.
+/// Runs the process's command line, then exits.
 pub fn main() -> ! {
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     let status = match ROOT.call(&arguments) {
@@ -86,7 +85,7 @@ pub fn main() -> ! {
         }
     };
     let _ = std::io::stdout().flush();
-    // Not by returning: a thread that waits for the terminal would be waited for.
+    // Exit explicitly, so that a thread that is blocked on the terminal cannot delay it.
     std::process::exit(status)
 }
 

@@ -1,11 +1,10 @@
-//! Log lines on stderr, as Go's client library writes them: scripts that keep stderr know them.
+//! Log lines on stderr, in the zap JSON format of clientv3, which scripts that capture stderr expect.
 
 use std::time::SystemTime;
 
 use client::{Ends, FailedTry};
 use compat::zap::{self, Entry, Field, Level, field};
 
-/// Writes a line.
 pub fn log(level: Level, logger: &str, line: u32, message: &str, fields: &[Field<'_>]) {
     let entry = Entry {
         level,
@@ -22,7 +21,7 @@ pub fn log(level: Level, logger: &str, line: u32, message: &str, fields: &[Field
     crate::print::complain(&text);
 }
 
-/// Says that a try of a call failed: the first alone, since the others would say the same.
+/// Logs a failed attempt of a call. Only the first is logged, because the retries would repeat it.
 pub fn failed_try(logger: &str, endpoint: &str, failed: &FailedTry<'_>) {
     if failed.attempt > 0 {
         return;
@@ -34,7 +33,7 @@ pub fn failed_try(logger: &str, endpoint: &str, failed: &FailedTry<'_>) {
             format!("Peer{{Addr: '{remote}', LocalAddr: '{local}', AuthInfo: '{auth}'}}")
         }
     };
-    // Go prints the address of the client in its memory, which tells nobody anything.
+    // Go prints the client's memory address where this has 0x0.
     let fields = [
         field("target", format!("etcd-endpoints://0x0/{endpoint}")),
         field("peer", peer),

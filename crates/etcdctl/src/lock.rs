@@ -1,4 +1,4 @@
-//! `lock` and `elect`: keys bound to a lease, the oldest of which has it.
+//! The commands `lock` and `elect`. `concurrency` implements their protocol.
 
 use std::process::Command as Process;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use crate::settings::Session;
 use crate::signals::{INTERRUPTIONS, any_of};
 use crate::{Context, Run, lease, lines, print, watch};
 
-/// Seconds that a lease lives without a sign of life.
+/// The default TTL of the session's lease, in seconds.
 const SESSION_TTL: i64 = 60;
 
-/// A lease that is kept alive as long as this lives.
+/// A lease, and the background task that renews it.
 struct Lease {
     id: i64,
     keeper: tokio::task::JoinHandle<Result<(), api::Status>>,
@@ -56,10 +56,10 @@ impl Lease {
         }
     }
 
-    /// Gives the lease back, and with it the keys that are bound to it.
+    /// Stops the renewals and revokes the lease, which deletes its keys.
     async fn end(self, session: &Session) {
         self.keeper.abort();
-        // If the cluster can't be reached the lease ends by itself.
+        // If the cluster is unreachable, the lease expires instead.
         let _ = session.quick().lease_revoke(&LeaseRevokeRequest { id: self.id }).await;
     }
 }
@@ -84,8 +84,8 @@ async fn warn_when_overdue(
     }
 }
 
-/// Queues under the name until all earlier candidates are gone. Returns the own key, which may have expired meanwhile
-/// and is therefore read again.
+/// Enqueues a candidate, and waits until all earlier ones are gone. Then reads its key again, because the lease may
+/// have expired meanwhile.
 async fn acquire(
     session: &Session,
     name: &[u8],
@@ -106,7 +106,7 @@ async fn acquire(
     }
 }
 
-/// Work that an interruption ends as an error: what was asked for did not come to be.
+/// Runs `work`, and fails if SIGINT or SIGTERM arrives first.
 async fn unless_interrupted<T>(work: impl Future<Output = Result<T, Exit>>) -> Result<T, Exit> {
     tokio::select! {
         done = work => done,
@@ -141,7 +141,8 @@ async fn lock(mut context: Context) -> Result<(), Exit> {
     done
 }
 
-/// Takes the lock, and holds it while the command runs, however often interrupted; without a command until interrupted.
+/// Acquires the lock. With a command, holds it until that exits, even if interrupted. Otherwise holds it until
+/// interrupted.
 async fn hold(session: &Session, context: &Context, name: &[u8], lease: &mut Lease) -> Result<(), Exit> {
     let (mine, answer) = unless_interrupted(acquire(session, name, Bytes::new(), lease)).await?;
     let Some((program, arguments)) = context.arguments[1..].split_first() else {
@@ -207,7 +208,7 @@ async fn observe(session: &Session, name: &[u8]) -> Result<(), Exit> {
     }
 }
 
-/// Leads from the moment that all who stood before are gone, until interrupted.
+/// Campaigns, then leads until interrupted or until the lease is lost.
 async fn lead(session: &Session, name: &[u8], proposal: Bytes, lease: &mut Lease) -> Result<(), Exit> {
     let (mine, answer) = unless_interrupted(acquire(session, name, proposal, lease)).await?;
     session.printer().range(&answer)?;

@@ -1,4 +1,4 @@
-//! The process `etcdctl`; all it does is in the library.
+//! The `etcdctl` binary. The library has all of its code.
 
 fn main() -> ! {
     etcdctl::main()

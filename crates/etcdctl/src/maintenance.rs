@@ -1,4 +1,4 @@
-//! `alarm`, `defrag`.
+//! The commands `alarm` and `defrag`.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! How far long work is, for whoever sits before the terminal; nothing is said in a pipe.
+//! A progress line on stderr. It is shown only on a terminal.
 
 use std::io::{IsTerminal as _, stderr};
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ use crate::print::complain;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// A line on the terminal that is written over and over.
+/// A terminal line that is overwritten with each update.
 pub struct Progress {
     on_terminal: bool,
     written: Option<Instant>,
@@ -21,12 +21,12 @@ impl Progress {
         }
     }
 
-    /// Whether anybody sits there.
+    /// Whether stderr is a terminal.
     pub fn is_shown(&self) -> bool {
         self.on_terminal
     }
 
-    /// Shows how far it is, unless it was just shown.
+    /// Updates the line, at most once per `INTERVAL`.
     pub fn show(&mut self, text: impl FnOnce() -> String) {
         if !self.on_terminal || self.written.is_some_and(|written| written.elapsed() < INTERVAL) {
             return;
@@ -37,7 +37,7 @@ impl Progress {
 }
 
 impl Drop for Progress {
-    /// Leaves the line to what comes next.
+    /// Clears the line.
     fn drop(&mut self) {
         if self.written.is_some() {
             complain("\r\x1b[K");

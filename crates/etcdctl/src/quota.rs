@@ -39,7 +39,7 @@ const HEADINGS: [&str; 7] = ["BYTES", "MAX BYTES", "KEYS", "MAX KEYS", "USED", "
 #[derive(serde::Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Row {
-    /// Escaped, for people.
+    /// The prefix, escaped for display.
     #[serde(skip)]
     name: String,
     prefix: String,
@@ -112,7 +112,7 @@ fn print_rows(printer: &Printer, rows: &[Row]) {
     print::out(text.as_bytes());
 }
 
-/// In the unit that the limit was probably given in.
+/// Formats a limit in the unit that it was probably given in.
 fn limit_text(bytes: u64) -> String {
     let units = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
     let binary = units
@@ -176,7 +176,7 @@ async fn read(client: &Client) -> Result<(Settings, i64), Exit> {
     Ok((settings, stored.mod_revision))
 }
 
-/// Changes the settings by compare-and-swap. The last quota takes the key with it.
+/// Changes the settings by compare-and-swap. Removing the last quota deletes the key.
 async fn edit<T>(client: &Client, change: impl Fn(&mut Settings) -> Result<T, Exit>) -> Result<T, Exit> {
     for _ in 0..MAX_ATTEMPTS {
         let (before, revision) = read(client).await?;

@@ -1,4 +1,4 @@
-//! The global flags and their `ETCDCTL_*` variables, and the client that they make.
+//! The global flags, their `ETCDCTL_*` variables, and the construction of clients from them.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -17,12 +17,12 @@ use crate::print::{Format, Printer};
 use crate::{Context, dial, lines, print, terminal};
 
 const PREFIX: &str = "ETCDCTL_";
-/// What `watch` knows beside the flags: the key and the end of a range.
+/// The variables that `watch` reads besides those of the flags: its key and its range end.
 pub const WATCH_VARIABLES: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
-/// Largest request unless `--max-request-bytes` says otherwise.
+/// The default of `--max-request-bytes`.
 const MAX_REQUEST_BYTES: usize = 2 * 1024 * 1024;
 
-/// All that is needed to make clients.
+/// The global settings, from which clients are created.
 #[derive(Clone)]
 pub struct Settings {
     pub endpoints: Vec<String>,
@@ -40,33 +40,33 @@ pub struct Settings {
 #[derive(Clone, Debug, Default)]
 pub struct Security {
     pub files: Files,
-    /// Endpoints without a scheme are reached without TLS unless something else asks for it.
+    /// `--insecure-transport`: endpoints without a scheme use no TLS, unless another TLS setting is given.
     pub insecure: bool,
-    /// The name that certificates must be for; empty for the endpoint's host.
+    /// The name that server certificates must match; empty means the endpoint's host.
     pub server_name: String,
-    /// What the files say. They are read once: a pipe has nothing more to tell.
+    /// The parsed files. They are read only once, because they may be pipes.
     pub config: Arc<OnceLock<ClientConfig>>,
 }
 
-/// Who asks.
+/// The client's credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Login {
     #[default]
     Nobody,
     Password(String, String),
-    /// A token that came from elsewhere.
+    /// `--auth-jwt-token`.
     Token(String),
 }
 
-/// A client with what its command needs beside it.
+/// A logged-in client and its settings.
 pub struct Session {
-    /// Its calls may take any time; [`Session::quick`] gives one whose calls may not.
+    /// Has no request timeout. [`Session::timed_client`] adds one.
     pub client: Client,
     pub settings: Settings,
 }
 
 impl Session {
-    /// A client whose calls end with the command's time-out.
+    /// A client with `--command-timeout` as its request timeout.
     pub fn quick(&self) -> Client {
         self.client.within(Some(self.settings.command_timeout))
     }
@@ -80,13 +80,13 @@ impl Context {
     /// Reads the global flags and connects.
     ///
     /// # Errors
-    /// Whatever is wrong with the flags, the variables, the files or the login.
+    /// A flag, a variable or a TLS file is invalid, or the login failed.
     pub async fn connect(&mut self) -> Result<Session, Exit> {
         Settings::read(self, &[])?.connect().await
     }
 
-    /// The client for an answer that goes through all data: that takes longer than the few seconds that are enough for
-    /// all else, so only who names a time-out gets one.
+    /// Removes the client's request timeout unless `--command-timeout` was given. For requests that scan the whole
+    /// database, which can take longer than the default.
     pub fn patient(&self, client: Client) -> Client {
         if self.flags.given("command-timeout") {
             client
@@ -97,11 +97,11 @@ impl Context {
 }
 
 impl Settings {
-    /// Reads the global flags, with the variables that stand for those that are not given. `variables` are further ones
-    /// that the command knows.
+    /// Reads the global flags, and the `ETCDCTL_*` variables of those that are not given. `variables` are additional
+    /// ones that the command accepts.
     ///
     /// # Errors
-    /// In the order in which etcdctl looks.
+    /// A setting is invalid. They are checked in the same order as in etcd's etcdctl.
     pub fn read(context: &mut Context, variables: &[&str]) -> Result<Settings, Exit> {
         let flags = &mut context.flags;
         environment(flags, variables)?;
@@ -150,7 +150,7 @@ impl Settings {
         })
     }
 
-    /// A client of all endpoints, logged in.
+    /// Creates a client for all endpoints, and logs in.
     ///
     /// # Errors
     /// As `client` and `log_in`.
@@ -160,7 +160,7 @@ impl Settings {
         Ok(Session { client, settings: self })
     }
 
-    /// Whether endpoints without a scheme are reached by TLS: if any flag speaks of it.
+    /// Whether endpoints without a scheme use TLS. Any TLS setting turns it on.
     fn uses_tls(&self) -> bool {
         let Security {
             files,
@@ -175,10 +175,10 @@ impl Settings {
         dial::endpoint(text, self.uses_tls())
     }
 
-    /// What dials, for gRPC (`h2`) or for pages (`http/1.1`).
+    /// A connector with the ALPN `protocol`: `h2` for gRPC, or `http/1.1` for the HTTP endpoints.
     ///
     /// # Errors
-    /// Files that can't be used.
+    /// The TLS files or the server name are invalid.
     pub fn dialler(&self, protocol: &str, is_tls: bool) -> Result<Dialler, Exit> {
         let Security {
             files,
@@ -220,10 +220,10 @@ impl Settings {
         Ok(Dialler::new(timeout, tls))
     }
 
-    /// A client of some endpoints, that has not yet connected. `logger` is the name on its log lines.
+    /// Creates a client for these endpoints, without connecting. `logger` is the name in its log lines.
     ///
     /// # Errors
-    /// Endpoints or files that can't be used.
+    /// An endpoint or a TLS file is invalid.
     pub fn client(&self, endpoints: &[String], logger: &'static str) -> Result<Client, Exit> {
         let parsed: Vec<Endpoint> = endpoints.iter().map(|text| self.endpoint(text)).collect();
         let dialler = self.dialler("h2", parsed.iter().any(|endpoint| endpoint.is_tls))?;
@@ -231,7 +231,7 @@ impl Settings {
         let target = endpoints[0].split_once("://").map_or(&*endpoints[0], |(_, rest)| rest).to_owned();
         let options = Options {
             endpoints: parsed,
-            // The connector keeps time by itself and says what took so long.
+            // The connector applies the dial timeout itself, so that its error names the step that timed out.
             dial_timeout: Duration::MAX,
             wait_for_connection: true,
             max_send_message_bytes: self.max_request_bytes,
@@ -244,10 +244,10 @@ impl Settings {
         Ok(Client::with_connector(options, dialler))
     }
 
-    /// Logs in, if the flags say who asks. A cluster without authentication lets everybody in.
+    /// Logs in if there are credentials. It is not an error if the cluster has authentication disabled.
     ///
     /// # Errors
-    /// The status with which the server refused.
+    /// The Authenticate call failed.
     pub async fn log_in(&self, client: &Client) -> Result<(), Status> {
         match &self.login {
             Login::Nobody => {}
@@ -264,11 +264,11 @@ impl Settings {
     }
 }
 
-/// Who `--user` and `--password` name. Without a password nobody is logged in, and the server says what it thinks of
-/// that.
+/// The credentials of `--user` and `--password`; prompts for a missing password. With an empty name or password the
+/// client stays anonymous, and the server decides whether to accept it.
 ///
 /// # Errors
-/// When the password can't be asked for.
+/// The password cannot be read.
 pub fn login(user: &str, password: &str, question: &str) -> Result<Login, Exit> {
     let (name, password) = match (user, password) {
         ("", _) => return Ok(Login::Nobody),
@@ -291,7 +291,7 @@ pub fn file_text(error: &FileError) -> String {
     }
 }
 
-/// Endpoints that not even a URL can be made of.
+/// Rejects an empty list, and endpoints with an invalid URL escape, with Go's messages.
 fn check_endpoints(endpoints: &[String]) -> Result<(), Exit> {
     if endpoints.is_empty() {
         return Err(Exit::new(CONNECTION, "etcdclient: no available endpoints"));
@@ -313,7 +313,7 @@ fn check_endpoints(endpoints: &[String]) -> Result<(), Exit> {
     Ok(())
 }
 
-/// Sets flags from variables. One that is also given as a flag is a contradiction; one that means nothing is worth a
+/// Sets flags from `ETCDCTL_*` variables. A variable whose flag is also given is an error; an unknown one logs a
 /// warning.
 pub fn environment(flags: &mut Values, further: &[&str]) -> Result<(), Exit> {
     let inherited: Vec<(&'static str, Kind, String)> = flags
@@ -340,13 +340,12 @@ pub fn environment(flags: &mut Values, further: &[&str]) -> Result<(), Exit> {
                 lines::log(Level::Fatal, "", line!(), text, &fields);
                 return Err(Exit::silent(ERROR));
             }
-            // Endpoints that can't be read are not those of the default: another cluster may be there.
+            // An invalid endpoint list must not fall back to the default, where another cluster may be listening.
             Some((flag, Kind::List, _)) if !value.is_empty() => {
                 let refused = |why| Exit::arguments(format!("invalid value {} for {name}: {why}", quote(value)));
                 flags.preset(flag, value).map_err(refused)?;
             }
-            // As in etcdctl, an empty variable sets nothing, and one that is no value of the flag's type is passed
-            // over.
+            // As in etcd's etcdctl, a variable that is empty or invalid for the flag's type is ignored.
             Some((flag, ..)) if !value.is_empty() => drop(flags.preset(flag, value)),
             Some(_) => {}
             None if further.contains(&name.as_str()) || name == table::STYLE_VARIABLE => {}
@@ -363,7 +362,7 @@ fn variable(flag: &str) -> String {
     format!("{PREFIX}{}", flag.to_uppercase().replace('-', "_"))
 }
 
-/// What `--debug` shows.
+/// Prints the effective settings for `--debug`.
 fn print_settings(flags: &Values, further: &[&str]) {
     let mut lines: Vec<String> = flags
         .inherited()
@@ -375,7 +374,7 @@ fn print_settings(flags: &Values, further: &[&str]) {
     print::complain(&lines.concat());
 }
 
-/// The endpoints, by DNS if a domain is given, and the name that their certificates must then be for.
+/// The endpoints, from DNS SRV records if `--discovery-srv` is given, and the name that their certificates must match.
 fn endpoints(flags: &Values) -> Result<(Vec<String>, String), Exit> {
     let domain = flags.text("discovery-srv");
     if domain.is_empty() {

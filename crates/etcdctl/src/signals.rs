@@ -1,13 +1,13 @@
-//! Signals that a command does not simply die of, since something is to be put in order first.
+//! Signals that a command handles itself, because it must clean up before it exits.
 
 use std::task::Poll;
 
 use tokio::signal::unix::{SignalKind, signal};
 
-/// What people and supervisors send to end a command.
+/// The signals with which users and supervisors stop a command.
 pub const INTERRUPTIONS: &[SignalKind] = &[SignalKind::interrupt(), SignalKind::terminate()];
 
-/// The same, and a terminal that closes.
+/// Those, and SIGHUP from a closing terminal.
 pub const ENDINGS: &[SignalKind] = &[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
 
 /// Waits for one of these signals.

@@ -1,5 +1,5 @@
-//! `snapshot`: saves a member's database to a file. What is done with such a file is etcdutl's business, and its
-//! library is called for it.
+//! `snapshot save`, which downloads a member's database to a file. `snapshot restore` and `snapshot status` call
+//! etcdutl's library.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{File, OpenOptions};
@@ -24,11 +24,11 @@ use crate::settings::{Settings, environment};
 use crate::signals::{ENDINGS, any_of};
 use crate::{Context, Run, lines, print};
 
-/// The hash of all before it stands at the end of the stream, and of the file.
+/// The stream, and so the file, ends with the SHA-256 of all preceding bytes.
 const HASH_BYTES: usize = 32;
-/// How many pieces, of 32 KiB mostly, may wait for the disk and for the hash.
+/// The length of the queues to the writing and the hashing thread. A chunk usually has 32 KiB.
 const WAITING: usize = 256;
-/// How many bytes are brought to the disk at once.
+/// The file is synced after each this many bytes.
 const STRIDE: usize = 8 << 20;
 
 pub const SAVE: Run = |context| Box::pin(save(context));
@@ -48,7 +48,7 @@ async fn save(mut context: Context) -> Result<(), Exit> {
     let limit = context.flags.given("command-timeout").then_some(settings.command_timeout);
     let file = Part::create(&path)?;
     let unfinished = file.goal.is_some().then(|| file.path.clone());
-    // Read now: what stands there then may be another file.
+    // Check now: after the rename, the path names another file.
     let say = if is_stdout(&path) { output::to_stderr } else { print::out };
     tokio::select! {
         saved = download(settings, file, limit, &path, say) => saved,
@@ -62,7 +62,7 @@ async fn save(mut context: Context) -> Result<(), Exit> {
     }
 }
 
-/// Whether this is where our own words go: they must not end up in the snapshot.
+/// Whether `path` is stdout. Messages then go to stderr, so that they do not corrupt the snapshot.
 fn is_stdout(path: &Path) -> bool {
     let same = |path: &Path| std::fs::metadata(path).map(|found| (found.dev(), found.ino())).ok();
     same(path).is_some_and(|place| same(Path::new("/dev/stdout")) == Some(place))
@@ -79,7 +79,7 @@ async fn download(
     let patience = settings.command_timeout;
     let endpoint = settings.endpoints.first().cloned().unwrap_or_default();
     let session = settings.connect().await?;
-    // A member that can't be reached must not hold up backups for ever, whatever time the download may take.
+    // The download may have no timeout, but an unreachable member must not block a backup job forever.
     tokio::time::timeout(patience, session.client.connect())
         .await
         .map_err(|_| out_of_time())??;
@@ -105,7 +105,6 @@ async fn download(
 pub const RESTORE: Run = |context| Box::pin(std::future::ready(at_rest(context, etcdutl::commands::run_restore)));
 pub const STATUS: Run = |context| Box::pin(std::future::ready(at_rest(context, etcdutl::commands::run_status)));
 
-/// Runs a command of etcdutl.
 fn at_rest(
     mut context: Context,
     run: fn(&[OsString], &Values) -> Result<String, etcdutl::Failure>,
@@ -135,8 +134,8 @@ fn info(message: &str, fields: &[compat::zap::Field<'_>]) {
     lines::log(Level::Info, "", line!(), message, fields);
 }
 
-/// Writes the stream to the file and checks its hash, each on a thread of its own: either takes about as long as the
-/// download. Gives the file, its size in bytes and the storage version that the server names.
+/// Downloads the snapshot. Writing and hashing each have a thread, because each takes about as long as the download.
+/// Returns the file, its size in bytes and the server's storage version.
 async fn fetch(client: &Client, file: Part, limit: Option<Duration>) -> Result<(Part, u64, String), Exit> {
     let (to_disk, for_disk) = mpsc::channel(WAITING);
     let (to_hash, for_hash) = mpsc::channel(WAITING);
@@ -148,7 +147,7 @@ async fn fetch(client: &Client, file: Part, limit: Option<Duration>) -> Result<(
         None => receiving.await,
     };
     let ended = |error: tokio::task::JoinError| failed(error.to_string());
-    // If the disk took no more, that is why the rest was not received.
+    // A write error comes first, because it also ends the download.
     let file = writing.await.map_err(ended)??;
     let (size, version) = received?;
     if !hashing.await.map_err(ended)? {
@@ -160,10 +159,10 @@ async fn fetch(client: &Client, file: Part, limit: Option<Duration>) -> Result<(
     Ok((file, size, version))
 }
 
-/// Hands all pieces over, in order, to whoever wants them. Gives their size in bytes and the storage version that the
-/// server names.
+/// Sends each chunk to both channels, and stops early if one is closed. Returns the size in bytes and the server's
+/// storage version.
 async fn receive(client: &Client, takers: [mpsc::Sender<Bytes>; 2]) -> Result<(u64, String), Exit> {
-    // Unlike other commands' this one's errors come with their code.
+    // Unlike other commands, this one prints etcd's errors with their gRPC code.
     let status = |error: Status| match error.code {
         Code::DeadlineExceeded => failed(say(&error)),
         _ => failed(error.to_string()),
@@ -186,10 +185,10 @@ async fn receive(client: &Client, takers: [mpsc::Sender<Bytes>; 2]) -> Result<(u
     Ok((size, version))
 }
 
-/// Whether the last bytes are the hash of all before them.
+/// Whether the stream ends with the SHA-256 of all preceding bytes.
 fn ends_with_its_hash(mut pieces: mpsc::Receiver<Bytes>) -> bool {
     let mut hash = Sha256::new();
-    // The last bytes seen: they are the hash when nothing follows.
+    // The last `HASH_BYTES` so far are held back, because they are the checksum if the stream ends here.
     let mut tail: Vec<u8> = Vec::new();
     while let Some(piece) = pieces.blocking_recv() {
         let known = (tail.len() + piece.len()).saturating_sub(HASH_BYTES);
@@ -202,11 +201,11 @@ fn ends_with_its_hash(mut pieces: mpsc::Receiver<Bytes>) -> bool {
     tail.len() == HASH_BYTES && hash.finalize()[..] == tail[..]
 }
 
-/// A file under a name of its own until it is whole. What is no regular file, such as a pipe or a disk, is written to
-/// as it stands.
+/// A file that has the suffix `.part` until it is complete. A destination that is not a regular file, such as a pipe or
+/// a device, is written directly.
 struct Part {
     path: PathBuf,
-    /// The name that the file gets.
+    /// The name that the file gets when it is complete; `None` if it is written directly.
     goal: Option<PathBuf>,
     file: Option<File>,
 }
@@ -228,7 +227,7 @@ impl Part {
         if std::fs::metadata(goal).is_ok_and(|found| !found.is_file()) {
             return open(goal.to_owned(), None, &mut File::options());
         }
-        // A link goes on leading to the file.
+        // Replace the target of a symbolic link, not the link.
         let is_link = std::fs::symlink_metadata(goal).is_ok_and(|found| found.is_symlink());
         let goal = Some(goal)
             .filter(|_| is_link)
@@ -238,8 +237,7 @@ impl Part {
         open(path, Some(goal), File::options().create(true).truncate(true).mode(0o600))
     }
 
-    /// Writes all that comes. It reaches the disk in steps: left to the end, that alone would take as long as the
-    /// download.
+    /// Writes all chunks, and syncs periodically: a single sync at the end would take as long as the download.
     fn fill(mut self, mut pieces: mpsc::Receiver<Bytes>) -> Result<Part, Exit> {
         let mut unsynced = 0;
         while let Some(piece) = pieces.blocking_recv() {
@@ -255,7 +253,7 @@ impl Part {
         Ok(self)
     }
 
-    /// Makes the file survive a power cut, and gives it its name.
+    /// Syncs the file, renames it, and syncs its directory, so that it survives a power loss.
     fn finish(mut self) -> Result<(), Exit> {
         if let Some(file) = &self.file {
             sync(file).map_err(|error| failed(errno::at_path("sync", &self.path, &error)))?;
@@ -277,7 +275,7 @@ impl Part {
     }
 }
 
-/// Writes a private file, which is complete or absent.
+/// Writes a file atomically, with mode 0600.
 pub fn write_file(path: &Path, content: &[u8]) -> Result<(), Exit> {
     let mut part = Part::create(path)?;
     let written = part.file.as_mut().map_or(Ok(()), |file| file.write_all(content));
@@ -285,7 +283,7 @@ pub fn write_file(path: &Path, content: &[u8]) -> Result<(), Exit> {
     part.finish()
 }
 
-/// Brings a file to the disk; a pipe has none.
+/// Calls fsync, and ignores the EINVAL that a pipe returns.
 fn sync(file: &File) -> io::Result<()> {
     match file.sync_all() {
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
@@ -294,7 +292,7 @@ fn sync(file: &File) -> io::Result<()> {
 }
 
 impl Drop for Part {
-    /// A snapshot that did not become whole is of no use.
+    /// Removes an incomplete file.
     fn drop(&mut self) {
         if self.file.take().is_some() && self.goal.is_some() {
             let _ = std::fs::remove_file(&self.path);

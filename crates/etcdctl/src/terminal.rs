@@ -1,4 +1,4 @@
-//! Questions to whoever sits before the terminal; in a pipe the answers are read from stdin.
+//! Password prompts. Without a terminal, the input is read from stdin as it is.
 
 use std::cell::Cell;
 use std::io::{IsTerminal as _, Read as _, stdin};
@@ -8,13 +8,13 @@ use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, Termios, tc
 use crate::exit::{ERROR, Exit};
 use crate::print;
 
-/// The status of a command that was given up at a question, as etcdctl has it.
+/// The exit status of etcd's etcdctl when the user cancels a prompt.
 const GIVEN_UP: i32 = 255;
 
-/// Asks for a password. What is typed is not shown, and blanks around it do not count: nobody sees them.
+/// Prompts for a password without echo. Surrounding whitespace is trimmed, because the user cannot see it.
 ///
 /// # Errors
-/// When stdin can't be read, or gives no text.
+/// Stdin cannot be read, the input is not UTF-8, or the user cancels.
 pub fn ask_password(question: &str) -> Result<String, Exit> {
     print::out(question.as_bytes());
     let hidden = Hidden::new();
@@ -33,18 +33,18 @@ fn password(bytes: Vec<u8>) -> Result<String, Exit> {
     String::from_utf8(bytes).map_err(|_| Exit::new(ERROR, "the password is not valid UTF-8"))
 }
 
-/// The first word on stdin. Does not wait for more than its end: a script may keep the pipe open. What can't be read
-/// counts as empty, which the server may or may not take.
+/// Reads the first word of stdin and no more, because a script may keep the pipe open. A read error counts as an empty
+/// word, which the server may reject.
 ///
 /// # Errors
-/// When it is no text.
+/// The word is not UTF-8.
 pub fn first_word() -> Result<String, Exit> {
     let has_begun = |read: &[u8]| !read.trim_ascii_start().is_empty();
     let text = read_until(|read, byte| byte == b'\n' || byte.is_ascii_whitespace() && has_begun(read));
     password(text.unwrap_or_default().trim_ascii().to_vec())
 }
 
-/// Byte by byte: what follows belongs to the next question. `is_end` is told what was read before the byte.
+/// Reads byte by byte, because the rest belongs to the next prompt. `is_end` gets the bytes so far and the new one.
 fn read_until(is_end: impl Fn(&[u8], u8) -> bool) -> std::io::Result<Vec<u8>> {
     let (mut read, mut byte) = (Vec::new(), [0]);
     while stdin().read(&mut byte)? == 1 && !is_end(&read, byte[0]) {
@@ -53,8 +53,8 @@ fn read_until(is_end: impl Fn(&[u8], u8) -> bool) -> std::io::Result<Vec<u8>> {
     Ok(read)
 }
 
-/// Turns the echo off until dropped. The keys that would end the process end the line instead, so that the terminal is
-/// put in order first.
+/// Turns the terminal's echo off until dropped. The interrupt and quit keys end the line instead of sending a signal,
+/// so that the terminal is restored before the process exits.
 struct Hidden {
     before: Option<Termios>,
     was_given_up: Cell<bool>,
@@ -76,7 +76,7 @@ impl Hidden {
         }
     }
 
-    /// Whether this key ends the process elsewhere.
+    /// Records and returns whether `byte` is the terminal's interrupt or quit key.
     fn gives_up(&self, byte: u8) -> bool {
         let ending = [SpecialCodeIndex::VINTR, SpecialCodeIndex::VQUIT];
         let is_one = |before: &Termios| byte != 0 && ending.iter().any(|key| before.special_codes[*key] == byte);

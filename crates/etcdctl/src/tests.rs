@@ -1,4 +1,4 @@
-//! The tree of commands, held against the tables of etcd 3.7.4.
+//! Compares the command tree with the contract tables of etcd 3.7.4.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,7 +53,7 @@ fn commands_are_the_contracts() {
         assert_eq!(command.group, heading, "{path}");
         left.remove(path);
     }
-    // What handbooks use and 3.7 has no more.
+    // Quorate's own commands, and those that runbooks use but 3.7 has removed.
     let more: Vec<&String> = left.into_iter().collect();
     assert_eq!(more, MORE, "commands that etcdctl does not have");
 }

@@ -1,4 +1,4 @@
-//! `txn`: compares and operations, a line each, from stdin.
+//! The command `txn`, which reads comparisons and operations from stdin, one per line.
 
 use api::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::pb::etcdserverpb::request_op::Request;
@@ -10,7 +10,7 @@ use crate::exit::{Exit, INPUT};
 use crate::words::{self, Compared, Lines};
 use crate::{Context, Run, commands, kv, print};
 
-/// What the lines of operations may begin with.
+/// The commands that an operation can use.
 static OPERATIONS: Command<Run> = Command {
     commands: &[commands::PUT, commands::GET, commands::DEL],
     ..Command::new("", "")
@@ -36,13 +36,13 @@ async fn txn(mut context: Context) -> Result<(), Exit> {
     let success = read_lines(&mut lines, "success requests", parse_operation)?;
     ask("failure requests (get, put, del):");
     let failure = read_lines(&mut lines, "failure requests", parse_operation)?;
-    // How long a person types is no reason to give up, nor is the time that the answer takes: etcdctl sets no limit
-    // here.
+    // As in etcd's etcdctl, the command timeout applies neither to the input nor to this request.
     let answer = session.client.txn(&TxnRequest { compare, success, failure }).await?;
     session.printer().txn(&answer)
 }
 
-/// Lines up to an empty one. `what` they are is said when that is missing: half a transaction is not carried out.
+/// Reads one section, up to an empty line. Input that ends earlier is an error, so that a truncated transaction never
+/// runs.
 fn read_lines<T>(lines: &mut Lines, what: &str, parse: impl Fn(&[u8]) -> Result<T, Exit>) -> Result<Vec<T>, Exit> {
     let mut all = Vec::new();
     while let Some(line) = lines.next().map_err(|error| Exit::new(INPUT, error.to_string()))? {
@@ -51,7 +51,7 @@ fn read_lines<T>(lines: &mut Lines, what: &str, parse: impl Fn(&[u8]) -> Result<
             line => all.push(parse(line)?),
         }
     }
-    // Who gave nothing at all knows it.
+    // Empty input needs no hint.
     let why = match lines.were_given() {
         true => format!("EOF: an empty line must follow the {what}"),
         false => "EOF".to_owned(),
@@ -80,7 +80,7 @@ fn parse_operation(line: &[u8]) -> Result<RequestOp, Exit> {
     Ok(RequestOp { request: Some(request) })
 }
 
-/// `mod("key") > "0"`
+/// Parses a comparison such as `mod("key") > "0"`.
 fn parse_compare(bytes: &[u8]) -> Result<Compare, Exit> {
     let line = String::from_utf8_lossy(bytes);
     let malformed = |why: String| Exit::new(INPUT, format!("malformed comparison: {line}{why}"));
@@ -106,7 +106,7 @@ fn parse_compare(bytes: &[u8]) -> Result<Compare, Exit> {
     let invalid = || format!("invalid txn compare request: {line}");
     let text = String::from_utf8_lossy(&value);
     let number = || parse_int(&text, 10, 64).map_err(|_| Exit::new(INPUT, invalid()));
-    // etcdctl knows no lease that it could compare with, and dies of each.
+    // etcd's etcdctl panics on every lease comparison. Only an invalid lease ID fails here, with the same exit status.
     let lease = || result().and_then(|_| parse_int(&text, 16, 64).map_err(|_| Exit::crash("bad value", invalid())));
     let (target, union) = match &*target {
         "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number()?)),

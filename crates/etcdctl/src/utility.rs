@@ -1,4 +1,4 @@
-//! `version`, `completion`, `options`.
+//! The commands `version`, `completion` and `options`.
 
 use compat::cobra;
 

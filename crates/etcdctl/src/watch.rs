@@ -1,4 +1,4 @@
-//! `watch`: events as they come, for people, for programs, or each to a command.
+//! The command `watch`, which prints events and can run a command for each.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
@@ -22,23 +22,23 @@ use crate::settings::{Settings, WATCH_VARIABLES};
 use crate::words::{self, Lines};
 use crate::{Context, Run, commands, kv};
 
-/// The status that Go gives a process that a signal has ended.
+/// The exit status when a signal has killed the child process, as in Go.
 const SIGNALLED: i32 = 255;
 
-/// The lines of the interactive mode that begin a watch.
+/// The command with which a line of the interactive mode starts a watch.
 static LINES: Command<Run> = Command {
     commands: &[commands::WATCH],
     ..Command::new("", "")
 };
 
-/// What is watched, and the command that is run with each event; empty for none.
+/// A watch request, and the command to run for each event (empty for none).
 #[derive(Clone, Debug)]
 struct Wanted {
     request: WatchCreateRequest,
     command: Vec<OsString>,
 }
 
-/// The key and range end that the environment gives.
+/// The key and range end from `WATCH_VARIABLES`.
 fn from_environment() -> Result<Vec<OsString>, Exit> {
     let [key, end] = WATCH_VARIABLES;
     let value = |name| std::env::var_os(name).filter(|value| !value.is_empty());
@@ -53,7 +53,8 @@ fn from_environment() -> Result<Vec<OsString>, Exit> {
     }
 }
 
-/// What arguments and flags ask for; the status says whether an interactive session may go on.
+/// Builds the watch from arguments and flags. An error with the status `ARGUMENTS` ends an interactive session; others
+/// do not.
 fn wanted(context: &Context, environment: &[OsString]) -> Result<Wanted, Exit> {
     let split = context.before_dashes.unwrap_or(context.arguments.len());
     let (mut keys, command) = context.arguments.split_at(split);
@@ -77,7 +78,7 @@ fn wanted(context: &Context, environment: &[OsString]) -> Result<Wanted, Exit> {
     };
     Ok(Wanted {
         request: WatchCreateRequest {
-            // No key is empty, so a watch of all begins behind that.
+            // Keys cannot be empty, so the smallest key is one zero byte.
             key: if key.is_empty() && prefix { Bytes::from_static(b"\0") } else { key },
             range_end,
             start_revision: context.flags.int("rev"),
@@ -104,7 +105,8 @@ async fn watch(mut context: Context) -> Result<(), Exit> {
     Err(Exit::new(INTERRUPTED, "watch is canceled by the server"))
 }
 
-/// Prints what a watch gives until the server ends it. Each message on `asked` is a question for the progress.
+/// Prints a watch's responses until the server cancels it. Each message on `progress_requests` requests a progress
+/// notification.
 async fn follow(client: &Client, printer: Printer, wanted: Wanted, mut asked: mpsc::Receiver<()>) -> Result<(), Exit> {
     let mut watch = Watch::new(&client.requiring_leader(), wanted.request);
     loop {
@@ -141,7 +143,7 @@ fn reason(answer: &WatchResponse) -> &str {
     }
 }
 
-/// Runs a command once for each event, one after the other. The first that fails ends all.
+/// Runs the command for each event, in order. The first failure ends the watch.
 async fn run_for_each(answer: &WatchResponse, command: &[OsString]) -> Result<(), Exit> {
     let revision = answer.header.as_ref().map_or(0, |header| header.revision);
     for event in &answer.events {
@@ -163,11 +165,11 @@ async fn run_for_each(answer: &WatchResponse, command: &[OsString]) -> Result<()
     Ok(())
 }
 
-/// Runs a process to its end, while leases are kept and streams are read. It has no standard input: what stands there
-/// is for whoever called this command, such as a loop that reads a list.
+/// Runs a child process to completion without blocking the runtime, so lease renewals and streams continue. Its stdin
+/// is null, because ours belongs to the caller, such as a shell loop that reads a list.
 ///
 /// # Errors
-/// Why it failed, in Go's words, and its exit status.
+/// Go's error text, and the exit status.
 pub async fn run(mut process: Process) -> Result<(), (String, i32)> {
     let name = process.get_program().to_string_lossy().into_owned();
     process.stdin(Stdio::null());
@@ -188,7 +190,7 @@ pub async fn run(mut process: Process) -> Result<(), (String, i32)> {
     }
 }
 
-/// Watches and questions for their progress, a line each, from stdin. All watches go on until stdin ends.
+/// Reads `watch` and `progress` commands from stdin, one per line. All watches run until stdin ends.
 async fn interactive(client: &Client, printer: Printer, environment: &[OsString]) -> Result<(), Exit> {
     let mut lines = stdin_lines();
     let mut watches: Vec<mpsc::Sender<()>> = Vec::new();
@@ -207,7 +209,7 @@ async fn interactive(client: &Client, printer: Printer, environment: &[OsString]
             None => to_stderr(&[b"Invalid command: ", &line[..], b" (watch and progress supported)\n"].concat()),
             Some("progress") => {
                 for watch in &watches {
-                    // One that has ended is not asked any more.
+                    // The send fails if that watch has ended.
                     let _ = watch.send(()).await;
                 }
             }
@@ -245,7 +247,7 @@ fn parse_line(words: &[OsString], environment: &[OsString]) -> Result<Wanted, Ex
     wanted(&call.into(), environment)
 }
 
-/// Lines as they are typed; the last one must have its end too.
+/// Reads stdin on its own thread. A last line without a newline is dropped.
 fn stdin_lines() -> mpsc::Receiver<Vec<u8>> {
     let (sender, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {

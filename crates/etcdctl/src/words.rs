@@ -1,4 +1,4 @@
-//! The lines that `txn` and `watch -i` read, taken apart as Go's etcdctl does it. Keys and values are bytes, of any
+//! Reads and tokenizes the input lines of `txn` and `watch -i` as etcd's etcdctl does. Keys and values are bytes in any
 //! encoding.
 
 use std::ffi::OsString;
@@ -9,7 +9,7 @@ use compat::strconv::unquote_prefix;
 
 use crate::exit::{Exit, INPUT};
 
-/// What some editors put before the first line of a file.
+/// Some editors put this before the first line of a file.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Lines from stdin.
@@ -19,10 +19,10 @@ pub struct Lines {
 }
 
 impl Lines {
-    /// The next line without its end; nothing when there is none, or no end of it.
+    /// The next line, without its newline. `None` at the end of input, also if the last line has no newline.
     ///
     /// # Errors
-    /// Why stdin can't be read.
+    /// Stdin cannot be read.
     pub fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
         let mut line = Vec::new();
         io::stdin().lock().read_until(b'\n', &mut line)?;
@@ -34,16 +34,16 @@ impl Lines {
         Ok((line.pop() == Some(b'\n')).then_some(line))
     }
 
-    /// Whether there was anything at all.
+    /// Whether any byte has been read.
     pub fn were_given(&self) -> bool {
         self.given
     }
 }
 
-/// Splits a line at its blanks, those of ASCII alone. Quotes hold words together, and double ones know Go's escapes.
+/// Splits a line at ASCII whitespace. Quotes group words, and double quotes support Go's escapes.
 ///
 /// # Errors
-/// An escape that Go does not know: half a value is none.
+/// An escape is invalid in Go. The line is rejected, so that a partial value is never written.
 pub fn split(line: &[u8]) -> Result<Vec<OsString>, Exit> {
     let mut words = Vec::new();
     let mut at = 0;
@@ -55,7 +55,7 @@ pub fn split(line: &[u8]) -> Result<Vec<OsString>, Exit> {
                     let (word, _) = unquote_prefix(rest).ok_or_else(|| Exit::new(INPUT, "invalid syntax"))?;
                     (Some(word), length)
                 }
-                // A quote that nothing closes is passed over.
+                // An unclosed quote is skipped.
                 None => (None, 1),
             },
             b'\'' => match rest[1..].iter().position(|byte| *byte == b'\'') {
@@ -74,7 +74,7 @@ pub fn split(line: &[u8]) -> Result<Vec<OsString>, Exit> {
     Ok(words)
 }
 
-/// Up to the double quote that closes the first one, and with it.
+/// The length of a double-quoted string, including both quotes; `None` if it is not closed.
 fn length_in_quotes(text: &[u8]) -> Option<usize> {
     let mut at = 1;
     loop {
@@ -86,7 +86,7 @@ fn length_in_quotes(text: &[u8]) -> Option<usize> {
     }
 }
 
-/// What is found of `"key") operator "value"`, as far as the text has that form.
+/// The parts of `"key") operator "value"`, as far as the text matches that form.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Compared {
     pub key: Vec<u8>,
@@ -94,7 +94,7 @@ pub struct Compared {
     pub value: Option<Vec<u8>>,
 }
 
-/// Reads the part of a comparison behind its first parenthesis.
+/// Parses the part of a comparison after its opening parenthesis.
 pub fn compared(text: &[u8]) -> Compared {
     let mut found = Compared::default();
     let Some((key, rest)) = quoted(trim_start(text)) else {
@@ -120,7 +120,7 @@ fn quoted(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     Some((raw[..end].to_vec(), &raw[end + 1..]))
 }
 
-/// The text without the white space around it, that of all languages.
+/// Trims Unicode whitespace, and tolerates invalid UTF-8.
 pub fn trim(text: &[u8]) -> &[u8] {
     let text = trim_start(text);
     let last = text.utf8_chunks().last().filter(|chunk| chunk.invalid().is_empty());
@@ -150,8 +150,8 @@ mod tests {
 
     use super::*;
 
-    /// Lines that `tests/golden/words.go` made up, with what Go's etcdctl made of them: the words, or `null` where it
-    /// refuses, and for comparisons key, operator and value as far as they were found.
+    /// The golden file has lines that `tests/golden/words.go` generated, with the results of etcd's etcdctl: the words
+    /// (`null` for a rejected line), or as much of a comparison's key, operator and value as it parsed.
     #[test]
     fn lines_mean_what_they_mean_to_go() {
         let mut text = String::new();
@@ -163,8 +163,8 @@ mod tests {
         for line in text.lines() {
             let step: serde_json::Value = serde_json::from_str(line).unwrap();
             let input = bytes(&step["line"]);
-            // Go stores a replacement character for each byte in double quotes that is no UTF-8; here the value stays
-            // what it was.
+            // In double quotes, Go replaces each invalid UTF-8 byte with U+FFFD, whereas we keep it. So compare
+            // lossily.
             let replaced = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
             if let Some(want) = step.get("words") {
                 let got = split(&input)

@@ -1,4 +1,4 @@
-//! The command line of `etcdutl`: its commands and flags as data, and what each does.
+//! The command line of `etcdutl`: its commands and flags as data, and their implementations.
 
 mod backups;
 
@@ -21,7 +21,7 @@ use crate::{Failure, defrag, files, hashkv, log, migrate, status};
 
 use backups::{IDENTITY, TO_INDEX, TO_REVISION, TO_TIME};
 
-/// Carries out a command; gives what is to be printed.
+/// A command's implementation. Returns the text for stdout.
 pub type Run = fn(&[OsString], &Values) -> Result<String, Failure>;
 
 /// The flags of `snapshot restore`, here and in etcdctl.
@@ -95,7 +95,7 @@ pub const RESTORE_FLAGS: &[Flag] = &[
 
 const DATA_DIR: Flag = Flag::new("data-dir", Kind::Text, "", "The member's data directory").required();
 
-/// The whole tree.
+/// The root of the command tree.
 pub static ETCDUTL: Command<Run> = Command {
     persistent: &[
         Flag::new("write-out", Kind::Text, "simple", "Output format: fields, json, simple, table").letter('w'),
@@ -252,13 +252,14 @@ pub static ETCDUTL: Command<Run> = Command {
     ..Command::new("etcdutl", "Offline tool for etcd data directories, snapshots and backups")
 };
 
-/// Runs the tool; gives its exit status.
+/// Runs the tool, and returns its exit status.
 pub fn main(arguments: &[OsString]) -> u8 {
     match ETCDUTL.call(arguments) {
         Ok(call) => match (call.run)(&call.arguments, &call.flags) {
             Ok(said) => say(&said),
             Err(failure) => {
-                // Of the commands that log as they go nobody compares all that is said.
+                // Scripts may compare the whole stderr of `status` and `hashkv`, so those add advice only on a
+                // terminal. The other commands write log lines there anyway.
                 let logs = !call.path.ends_with("status") && !call.path.ends_with("hashkv");
                 complain(&failure.to_stderr(logs || stderr().is_terminal()));
                 failure.status
@@ -267,7 +268,7 @@ pub fn main(arguments: &[OsString]) -> u8 {
         Err(said) => {
             complain(&said.stderr);
             let status = say(&said.stdout);
-            // Go's tool says it again at its end.
+            // etcd's etcdutl repeats the error at the end.
             if said.failed
                 && let Some(error) = said.stderr.lines().next()
             {
@@ -278,7 +279,7 @@ pub fn main(arguments: &[OsString]) -> u8 {
     }
 }
 
-/// A script that takes half an output for the whole must not be told that all went well.
+/// Returns exit status 1 if the write fails, so that a script never takes partial output for success.
 fn say(text: &str) -> u8 {
     u8::from(output::to_stdout(text.as_bytes()).is_err())
 }
@@ -378,7 +379,7 @@ fn run_recover(arguments: &[OsString], flags: &Values) -> Result<String, Failure
         return Err(Failure::arguments(text));
     }
     let what = Recover {
-        // Without a slash at its end, so that other names can be made of it.
+        // Drops a trailing slash, so that a suffix can be appended to the name.
         data_dir: Path::new(flags.text("data-dir")).components().collect(),
         compare: flags.list("compare").iter().map(PathBuf::from).collect(),
         output_dir: path(flags.text("output-dir")),

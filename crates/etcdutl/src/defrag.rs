@@ -1,4 +1,4 @@
-//! `defrag`: writes a database anew, without its free pages and half-filled ones.
+//! `defrag`: rewrites a database without its free and half-empty pages.
 
 use std::path::Path;
 
@@ -9,14 +9,15 @@ use world::DynDisk;
 use crate::log::Tell;
 use crate::{Failure, files};
 
-/// How full pages are made, and how many keys a transaction copies; as etcd does.
+/// The page fill factor and the keys per transaction are etcd's.
 const FILL: f32 = 0.9;
 const KEYS_PER_COMMIT: usize = 10_000;
 
-/// Defragments the database of a data directory. The new file takes the place of the old one whole, or not at all.
+/// Defragments the database of a data directory. The new file replaces the old one atomically.
 ///
 /// # Errors
-/// The old file is as it was.
+/// The database is missing, locked or corrupt, or a disk operation failed. The old file is unchanged, unless only the
+/// final directory sync failed.
 pub fn defrag(disk: &DynDisk, data_dir: &Path, tell: Tell) -> Result<(), Failure> {
     run(disk, data_dir, tell).map_err(|failure| Failure {
         text: format!("Failed to defragment etcd data[{}] ({})", data_dir.display(), failure.text),
@@ -28,16 +29,16 @@ fn run(disk: &DynDisk, data_dir: &Path, tell: Tell) -> Result<(), Failure> {
     let path = files::database_of(data_dir);
     let folder = path.parent().unwrap_or(data_dir);
     files::stat(disk, &path)?;
-    // Holds the lock until the new file is in place; reads all pages on the way, so that damage is found before it is
+    // Holds the lock until the new file is in place. Opening reads all pages, so corruption is found before it is
     // copied.
     let db = Db::open(disk, &path, Options::default()).map_err(|error| files::refused(&error, &path))?;
     wal::snap::remove_leftovers(disk, folder).map_err(|error| Failure::new(error.to_string()))?;
-    // A server deletes what it finds under such a name.
+    // A member deletes `db.tmp*` files at startup.
     let new = folder.join("db.tmp.defrag");
     let before = db.size();
     let rewritten = rewrite(disk, &db, &new, &path);
     if rewritten.is_err() {
-        // The disk may be full because of it; if it stays, the next start removes it.
+        // The partial copy may have filled the disk. If this fails, the next startup removes it.
         let _ = disk.remove_file(&new);
     }
     let after = rewritten?;
@@ -53,7 +54,7 @@ fn run(disk: &DynDisk, data_dir: &Path, tell: Tell) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Gives the new size in bytes.
+/// Copies the database to `new`, and renames that to `path`. Returns the new size in bytes.
 fn rewrite(disk: &DynDisk, db: &Db, new: &Path, path: &Path) -> Result<u64, Failure> {
     compact_into(&db.begin_read(), disk, new, FILL, KEYS_PER_COMMIT)
         .map_err(|error| Failure::new(error.to_string()))?;

@@ -1,14 +1,14 @@
-//! Why a command was not carried out: etcd's words for scripts, and what to do for people.
+//! The error of a failed command: etcd's message and exit status for scripts, and advice for the operator.
 
 use std::fmt::Write;
 
 /// The command failed.
 const ERROR: u8 = 1;
-/// Go's tool ends here in a panic. Scripts may look at the status.
+/// The status of a Go panic, for failures on which etcd's etcdutl panics. Scripts may check it.
 const PANIC: u8 = 2;
-/// There is no such output format, or not for this answer.
+/// The output format is unknown or unsupported.
 const FORMAT: u8 = 4;
-/// Arguments that make no sense.
+/// Invalid arguments.
 const ARGUMENTS: u8 = 128;
 
 /// A failed command.
@@ -17,9 +17,9 @@ const ARGUMENTS: u8 = 128;
 pub struct Failure {
     /// The exit status.
     pub status: u8,
-    /// As etcd says it, where etcd says anything of use.
+    /// etcd's message, where etcd has a useful one.
     pub text: String,
-    /// What it means and what to do.
+    /// An explanation and the next step.
     pub advice: Option<String>,
 }
 
@@ -46,7 +46,7 @@ impl Failure {
         }
     }
 
-    /// Where Go's tool ends in a panic with this text.
+    /// For a failure on which etcd's etcdutl panics with this text.
     pub fn panic(text: impl Into<String>) -> Failure {
         Failure {
             status: PANIC,
@@ -62,7 +62,8 @@ impl Failure {
         }
     }
 
-    /// What goes to stderr. Some scripts compare all of it: without `advice` it is what etcd's tool says, and no more.
+    /// The text for stderr. Without advice it equals that of etcd's etcdutl, for scripts that compare all of it. A
+    /// panic always has its advice.
     pub fn to_stderr(&self, with_advice: bool) -> String {
         let word = if self.status == PANIC { "panic" } else { "Error" };
         let mut said = format!("{word}: {}\n", self.text);

@@ -1,4 +1,4 @@
-//! Opening files, and in plain words why they don't open.
+//! Opens database files, and explains why one cannot be opened.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
@@ -12,9 +12,9 @@ use world::{DynDisk, OpenMode};
 
 use crate::Failure;
 
-/// Go's word for a file that holds no database.
+/// bbolt's error for a file that is not a database.
 const INVALID: &str = "invalid database";
-/// A file shorter than this has no two metas, whatever it once held.
+/// A shorter file cannot hold both meta pages.
 const TWO_PAGES: u64 = 8192;
 
 /// The database of a data directory.
@@ -22,12 +22,12 @@ pub fn database_of(data_dir: &Path) -> PathBuf {
     data_dir.join("member/snap/db")
 }
 
-/// The user to whom a file or folder belongs, if it is there.
+/// The UID that owns a file or directory, if it exists.
 pub fn owner(path: &Path) -> Option<u32> {
     std::fs::metadata(path).map(|found| found.uid()).ok()
 }
 
-/// How long a file is, in bytes; in etcd's words if it is not there.
+/// A file's size in bytes. A missing file fails with etcd's message.
 pub fn stat(disk: &DynDisk, path: &Path) -> Result<u64, Failure> {
     let found = disk.open(path, OpenMode::Read).and_then(|file| file.len());
     found.map_err(|error| {
@@ -36,11 +36,11 @@ pub fn stat(disk: &DynDisk, path: &Path) -> Result<u64, Failure> {
     })
 }
 
-/// Opens a database that is only looked at: a member's, or a snapshot with its hash at the end.
+/// Opens a database read-only: a member's, or a snapshot with its trailing hash.
 pub fn open_to_read(disk: &DynDisk, path: &Path) -> Result<Db, Failure> {
     if stat(disk, path)? == 0 {
-        // A backup job that found no room leaves such. Go tries to make a new database of it, and says "bad file
-        // descriptor".
+        // A backup job on a full disk leaves an empty file. Go tries to initialize a database in it, and reports "bad
+        // file descriptor".
         return Err(Failure::new(format!("{} is empty: it holds no snapshot", path.display())));
     }
     let options = Options {
@@ -50,7 +50,7 @@ pub fn open_to_read(disk: &DynDisk, path: &Path) -> Result<Db, Failure> {
     Db::open(disk, path, options).map_err(|error| refused(&error, path))
 }
 
-/// Refuses a database that a member holds.
+/// Fails if a member holds the database's lock.
 pub fn check_free(disk: &DynDisk, path: &Path) -> Result<(), Failure> {
     let options = Options {
         read_only: true,
@@ -75,7 +75,7 @@ pub fn wait_until_free(disk: &DynDisk, path: &Path, timeout: Duration, waiting: 
     }
 }
 
-/// Why a database does not open.
+/// Converts an error from opening a database to etcd's message, with advice.
 pub fn refused(error: &OpenError, path: &Path) -> Failure {
     let file = path.display();
     match error {
@@ -101,7 +101,7 @@ pub fn refused(error: &OpenError, path: &Path) -> Failure {
     }
 }
 
-/// The same of the database behind `backend`.
+/// As [`open_failure`], for an error of `Backend::open`.
 pub fn refused_backend(error: &BackendError, path: &Path) -> Failure {
     match error {
         BackendError::Open(error) => refused(error, path),

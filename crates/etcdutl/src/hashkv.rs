@@ -1,4 +1,4 @@
-//! `hashkv`: the number that all members of a cluster have in common at a revision, from a file.
+//! `hashkv`: computes from a database file the hash that all members of a cluster share at a revision.
 
 use std::path::Path;
 
@@ -8,11 +8,11 @@ use world::DynDisk;
 
 use crate::{Failure, files};
 
-/// Hashes the keys of a database up to a revision; 0 is the newest. Go's tool opens the file for writing, which spoils
-/// a snapshot: its hash no longer fits. This one only reads.
+/// Hashes the key history up to a revision; 0 means the latest. The file is only read. etcd's etcdutl opens it for
+/// writing, which invalidates a snapshot's trailing hash.
 ///
 /// # Errors
-/// What is wrong with the file, or with the revision.
+/// The file cannot be opened, or the revision is compacted or in the future.
 pub fn hashkv(disk: &DynDisk, path: &Path, revision: i64) -> Result<HashKv, Failure> {
     let size = files::stat(disk, path)?;
     let options = Options {

@@ -1,19 +1,19 @@
-//! What is done with snapshot files and data directories while no member runs on them: restore, status, hashkv, defrag,
-//! migrate.
+//! Offline operations on snapshot files, data directories and continuous backups.
 //!
-//! The library under the tool `etcdutl`; `etcdctl snapshot restore` and `snapshot status`, which handbooks still use,
-//! call it too. Never talks to a member, never waits for one: a file that a member holds is refused at once.
+//! This is the library of the `etcdutl` binary. `etcdctl snapshot restore` and `snapshot status`, which runbooks still
+//! use, call it too. It never connects to a member. The operations fail at once on a database that a member has locked;
+//! the commands `defrag`, `migrate` and `hashkv` first wait up to `--timeout`.
 //!
-//! | module | its one job |
+//! | Module | Job |
 //! | --- | --- |
 //! | `commands` | the command line: etcd's commands, flags, messages and exit statuses |
-//! | `restore` | a data directory from a snapshot or a moment of a backup, for a new cluster |
-//! | `recover` | a cluster of one from what is left of a lost one |
+//! | `restore` | creates a data directory for a new cluster from a snapshot or a backup |
+//! | `recover` | creates a one-member cluster from the survivors of a lost quorum |
 //! | `backup` | lists, verifies, searches and exports continuous backups |
-//! | `status`, `hashkv`, `keys` | what is in a file |
-//! | `defrag`, `migrate` | changes to a database at rest |
-//! | `files` | opening files, and in plain words why they don't open |
-//! | `print`, `progress`, `log` | what is printed for scripts, on a terminal, and in between |
+//! | `status`, `hashkv`, `keys` | inspect a database file |
+//! | `defrag`, `migrate` | change the database of a stopped member |
+//! | `files` | opens database files, and explains why one cannot be opened |
+//! | `print`, `progress`, `log` | output formats, the progress line and log lines |
 
 pub mod backup;
 pub mod commands;

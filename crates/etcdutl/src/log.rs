@@ -1,4 +1,4 @@
-//! Log lines on stderr, in the form that etcd's offline tools have: for people, with tabs between the parts.
+//! Log lines on stderr, in the tab-separated zap console format of etcd's offline tools.
 
 use std::io::Write;
 use std::panic::Location;
@@ -6,10 +6,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use compat::zap::{Entry, Field, Level, console_line};
 
-/// Where the library says what it does: [`line`], or nowhere.
+/// Receives the library's log lines: [`line`] or [`nowhere`].
 pub type Tell = compat::initial_cluster::Tell;
 
-/// Writes a line.
+/// Writes a log line to stderr.
 pub fn line(level: Level, message: &str, fields: &[Field<'_>]) {
     let now = SystemTime::now();
     let seconds = now.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
@@ -26,9 +26,9 @@ pub fn line(level: Level, message: &str, fields: &[Field<'_>]) {
     };
     let mut line = String::new();
     console_line(&entry, &mut line);
-    // Nobody is left to hear that nobody listens.
+    // A failure to write to stderr cannot be reported.
     let _ = std::io::stderr().write_all(line.as_bytes());
 }
 
-/// Says nothing.
+/// Discards a log line.
 pub fn nowhere(_: Level, _: &str, _: &[Field<'_>]) {}

@@ -1,4 +1,4 @@
-//! `migrate`: makes a data directory fit for another version of etcd, by the storage version in its database
+//! `migrate`: changes the storage version in a data directory's database for another version of etcd
 //! (`docs/data-directory.md#versions`).
 
 use std::path::Path;
@@ -16,10 +16,11 @@ use world::DynDisk;
 use crate::log::Tell;
 use crate::{Failure, files};
 
-/// Migrates a data directory to `target`, such as `3.6`. `force`: also where entries of the log are too new for it.
+/// Migrates a data directory to `target`, such as `3.6`. With `force`, it sets the version even if that is unsupported
+/// or cannot read the WAL.
 ///
 /// # Errors
-/// The reason; the database is as it was.
+/// The target is invalid or cannot read the WAL, or the data directory is unusable. The database is unchanged.
 pub fn migrate(disk: &DynDisk, data_dir: &Path, target: &str, force: bool, tell: Tell) -> Result<(), Failure> {
     let target = parse(target)?;
     let path = files::database_of(data_dir);
@@ -103,7 +104,7 @@ fn short(version: StorageVersion) -> String {
     format!("{}.{}", version.major, version.minor)
 }
 
-/// The versions on the way, the last one included.
+/// The versions from `current` (exclusive) to `target` (inclusive).
 fn plan(
     current: StorageVersion,
     target: StorageVersion,
@@ -128,7 +129,7 @@ fn plan(
     })
 }
 
-/// The oldest version that understands the log behind its newest snapshot; `None` if any does.
+/// The oldest version that can read the WAL after its newest snapshot; `None` if all can.
 fn oldest_reader(disk: &DynDisk, data_dir: &Path) -> Result<Option<StorageVersion>, Failure> {
     let member = data_dir.join("member");
     let (wal_dir, snap_dir) = (member.join("wal"), member.join("snap"));
@@ -150,12 +151,12 @@ fn oldest_reader(disk: &DynDisk, data_dir: &Path) -> Result<Option<StorageVersio
     Ok(log.entries.iter().filter_map(entry_reader).max())
 }
 
-/// Since 3.5 one request was added: a test that names the version it wants.
+/// The version that an entry requires. The only request added since 3.5 is `DowngradeVersionTest`, which names it.
 fn entry_reader(entry: &Entry) -> Option<StorageVersion> {
     if entry.r#type.unwrap_or(0) != EntryType::EntryNormal as i32 {
         return None;
     }
-    // What is no such request is one of 3.5's old kind.
+    // Data that is not an InternalRaftRequest is a v2 API request, which 3.5 can read.
     let request = InternalRaftRequest::decode(entry.data.clone()?).ok()?;
     let test = request.downgrade_version_test?;
     Some(test.ver.parse().unwrap_or(StorageVersion::V3_6).max(StorageVersion::V3_6))

@@ -1,4 +1,4 @@
-//! What is printed of an answer, in the format asked for.
+//! Formats the commands' results for `--write-out`.
 
 use api::pb::quorate::{SpaceResponse, SpaceRow};
 use compat::table::{self, Style};
@@ -19,7 +19,7 @@ pub enum Format {
 
 impl Format {
     /// # Errors
-    /// In etcd's words for formats that don't exist, or not here.
+    /// The format is unknown or unsupported, with etcd's message.
     pub fn parse(text: &str) -> Result<Format, Failure> {
         match text {
             "simple" => Ok(Format::Simple),
@@ -32,7 +32,7 @@ impl Format {
     }
 }
 
-/// One row of named values, where each is printed the same in `simple` and in tables.
+/// One row of named values. The `simple` and `table` formats print the same cells.
 struct Row<'r> {
     headings: &'r [&'r str],
     cells: Vec<String>,
@@ -53,7 +53,7 @@ impl Row<'_> {
     }
 }
 
-/// The answer of `snapshot status`.
+/// The output of `snapshot status`.
 pub fn status(status: &Status, format: Format) -> String {
     let row = Row {
         headings: &["hash", "revision", "total keys", "total size", "version"],
@@ -78,7 +78,7 @@ pub fn status(status: &Status, format: Format) -> String {
     )
 }
 
-/// The answer of `hashkv`.
+/// The output of `hashkv`.
 pub fn hashkv(hash: &HashKv, format: Format) -> String {
     #[derive(serde::Serialize)]
     #[serde(rename_all = "camelCase")]
@@ -151,7 +151,7 @@ pub fn printable(key: &[u8]) -> String {
     }
 }
 
-/// A word for a command that an operator pastes into a shell.
+/// Quotes a word, if necessary, for a command that an operator pastes into a shell.
 pub fn shell_word(word: impl std::fmt::Display) -> String {
     let word = word.to_string();
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-+=.,:/@".contains(c);

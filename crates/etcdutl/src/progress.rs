@@ -1,11 +1,11 @@
-//! How far long work is, for whoever sits before the terminal; nothing is said in a pipe.
+//! A progress line on stderr. It is shown only on a terminal.
 
 use std::io::{IsTerminal, Write, stderr};
 use std::time::{Duration, Instant};
 
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// A line on the terminal that is written over and over.
+/// A terminal line that is overwritten with each update, at most every 200 ms.
 pub struct Progress {
     what: &'static str,
     on_terminal: bool,
@@ -21,12 +21,12 @@ impl Progress {
         }
     }
 
-    /// Shows how much is done of all, unless that was just shown.
+    /// Shows `done` as a percentage of `total`.
     pub fn show(&mut self, done: u64, all: u64) {
         self.say(|| format!("{} %", done.saturating_mul(100) / all.max(1)));
     }
 
-    /// Shows how many bytes are done, where nobody knows how many there are.
+    /// Shows a number of bytes, for work whose total is unknown.
     pub fn show_amount(&mut self, done: u64) {
         self.say(|| compat::sizes::text(done));
     }
@@ -41,7 +41,7 @@ impl Progress {
 }
 
 impl Drop for Progress {
-    /// Leaves the line to what comes next.
+    /// Clears the line.
     fn drop(&mut self) {
         if self.shown.is_some() {
             let _ = write!(stderr(), "\r\x1b[K");

@@ -1,4 +1,4 @@
-//! `snapshot status`: what is in a snapshot file, or in any database of etcd, after a check of all its pages.
+//! `snapshot status`: checks all pages of a snapshot or another etcd database, and summarizes it.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -10,7 +10,7 @@ use world::DynDisk;
 
 use crate::{Failure, files};
 
-/// What `snapshot status` says of a file; the JSON is etcd's.
+/// The result of `snapshot status`. Its JSON is the same as etcd's.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
@@ -18,7 +18,7 @@ pub struct Status {
     pub hash: u32,
     /// The newest revision.
     pub revision: i64,
-    /// Keys that are there, not counting their old revisions.
+    /// The number of live keys.
     pub total_key: usize,
     /// Bytes up to the high-water mark.
     pub total_size: u64,
@@ -26,10 +26,10 @@ pub struct Status {
     pub version: String,
 }
 
-/// Reads a file through.
+/// Reads the whole file.
 ///
 /// # Errors
-/// What is wrong with it. The hash that `snapshot save` put at its end is not compared: restore does that.
+/// The file cannot be opened, or is corrupt. The trailing hash of `snapshot save` is not verified; a restore does that.
 pub fn status(disk: &DynDisk, path: &Path) -> Result<Status, Failure> {
     let db = files::open_to_read(disk, path)?;
     let tx = db.begin_read();
@@ -68,7 +68,7 @@ fn read(tx: &ReadTx) -> Result<Status, bolt::PageError> {
             }
             let Some(at) = RevisionKey::parse(key) else { continue };
             status.revision = at.revision.main;
-            // What is no pair is for those to report who serve it.
+            // A malformed value counts as the empty key here. The member that serves it reports the error.
             let user_key = Kv::parse(value).map(|kv| kv.key).unwrap_or_default();
             if at.tombstone {
                 live.remove(user_key);

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use crate::{RETENTION, age_ms};
 
 const ELECTIONS: usize = 128;
-/// The shortest of so many probes is the round trip: a busy CPU delays some of them, a slow network all.
+/// The round trip is the minimum of this many probes: a busy CPU delays some of them, a slow network all.
 const PROBES: usize = 4;
 
 #[derive(Default)]

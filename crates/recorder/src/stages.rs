@@ -10,7 +10,7 @@ use telemetry::metrics::{Histogram, Metrics};
 /// Responses whose handoff can be timed at once.
 const HANDOFFS: usize = 64;
 
-/// Stages are timed once per batch, by its oldest member.
+/// Stages are timed once per batch, by its oldest item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// From a write's arrival to its admission to the Raft log.
@@ -33,7 +33,7 @@ const NAMES: [&str; 7] = ["queue", "fsync", "quorum", "apply", "send", "commit",
 
 struct Times {
     histogram: Arc<Histogram>,
-    /// Of the current interval.
+    /// The maximum in the current interval.
     max_us: AtomicU64,
     /// When the oldest unfinished work began; 0 if there is none.
     oldest_us: AtomicU64,

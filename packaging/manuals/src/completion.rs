@@ -1,4 +1,4 @@
-//! Completion of `etcd`'s flags for bash, zsh and fish. The tools bring their own, as cobra's do.
+//! bash, zsh and fish completion for `etcd`. The scripts of `etcdctl` and `etcdutl` come from `compat::cobra`.
 
 use std::fmt::Write;
 
@@ -6,7 +6,7 @@ use compat::cobra::{self, Kind};
 use server::config::flags::{self, Bind};
 use server::config::subcommands::ETCD;
 
-/// The files, by their places under `/usr/share`.
+/// The scripts, by path relative to `/usr/share`.
 pub fn server() -> Vec<(String, String)> {
     vec![
         ("bash-completion/completions/etcd".to_owned(), bash()),
@@ -19,11 +19,11 @@ struct Flag {
     name: &'static str,
     help: &'static str,
     is_bool: bool,
-    /// The texts that a value may be, if there are only some.
+    /// The allowed values, space-separated, if there is a fixed set.
     choices: Option<String>,
 }
 
-/// Those of the server that are worth giving.
+/// The server's flags, except for the ignored ones.
 fn of_server() -> Vec<Flag> {
     let worth = flags::all().filter(|flag| !matches!(flag.bind, Bind::Ignored));
     let flag = |flag: &'static flags::Flag| Flag {
@@ -39,7 +39,7 @@ fn of_server() -> Vec<Flag> {
     worth.map(flag).collect()
 }
 
-/// `gateway` and `grpc-proxy`, with the flags behind their `start`.
+/// `gateway` and `grpc-proxy`, each with the flags of its `start` subcommand.
 fn commands() -> impl Iterator<Item = (&'static str, Vec<Flag>)> {
     let flag = |flag: &'static cobra::Flag| Flag {
         name: flag.name,
@@ -92,7 +92,7 @@ complete -o default -F _etcd etcd
     )
 }
 
-/// Without what zsh would take for the end of a description.
+/// Removes or replaces the characters that would end a description in zsh.
 fn plain(text: &str) -> String {
     text.replace('\'', "").replace('[', "(").replace(']', ")").replace(':', "")
 }
@@ -141,7 +141,7 @@ fn fish() -> String {
 mod tests {
     use super::*;
 
-    /// bash itself completes a flag, and the value of one.
+    /// Runs the script in bash, for flags, values and subcommands.
     #[test]
     fn bash_completes() {
         let ask = |words: &str, at: usize| {

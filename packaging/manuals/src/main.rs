@@ -1,6 +1,7 @@
-//! Writes man pages and completion scripts from the very lists that the command lines are read with: `manuals FOLDER`.
+//! Generates man pages and completion scripts from the tables that the command-line parsers use: `manuals DIRECTORY`.
 //!
-//! With `--docs`, it writes the flag and metric references instead. Run by `packaging/deb`. Never holds a flag of its own.
+//! With `--docs`, it writes the flag and metric references instead. `packaging/deb` runs it. It defines no flag of the
+//! tools itself.
 
 mod completion;
 #[cfg(test)]
@@ -30,7 +31,7 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Every file by its place under `/usr/share`.
+/// All files, by path relative to `/usr/share`.
 fn all() -> Vec<(String, String)> {
     let mut files = vec![("man/man1/etcd.1".to_owned(), server_page::page())];
     files.extend(completion::server());

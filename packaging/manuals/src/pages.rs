@@ -1,4 +1,4 @@
-//! The commands that the repository's pages show are there, and have the flags that they are given.
+//! Checks the flags, variables and metrics that the documentation mentions against the real tables.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use server::config::flags;
 use server::config::subcommands::ETCD;
 use server::metrics::{IDLE, is_idle};
 
-/// The flags of every command, by what is typed to reach it.
+/// The flags of every command, by its full name.
 type Commands = BTreeMap<String, BTreeSet<&'static str>>;
 
 fn commands() -> Commands {
@@ -44,7 +44,7 @@ fn pages() -> Vec<(PathBuf, String)> {
         .collect()
 }
 
-/// What stands in a page as code: blocks, whose lines are joined where a backslash ends them, and words in the text.
+/// Extracts a page's inline code and the lines of its code blocks, with backslash continuations joined.
 fn code(text: &str) -> Vec<String> {
     let mut code = Vec::new();
     let mut fenced = false;
@@ -66,7 +66,7 @@ fn unknown(line: &str, commands: &Commands) -> Vec<String> {
     let mut command: Option<String> = None;
     let mut before = "";
     for word in line.split_whitespace() {
-        // What a flag is given may have the name of a command.
+        // A flag's value may be the name of a command.
         let is_value = before.starts_with("--") && !before.contains('=');
         before = word;
         let bare = word.trim_matches(['"', '\'', '(', ')', '[', ']', ';']);
@@ -100,7 +100,7 @@ fn commands_have_the_flags_that_they_are_given() {
     for (page, text) in pages() {
         for line in code(&text) {
             let mut found = unknown(&line, &commands);
-            // Named alone, it is any of ours; the page on testing has those of its tools.
+            // A flag without a command may belong to any of ours. The testing page also has the flags of test tools.
             if let Some(flag) = line.strip_prefix("--").filter(|_| !page.ends_with("docs/testing.md")) {
                 let flag = flag.split([' ', '=']).next().unwrap_or(flag);
                 found.extend((!everywhere.contains(flag)).then(|| format!("--{flag}")));
@@ -126,7 +126,7 @@ fn differences() -> String {
     pages.find(|(page, _)| page.ends_with("docs/differences.md")).expect("the page").1
 }
 
-/// Whoever comes from etcd looks there for what they do not know.
+/// etcd's users look up unfamiliar flags on that page.
 #[test]
 fn flags_beyond_etcd_are_among_the_differences() {
     let page = differences();
@@ -139,7 +139,7 @@ fn flags_beyond_etcd_are_among_the_differences() {
     assert!(missing.is_empty(), "docs/differences.md lacks {missing:?}");
 }
 
-/// Dashboards made for etcd find the names of its metrics, and the page says behind which there is nothing.
+/// Some metrics exist only so that etcd's dashboards find them. The page must say which ones never change.
 #[test]
 fn metrics_that_never_move_are_among_the_differences() {
     let page = differences();
@@ -153,7 +153,7 @@ fn metrics_that_never_move_are_among_the_differences() {
         .filter(|name| row.contains(&format!("`{name}`")) == is_idle(&format!("go_memstats_{name}")))
         .collect();
     assert!(wrong.is_empty(), "docs/differences.md is wrong on go_memstats_: {wrong:?}");
-    // Those of the proxy are at zero in etcd's members, too.
+    // The proxy's metrics are zero on etcd members too.
     let told = ["go_memstats_", "go_gc_", "etcd_debugging_store_", "etcd_grpc_proxy_"];
     let names = IDLE.iter().flat_map(|(_, names)| *names);
     let untold: Vec<_> = names.filter(|name| !told.iter().any(|prefix| name.starts_with(prefix))).collect();

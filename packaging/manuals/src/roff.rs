@@ -1,9 +1,9 @@
-//! The few words of man's language that the pages need.
+//! A minimal writer for man pages, in roff.
 
 /// A manual page.
 pub struct Page(String);
 
-/// Text as it is read: nothing in it is a command.
+/// Escapes text so that roff interprets none of it.
 fn escaped(text: &str) -> String {
     let text = text.replace('\\', "\\e").replace('-', "\\-");
     let mut lines = Vec::new();
@@ -39,7 +39,7 @@ impl Page {
         self.text(text);
     }
 
-    /// Something in bold with its explanation.
+    /// A tagged paragraph: `term` in bold, then `suffix`, with `text` below.
     pub fn entry(&mut self, term: &str, behind: &str, text: &str) {
         let gap = if behind.is_empty() { "" } else { " " };
         self.0 += &format!(".TP\n\\fB{}\\fR{gap}{}\n", escaped(term), escaped(behind));

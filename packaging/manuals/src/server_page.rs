@@ -7,7 +7,7 @@ use server::config::subcommands::ETCD;
 use crate::roff::Page;
 use crate::tool_page::describe;
 
-/// What the flags don't say.
+/// The FILES section.
 const FILES: &[(&str, &str)] = &[
     (
         "/etc/etcd/etcd.conf",

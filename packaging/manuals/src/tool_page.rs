@@ -1,12 +1,12 @@
-//! What belongs to a tool, from its tree of commands.
+//! The man page and completion scripts of a tool, generated from its command tree.
 
 use compat::cobra::{self, Command, Flag};
 use server::config::help::ETCD_VERSION;
 
 use crate::roff::Page;
 
-/// The page and the completion scripts of a tool. Flags of all its commands can be variables too, if these have a
-/// `prefix`.
+/// The tool's files, by path relative to `/usr/share`. `prefix` is that of the environment variables that set its
+/// global flags, if it has any.
 pub fn files<R>(root: &Command<R>, what: &str, prefix: Option<&str>) -> Vec<(String, String)> {
     let name = root.name();
     let script = |shell| cobra::script(name, shell).expect("a shell that cobra knows");
@@ -40,7 +40,7 @@ fn page<R>(root: &Command<R>, what: &str, prefix: Option<&str>) -> String {
     page.finish()
 }
 
-/// A command and those below it, each with its flags. `above` is what is typed before it.
+/// Adds a command and its subcommands, each with its flags. `parent_path` is the text that precedes its name.
 pub fn describe<R>(page: &mut Page, above: &str, command: &Command<R>) {
     if command.hidden {
         return;
@@ -69,7 +69,7 @@ fn flags(page: &mut Page, flags: &[Flag]) {
 mod tests {
     use super::*;
 
-    /// The commands that a table of the contract has for users to run.
+    /// The visible, runnable commands in a contract table.
     fn commands(table: &str) -> Vec<String> {
         let path = format!("{}/../../tests/data/contract/{table}.tsv", env!("CARGO_MANIFEST_DIR"));
         let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"));

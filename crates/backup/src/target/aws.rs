@@ -26,7 +26,7 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.trim().is_empty())
 }
 
-/// The sections of a file; none if it does not exist.
+/// The sections of the file that `path_variable` names, or else of `~/.aws/DEFAULT_NAME`. Empty if it does not exist.
 fn read(named_by: &str, usual: &str) -> Result<HashMap<String, Section>, String> {
     let in_home = || Some(PathBuf::from(variable("HOME")?).join(".aws").join(usual));
     let Some(path) = variable(named_by).map(PathBuf::from).or_else(in_home).filter(|path| path.is_file()) else {

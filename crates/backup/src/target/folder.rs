@@ -1,4 +1,4 @@
-//! A folder of a file system, most often of another machine.
+//! The `file://` target: a directory, usually on a network share.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::hash::{BuildHasher, RandomState};
@@ -11,14 +11,14 @@ use url::Url;
 
 use super::{Item, Store, Upload};
 
-/// A backup holds all that a cluster does: nobody else may read it.
+/// A backup holds all of a cluster's data, so only its owner may read it.
 const FILE_MODE: u32 = 0o600;
 const DIR_MODE: u32 = 0o700;
-/// What a file is called until it is whole. Such names are never listed.
+/// The suffix of a file until it is complete. Listings omit such files.
 const UNFINISHED: &str = ".unfinished";
-/// No file takes so long to write: its writer is gone.
+/// An unfinished file that has not changed for this long belongs to a writer that died.
 const LONG_AGO: Duration = Duration::from_secs(24 * 3600);
-/// Whoever writes so many bytes looks first for what others have left, which may be as much.
+/// A larger write first removes stale unfinished files, which may be just as large.
 const SWEEP_FROM: u64 = 16 << 20;
 
 pub struct Folder {
@@ -31,7 +31,7 @@ impl Folder {
         Ok(Folder { root })
     }
 
-    /// The names in a folder; none if it is not there.
+    /// The entries of a directory. Empty if it does not exist.
     fn entries(&self, path: &Path) -> io::Result<Vec<fs::DirEntry>> {
         match fs::read_dir(path) {
             Ok(entries) => entries.collect::<io::Result<_>>().map_err(|error| at(path, &error)),
@@ -57,7 +57,7 @@ impl Store for Folder {
         }
         let created = DirBuilder::new().recursive(true).mode(DIR_MODE).create(&folder);
         created.map_err(|error| at(&folder, &error))?;
-        // Its own name, too, has to be there after a power cut.
+        // The new directory's entry must also survive a power failure.
         sync(&self.root)
     }
 
@@ -124,7 +124,7 @@ impl Store for Folder {
         match fs::remove_file(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(at(&path, &error)),
             _ => {
-                // The last one takes the folder along.
+                // Removes the directory if that was its last file.
                 let _ = path.parent().map(fs::remove_dir);
                 Ok(())
             }
@@ -168,7 +168,7 @@ impl Upload for Writing {
 impl Drop for Writing {
     fn drop(&mut self) {
         if !self.is_done {
-            // What can't be removed now is found below.
+            // If this fails, `sweep` removes the file later.
             let _ = fs::remove_file(&self.unfinished);
             // A history's first write has failed if that leaves the directory empty, and the retry makes another.
             let _ = fs::remove_dir(&self.folder);
@@ -176,7 +176,7 @@ impl Drop for Writing {
     }
 }
 
-/// Removes what killed writers have left in a folder.
+/// Removes the unfinished files of writers that were killed.
 fn sweep(entries: &[fs::DirEntry]) {
     for entry in entries {
         let is_left = entry.file_name().to_string_lossy().ends_with(UNFINISHED)

@@ -1,4 +1,4 @@
-//! A target's URL, taken apart. Credentials and parameter values never appear in messages.
+//! Parses a target's URL. Credentials and parameter values never appear in messages.
 
 use url::Url;
 
@@ -11,7 +11,7 @@ pub struct Location {
     /// The parameters that no store has taken yet.
     parameters: Vec<(String, String)>,
     had_credentials: bool,
-    /// Nobody else retries a failed request.
+    /// Retry requests for minutes, because the caller does not retry them.
     pub is_patient: bool,
 }
 

@@ -21,22 +21,23 @@ pub use location::redact;
 /// The suffix of encrypted objects.
 pub const ENCRYPTED: &str = ".age";
 
-/// A file of a folder.
+/// An object in a directory listing.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Item {
     pub name: String,
     pub size: u64,
 }
 
-/// A file that is being written. It is there once `finish` has returned, durably; dropped before, it never was.
+/// An object that is being written. It exists durably once `finish` returns, and never appears if dropped before that.
 pub trait Upload: Write + Send {
     /// # Errors
-    /// The target's: the file may be there or not.
+    /// The write failed. The object may or may not exist.
     fn finish(self: Box<Self>) -> io::Result<()>;
 }
 
 /// A file system, an object store, or a simulation of one. Calls block, and errors name the object.
 pub trait Store: Send + Sync {
+    /// The names of the top-level directories.
     fn folders(&self) -> io::Result<Vec<String>>;
     /// The objects whose names sort after `after`.
     fn list(&self, folder: &str, after: &str) -> io::Result<Vec<Item>>;
@@ -63,7 +64,7 @@ pub trait Store: Send + Sync {
         Ok(true)
     }
 
-    /// Writes do not create directories, so that they fail when a share is unmounted.
+    /// Creates a directory. Writes do not create one, so that they fail when a share is unmounted.
     fn create_folder(&self, _folder: &str) -> io::Result<()> {
         Ok(())
     }
@@ -74,7 +75,7 @@ pub trait Store: Send + Sync {
     }
 }
 
-/// A place for backups. Cheap to clone, to be used from any thread.
+/// A backup location, with its encryption keys. Cheap to clone, and usable from any thread.
 #[derive(Clone)]
 pub struct Target {
     store: Arc<dyn Store>,
@@ -87,11 +88,11 @@ pub struct Target {
     warnings: Vec<String>,
 }
 
-/// A target's URL, with a file that holds the keys of its pieces.
+/// Adds an age identity file to a target's URL, for decrypting its objects.
 pub fn with_identity(url: &str, file: &str) -> String {
     match Url::parse(url) {
         Ok(mut url) => url.query_pairs_mut().append_pair("identity", file).finish().to_string(),
-        // Whoever opens it says what is wrong.
+        // `Target::open` reports the invalid URL.
         Err(_) => url.to_owned(),
     }
 }
@@ -150,7 +151,7 @@ impl Target {
         }
     }
 
-    /// The same place, where what is written is encrypted.
+    /// The same target, encrypting new objects to `recipients`.
     #[must_use]
     pub fn sealed_for(self, recipients: Recipients) -> Target {
         Target { recipients, ..self }
@@ -185,15 +186,15 @@ impl Target {
         &*self.store
     }
 
-    /// Whether a text looks like a URL of a target rather than like the name of a file.
+    /// Whether `text` looks like a target's URL rather than a file name.
     pub fn is_url(text: &str) -> bool {
         text.contains("://")
     }
 
-    /// The names of the folders, in any order. A target that is not there yet has none.
+    /// The names of the directories, in any order. A target that does not exist yet has none.
     ///
     /// # Errors
-    /// What the target says.
+    /// The store's error.
     pub fn folders(&self) -> io::Result<Vec<String>> {
         match self.history {
             Some(history) => Ok(vec![history.to_string()]),
@@ -204,7 +205,7 @@ impl Target {
     /// The objects of a history after this name, sorted, by their stored names.
     ///
     /// # Errors
-    /// The store's.
+    /// The store's error.
     pub fn objects(&self, history: HistoryName, after: &str) -> io::Result<Vec<Item>> {
         let mut items = self.store.list(&history.to_string(), after)?;
         items.sort_unstable();
@@ -214,7 +215,7 @@ impl Target {
     /// Reads an object by its stored name, decrypting it if necessary.
     ///
     /// # Errors
-    /// The store's. `PermissionDenied` without the right key; `InvalidData` if the encryption is corrupt.
+    /// The store's error. `PermissionDenied` without the right key; `InvalidData` if the encryption is corrupt.
     pub fn open_object(&self, path: &str) -> io::Result<Box<dyn Read + Send>> {
         let object = self.store.read(path)?;
         match path.ends_with(ENCRYPTED) {
@@ -226,7 +227,7 @@ impl Target {
     /// Writes an object in an existing directory, encrypting it if its stored name says so.
     ///
     /// # Errors
-    /// The store's.
+    /// The store's error.
     pub fn create_object(&self, path: &str, size: u64) -> io::Result<Box<dyn Upload>> {
         let upload = self.store.write(path, size)?;
         if path.ends_with(ENCRYPTED) {
@@ -236,10 +237,11 @@ impl Target {
         }
     }
 
-    /// As [`Target::objects`], but by names without the suffix of encryption, as are the following functions.
+    /// As [`Target::objects`], but with the `.age` suffix stripped. `read`, `write`, `put` and `remove` take such
+    /// names.
     ///
     /// # Errors
-    /// What the target says.
+    /// The store's error.
     pub fn list(&self, folder: &str, after: &str) -> io::Result<Vec<Item>> {
         let mut items = self.store.list(folder, after)?;
         for item in &mut items {
@@ -252,10 +254,10 @@ impl Target {
         Ok(items)
     }
 
-    /// Reads a file from its beginning.
+    /// Opens an object, whether it is stored in plain text or encrypted.
     ///
     /// # Errors
-    /// What the target says.
+    /// As [`Target::open_object`].
     pub fn read(&self, path: &str) -> io::Result<Box<dyn Read + Send>> {
         let is_missing = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
         match self.open_object(path) {
@@ -267,30 +269,31 @@ impl Target {
         }
     }
 
-    /// Writes a file of about this size piece by piece, over one of the same name.
+    /// Starts a streaming write of about `size` bytes. It creates the directory, and replaces an object of the same
+    /// name.
     ///
     /// # Errors
-    /// What the target says.
+    /// The store's error.
     pub fn write(&self, path: &str, size: u64) -> io::Result<Box<dyn Upload>> {
         self.store.create_folder(path.rsplit_once('/').map_or("", |(folder, _)| folder))?;
         let suffix = if self.recipients.is_empty() { "" } else { ENCRYPTED };
         self.create_object(&format!("{path}{suffix}"), size)
     }
 
-    /// Writes a file at once.
+    /// Writes a complete object.
     ///
     /// # Errors
-    /// What the target says.
+    /// The store's error.
     pub fn put(&self, path: &str, bytes: &[u8]) -> io::Result<()> {
         let mut upload = self.write(path, bytes.len() as u64)?;
         upload.write_all(bytes)?;
         upload.finish()
     }
 
-    /// Removes a file; one that is not there is no error.
+    /// Removes an object. A missing one is not an error.
     ///
     /// # Errors
-    /// What the target says.
+    /// The store's error.
     pub fn remove(&self, path: &str) -> io::Result<()> {
         self.store.remove_all(&[format!("{path}{ENCRYPTED}"), path.to_owned()])
     }

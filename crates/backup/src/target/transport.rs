@@ -1,4 +1,4 @@
-//! The HTTP client under `object_store`: the shared connector, timeouts on silence, and the metadata guard.
+//! The HTTP client under `object_store`: the shared connector, idle timeouts, and the opt-in for instance metadata.
 
 use std::collections::HashMap;
 use std::io;

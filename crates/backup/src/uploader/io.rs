@@ -114,7 +114,7 @@ pub enum Response {
 
 impl TargetRequest {
     /// # Errors
-    /// The target's. A write may have taken effect nevertheless.
+    /// The store's error. A write may have taken effect nevertheless.
     pub fn execute(&self, target: &Target) -> io::Result<Response> {
         let put = |path: String, bytes: &[u8]| {
             let mut upload = target.create_object(&path, bytes.len() as u64)?;

@@ -188,7 +188,7 @@ impl Uploader {
                 widest = Some(segment);
             }
         }
-        // Only once retention has passed over it: until then, an operator may want to look at it, or put it back.
+        // A corrupt object stays until it is past retention, because an operator may want to inspect or restore it.
         let is_needless = |name: &&String| match Object::parse(&Item {
             name: (*name).clone(),
             size: 0,
@@ -203,8 +203,8 @@ impl Uploader {
         files
     }
 
-    /// Ancestors that have not changed for `--backup-keep`, and later records of the same Raft log that were given up
-    /// as long ago.
+    /// Ancestors that have not changed for `--backup-keep`, and later records of the same Raft log that were abandoned
+    /// at least that long ago.
     fn expired_parents(&self, current: &Tracked) -> impl Iterator<Item = &Tracked> {
         let snapshots = &current.history.snapshots;
         let base = snapshots.iter().rfind(|snapshot| self.is_past_retention(current, snapshot));

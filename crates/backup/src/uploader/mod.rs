@@ -57,7 +57,7 @@ pub struct Timing {
     pub audit: Duration,
     /// How long an audit vouches for the target. Shorter than `grace`, so no member relies on a deleted segment.
     pub audit_valid: Duration,
-    /// How long a member waits for others to show whose an unknown history is.
+    /// How long a member waits for another member to continue a history that its own WAL cannot verify or extend.
     pub doubt: Duration,
     pub merge: Duration,
     /// How long a merged segment exists before its parts are deleted.
@@ -213,7 +213,7 @@ impl Uploader {
             || self.writable().is_some_and(is_complete)
     }
 
-    /// Takes the result of a lane's request. Call `step` next.
+    /// Handles the result of a lane's request. Call `step` next.
     pub fn finish(&mut self, now: Duration, lane: Lane, result: Result<Response, String>) {
         self.now = now;
         let (task, began) = self.in_flight[lane as usize].take().expect("a response follows a request");

@@ -48,7 +48,7 @@ struct Run {
 #[derive(Default)]
 pub struct Progress {
     pub is_active: bool,
-    /// When the last look at the end of the history began, and the first index of its last segment.
+    /// When the last poll of the end of the history began, and the first index of its last segment.
     looked: Option<(Duration, u64)>,
     /// Another member's next segment may be in flight until then.
     expected: Duration,

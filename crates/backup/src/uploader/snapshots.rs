@@ -33,7 +33,7 @@ impl Schedule {
 }
 
 impl Uploader {
-    /// Has this member upload its entries and a snapshot now. `Status::served` reports the returned ticket.
+    /// Makes this member upload its entries and a snapshot now. `Status::served` reports the returned ticket.
     pub fn request_snapshot(&mut self) -> u64 {
         self.snapshots.requested += 1;
         self.snapshots.requested
@@ -56,7 +56,8 @@ impl Uploader {
         let schedule = &mut self.snapshots;
         schedule.due_since = is_due.then(|| schedule.due_since.unwrap_or(self.now));
         schedule.error.take_if(|_| !is_due);
-        // In an idle cluster nothing else shows that the uploader is gone. Its upload may just take long.
+        // In an idle cluster, a missing snapshot is the only sign that the uploader is gone. Other members wait long
+        // before they take over, because its upload may just be slow.
         let turn = |since| self.segments.is_active || self.now >= since + self.settings.timing.grace * self.rank;
         let is_wanted = schedule.due_since.is_some_and(turn) && self.now >= schedule.retry_at;
         if schedule.is_requested() || (is_wanted && (is_first || !self.is_stopping)) {

@@ -149,7 +149,7 @@ impl Tracked {
         is_segment
     }
 
-    /// Takes in a listing of the names after `after`. `in_flight` is this member's own upload.
+    /// Merges a listing of the names after `after`. `in_flight` is this member's own upload.
     pub fn absorb(&mut self, after: &str, items: &[Item], began: Duration, now: Duration, in_flight: Option<&str>) {
         // Objects are immutable: an empty one, or one whose size has changed, is corrupt.
         let is_intact = |item: &&Item| {
@@ -192,10 +192,10 @@ impl Tracked {
         history.segments.iter().find(|segment| segment.last >= from)
     }
 
-    /// Losses count at once; gains only after the comparison.
+    /// Updates `end` and `restorable`. A loss lowers `restorable` at once; only `judge` raises it.
     fn refresh(&mut self) {
         let last = self.history.last_segment().and_then(SegmentObject::points);
-        // Where every segment is lost, the old end still leads on.
+        // If every segment is lost, uploads continue from the previous end.
         self.end = last.map(|[_, end]| end).or(self.end);
         self.restorable = self.restorable.min(self.history.restorable());
     }
@@ -320,7 +320,7 @@ impl Tracked {
     /// The running hash at an applied index.
     ///
     /// # Errors
-    /// The WAL does not lead there from a known point.
+    /// The WAL lacks the entries between a known point and `index`.
     pub fn point_at(&mut self, log: &mut dyn Log, index: u64) -> Result<Point, LogError> {
         let ends = self.history.segments.iter().filter_map(|segment| Some(segment.points()?[1]));
         let named = ends.chain(self.history.snapshots.iter().filter_map(|snapshot| snapshot.point()));

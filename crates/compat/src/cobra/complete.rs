@@ -1,15 +1,15 @@
-//! What the completion scripts ask for with each press of the tab key: `etcdctl __complete get --pre`.
+//! The hidden `__complete` command, which the completion scripts run on each Tab: `etcdctl __complete get --pre`.
 
 use std::ffi::OsString;
 
 use super::find::{Found, find, first_word, flags, takes_next};
 use super::{Arguments, Command, Said};
 
-/// The last line of an answer tells the shell what to do when nothing fits: offer files, or nothing.
+/// cobra's completion directives, printed as the last line: whether the shell falls back to file names.
 const FILES: &str = ":0\n";
 const NO_FILES: &str = ":4\n";
 
-/// `words` is all behind the process's name up to the cursor; the last may be empty or begun.
+/// `words` are the arguments up to the cursor. The last one is being completed, and may be empty.
 pub(super) fn answer<R>(root: &'static Command<R>, words: &[OsString], described: bool) -> Said {
     let (begun, words) = match words.split_last() {
         Some((last, words)) => (last.to_string_lossy().into_owned(), words),
@@ -33,7 +33,7 @@ fn candidates<R>(
     words: &[OsString],
     begun: &str,
 ) -> (Vec<(String, &'static str)>, &'static str) {
-    // An empty word at the end, so that a flag before it is not taken for the last argument.
+    // Pad with empty words, because `first_positional` stops at a flag whose value is the last argument.
     let padded: Vec<OsString> = words.iter().cloned().chain([OsString::new(), OsString::new()]).collect();
     let Found { path, rest, help, .. } = find(root, &padded);
     if help {
@@ -53,7 +53,7 @@ fn candidates<R>(
     }
     let command = path.last().expect("the root at least");
     if !command.commands.is_empty() {
-        // A word that is no command stands there already: nothing can follow it.
+        // The line already has an unknown subcommand, so there is nothing to offer.
         let done = first_word(&path, &rest).is_some();
         return (if done { Vec::new() } else { commands(command) }, NO_FILES);
     }

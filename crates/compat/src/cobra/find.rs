@@ -1,4 +1,4 @@
-//! Which command the arguments name: by whole names, or by beginnings that only one has.
+//! Resolves the arguments to a command, by exact name or unique prefix.
 
 use std::ffi::{OsStr, OsString};
 
@@ -10,9 +10,9 @@ pub(super) struct Found<R: 'static> {
     pub path: Vec<&'static Command<R>>,
     /// The arguments without the names of the commands.
     pub rest: Vec<OsString>,
-    /// The root has no such command.
+    /// The error message, if the root has no such subcommand.
     pub unknown: Option<String>,
-    /// It is `help`, and the rest is what about.
+    /// The command is `help`, and `rest` is its topic.
     pub help: bool,
 }
 
@@ -56,7 +56,7 @@ enum Next<R: 'static> {
     Help,
 }
 
-/// The command of this name, or the only one whose name begins so.
+/// The subcommand named `word` or, unless `exact_only`, the only one with that prefix.
 fn next<R>(command: &'static Command<R>, word: &str, is_root: bool, whole: bool) -> Option<Next<R>> {
     if let Some(same) = command.commands.iter().find(|below| below.name() == word) {
         return Some(Next::Command(same));
@@ -76,8 +76,8 @@ fn next<R>(command: &'static Command<R>, word: &str, is_root: bool, whole: bool)
     if alike.len() == 1 { alike.pop() } else { None }
 }
 
-/// Where the first argument stands that is neither a flag nor the value of one. A flag that nobody knows is taken to
-/// have a value.
+/// The index of the first argument that is neither a flag nor a flag's value. As in cobra, an unknown flag is assumed
+/// to take a value.
 pub(super) fn first_word<R>(path: &[&'static Command<R>], arguments: &[OsString]) -> Option<usize> {
     let mut at = 0;
     while at < arguments.len() {
@@ -86,7 +86,7 @@ pub(super) fn first_word<R>(path: &[&'static Command<R>], arguments: &[OsString]
             return None;
         }
         if takes_next(path, &argument) {
-            // As in cobra, what is last is a value even where it would be a command's name.
+            // The last argument is this flag's value, even if it is also a command's name.
             if at + 2 >= arguments.len() {
                 return None;
             }
@@ -121,7 +121,7 @@ pub(super) fn flags<R>(path: &[&'static Command<R>]) -> impl Iterator<Item = &'s
     own.iter().chain(path.iter().rev().flat_map(|command| command.persistent))
 }
 
-/// Names that begin so, or differ by two letters at most.
+/// cobra's "Did you mean this?" list: names that start with `word` or are within edit distance 2 of it.
 fn suggestions<R>(command: &'static Command<R>, word: &OsStr) -> String {
     let word = word.to_string_lossy().to_lowercase();
     let alike: Vec<&str> = command
@@ -138,7 +138,7 @@ fn suggestions<R>(command: &'static Command<R>, word: &OsStr) -> String {
     format!("\n\nDid you mean this?\n{lines}")
 }
 
-/// Levenshtein's: how many letters must be put in, taken out or changed.
+/// The Levenshtein distance.
 fn distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();

@@ -1,4 +1,4 @@
-//! A flag as data, and the values of each type.
+//! Flag definitions and typed flag values.
 
 use std::fmt;
 
@@ -6,14 +6,15 @@ use super::list;
 use crate::duration::GoDuration;
 use crate::strconv;
 
-/// A flag.
+/// The definition of a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flag {
     /// Without dashes.
     pub name: &'static str,
+    /// The one-letter shorthand.
     pub letter: Option<char>,
     pub kind: Kind,
-    /// As text; empty for none.
+    /// In command-line syntax. Empty means the type's zero value.
     pub default: &'static str,
     pub help: &'static str,
     /// The command refuses to run without it.
@@ -55,7 +56,7 @@ pub enum Kind {
     Uint64,
     Duration,
     Text,
-    /// Texts between commas; given again, the flag adds to them.
+    /// Comma-separated strings. Repeating the flag appends.
     List,
 }
 
@@ -71,7 +72,7 @@ pub enum Value {
 }
 
 impl Kind {
-    /// The type's name, as etcd's contract tables give it.
+    /// The type's name in the tables of `tests/data/contract`.
     pub const fn name(self) -> &'static str {
         match self {
             Kind::Bool => "bool",
@@ -86,7 +87,7 @@ impl Kind {
         }
     }
 
-    /// What stands behind the flag in help texts.
+    /// The value placeholder that follows the flag's name in help.
     pub(super) const fn placeholder(self) -> &'static str {
         match self {
             Kind::Bool => "",
@@ -97,10 +98,10 @@ impl Kind {
         }
     }
 
-    /// Reads a value.
+    /// Parses a value of this type.
     ///
     /// # Errors
-    /// Go's words for what is wrong with it.
+    /// Go's message for an invalid value.
     pub fn parse(self, text: &str) -> Result<Value, String> {
         let int = |bits| strconv::parse_int(text, 0, bits).map(Value::Int).map_err(|error| error.to_string());
         let uint = |bits| {
@@ -120,7 +121,7 @@ impl Kind {
         }
     }
 
-    /// The value of nothing.
+    /// Go's zero value of the type.
     pub(super) fn zero(self) -> Value {
         match self {
             Kind::Bool => Value::Bool(false),

@@ -4,12 +4,12 @@ use super::flag::{Flag, Kind};
 use super::{Command, Said};
 use crate::strconv::quote;
 
-/// `etcdctl member list`
+/// The full command name, such as `etcdctl member list`.
 pub(super) fn path<R>(path: &[&'static Command<R>]) -> String {
     path.iter().map(|command| command.name()).collect::<Vec<_>>().join(" ")
 }
 
-/// What `--help` prints.
+/// The output of `--help`.
 pub(super) fn help<R>(path: &[&'static Command<R>]) -> Said {
     let command = path.last().expect("the root at least");
     let about = if command.long.is_empty() { command.short } else { command.long };
@@ -19,7 +19,7 @@ pub(super) fn help<R>(path: &[&'static Command<R>]) -> Said {
     }
 }
 
-/// What stands below an error.
+/// The usage text, which follows the description in help and the message in a usage error.
 pub(super) fn usage<R>(commands: &[&'static Command<R>]) -> String {
     let (command, above) = commands.split_last().expect("the root at least");
     let name = path(commands);
@@ -37,7 +37,7 @@ pub(super) fn usage<R>(commands: &[&'static Command<R>]) -> String {
     let own = command.flags.iter().chain(command.persistent).map(|flag| (*flag, flag.help));
     text += &section("Flags", own.chain([(own_help, about_help.as_str())]).collect());
     if !above.is_empty() {
-        // Where the tool has a command that lists them, the many flags of the root are not repeated under each command.
+        // If the tool has an `options` command, the root's flags are listed there instead of under every command.
         let listed = above[0].commands.iter().any(|command| command.name() == "options");
         let inherited = above[usize::from(listed)..].iter().flat_map(|above| above.persistent);
         text += &section("Global Flags", inherited.map(|flag| (*flag, flag.help)).collect());
@@ -53,7 +53,7 @@ pub(super) fn usage<R>(commands: &[&'static Command<R>]) -> String {
     text
 }
 
-/// The commands below one, under their headings.
+/// Lists the subcommands under their group headings.
 fn below<R>(command: &'static Command<R>, is_root: bool) -> String {
     let mut lines: Vec<(&str, &str, &str)> = command
         .commands
@@ -88,7 +88,7 @@ fn section(heading: &str, mut flags: Vec<(Flag, &str)>) -> String {
     }
 }
 
-/// The flags in the order they are given, a line each, as `pflag` lists them.
+/// Formats one line per flag, in the given order, as `pflag` does.
 pub(super) fn list(flags: &[(Flag, &str)]) -> String {
     let heads: Vec<String> = flags.iter().map(|(flag, _)| head(flag)).collect();
     let width = heads.iter().map(String::len).max().unwrap_or_default();
@@ -116,7 +116,7 @@ fn default(flag: &Flag) -> String {
 }
 
 impl<R> Command<R> {
-    /// The flags that every command takes, a line each.
+    /// Formats the persistent flags, one per line, sorted by name.
     pub fn list_persistent(&self) -> String {
         let mut flags: Vec<(Flag, &str)> = self.persistent.iter().map(|flag| (*flag, flag.help)).collect();
         flags.sort_unstable_by_key(|(flag, _)| flag.name);

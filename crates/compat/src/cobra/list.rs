@@ -1,13 +1,12 @@
-//! Lists as values of flags: one record of CSV, as pflag reads it. So quotes hold a comma together, and a newline at
-//! the end is none.
+//! Parses a list flag as pflag does, as one CSV record: a quoted item may contain commas, and a newline ends the list.
 
 const BARE: &str = "bare \" in non-quoted field";
 const LOOSE: &str = "extraneous or missing \" in quoted-field";
 
-/// The items of a list.
+/// Splits a list into its items.
 ///
 /// # Errors
-/// In the words of Go's `encoding/csv`.
+/// The message of Go's `encoding/csv`.
 pub fn parse(text: &str) -> Result<Vec<String>, String> {
     let text = text.replace("\r\n", "\n");
     let text = text.strip_suffix('\r').unwrap_or(&text);

@@ -1,9 +1,8 @@
-//! The command lines of Go's tools, which are built on `cobra`: a tree of commands as data, and what it makes of the
-//! arguments.
+//! Command-line parsing as in Go's `cobra`, on which etcd's tools are built.
 //!
-//! Scripts rely on shortened command names, exit codes and messages, so they are cobra's; the help texts have its
-//! layout. The tools give a static tree ([`Command`]) and get back either what to run ([`Call`]) or what to print
-//! ([`Said`]). Never prints, never runs anything, never reads the environment.
+//! Scripts rely on cobra's abbreviated command names, exit codes and messages, so they are reproduced, as is the layout
+//! of help. A tool defines a static tree of [`Command`]s, and gets either a [`Call`] to run or a [`Printout`] to print.
+//! This module prints nothing, runs nothing and does not read the environment.
 
 mod complete;
 mod find;
@@ -23,45 +22,45 @@ use std::ffi::OsString;
 
 use crate::pflag::{self, ParseError};
 
-/// A command and all below it. `R` is what the tool runs, usually a function.
+/// A command and its subcommands. `R` is the tool's handler type, usually a function pointer.
 #[derive(Clone, Copy, Debug)]
 pub struct Command<R: 'static> {
-    /// Its name, and behind a space what it takes: `get [options] <key> [range_end]`.
+    /// The name, then a space and the arguments: `get [options] <key> [range_end]`.
     pub usage: &'static str,
-    /// What it does, in a line.
+    /// A one-line description.
     pub short: &'static str,
-    /// What help says instead of `short`; may be empty.
+    /// Replaces `short` in the command's own help, unless empty.
     pub long: &'static str,
-    /// The heading of [`Command::groups`] that it stands under in its parent's help.
+    /// The heading, from its parent's [`Command::groups`], under which help lists this command.
     pub group: &'static str,
-    /// The headings that the commands below it stand under, in this order; `help` stands under the last one.
+    /// The headings for the subcommands, in order. `help` is listed under the last one.
     pub groups: &'static [&'static str],
-    /// Works, but is in no help and no completion.
+    /// Omits the command from help and completion. It still runs.
     pub hidden: bool,
-    /// Of the root: commands can't be called by the beginnings of their names.
+    /// Disables abbreviated command names. Read only on the root.
     pub whole_names: bool,
-    /// Is called only by its whole name, so that it makes no abbreviation of an older command ambiguous.
+    /// Requires the exact name, so that a new command does not make an existing abbreviation ambiguous.
     pub is_unabbreviated: bool,
-    /// Flags of this command alone.
+    /// Flags that subcommands do not inherit.
     pub flags: &'static [Flag],
-    /// Flags of this command and of all below it.
+    /// Flags that subcommands inherit.
     pub persistent: &'static [Flag],
     pub arguments: Arguments,
     pub commands: &'static [Command<R>],
-    /// Nothing for a mere group of commands.
+    /// `None` for a command that only groups subcommands.
     pub run: Option<R>,
 }
 
-/// How many arguments a command takes, where cobra is to check it; most of etcd's commands check for themselves.
+/// Validation of the positional arguments. Most of etcd's commands accept `Any` and validate their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arguments {
     Any,
     Exactly(usize),
-    /// One, and it must be one of these.
+    /// Exactly one argument, from this list.
     OneOf(&'static [&'static str]),
 }
 
-/// What to print where nothing is to be run.
+/// Text to print instead of running a command: help, completions or a usage error.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Said {
     pub stdout: String,
@@ -70,21 +69,21 @@ pub struct Said {
     pub failed: bool,
 }
 
-/// A command that is to be run.
+/// A parsed command line, ready to run.
 #[derive(Clone, Debug)]
 pub struct Call<R: 'static> {
     pub run: R,
-    /// The command's own words, `etcdctl member list`.
+    /// The full command name, such as `etcdctl member list`.
     pub path: String,
-    /// What is neither command nor flag, as it came.
+    /// The positional arguments, which need not be UTF-8.
     pub arguments: Vec<OsString>,
-    /// How many of the arguments stood before `--`, if there was one.
+    /// The number of arguments before `--`, if present.
     pub before_dashes: Option<usize>,
     pub flags: Values,
 }
 
 impl<R: 'static> Command<R> {
-    /// A visible command without flags, arguments of any number, and nothing to run: the base of a tree's entries.
+    /// A visible command with no flags and no handler that accepts any arguments. Meant as the base for `..` updates.
     pub const fn new(usage: &'static str, short: &'static str) -> Command<R> {
         Command {
             usage,
@@ -110,10 +109,10 @@ impl<R: 'static> Command<R> {
 }
 
 impl<R: Copy + 'static> Command<R> {
-    /// What the arguments (without the process's own name) ask of this tree.
+    /// Parses `arguments`, which exclude the program name.
     ///
     /// # Errors
-    /// Not only errors: also help, and answers to completion scripts.
+    /// The text to print if there is nothing to run: a usage error, but also help and completions.
     pub fn call(&'static self, arguments: &[OsString]) -> Result<Call<R>, Said> {
         if let Some(first) = arguments.first()
             && (first == "__complete" || first == "__completeNoDesc")
@@ -158,7 +157,7 @@ impl<R: Copy + 'static> Command<R> {
         })
     }
 
-    /// `help get`; of what does not exist it says so, shows the whole and calls it no failure.
+    /// Runs `help TOPIC`. As in cobra, an unknown topic prints a message and the root's usage, and exits with status 0.
     fn help_command(&'static self, words: &[OsString]) -> Said {
         let found = find::find(self, words);
         if found.unknown.is_none() {

@@ -1,6 +1,6 @@
-//! Completion scripts. They know nothing of the commands: each press of the tab key asks the program itself.
+//! Shell completion scripts. They list no commands: each Tab runs the program's `__complete` command.
 
-/// The shells there are scripts for, as `completion` takes them.
+/// The shells that the `completion` command accepts.
 pub const SHELLS: &[&str] = &["bash", "zsh", "fish", "powershell"];
 
 /// The script for a shell; `None` for one that is not in [`SHELLS`].
@@ -15,7 +15,7 @@ pub fn script(program: &str, shell: &str) -> Option<String> {
     Some(text.replace("PROGRAM", program))
 }
 
-// The line is split anew: bash's own words end at `=` and `:`, which endpoints are full of.
+// The script splits the line itself, because bash breaks `COMP_WORDS` at `=` and `:`, which endpoints contain.
 const BASH: &str = r#"# bash completion for PROGRAM
 
 _PROGRAM() {

@@ -64,7 +64,7 @@ fn words(line: &str) -> Vec<OsString> {
         .collect()
 }
 
-/// What is run, with its arguments; or the first line of what is printed.
+/// The resolved command and its arguments, or the first line of output.
 fn call(line: &str) -> String {
     match TOOL.call(&words(line)) {
         Ok(call) => {
@@ -100,7 +100,7 @@ fn finds_commands_as_cobra() {
         ("--help get", "Gets keys"),
         ("secret", "secret"),
         ("nosuch", "Error: unknown command \"nosuch\" for \"tool\""),
-        // The value of a flag that nobody knows may be a command's name.
+        // An unknown flag takes the next argument as its value, even a command's name.
         ("--nosuch get a", "Error: unknown command \"a\" for \"tool\""),
         ("get --nosuch", "Error: unknown flag: --nosuch"),
         ("defrag", "Error: required flag(s) \"data-dir\" not set"),
@@ -218,7 +218,7 @@ fn completes() {
     assert_eq!(TOOL.call(&words("__complete ge")).unwrap_err().stdout, "get\tGets keys\n:4\n");
 }
 
-/// The script for the one shell that is sure to be here, in that shell.
+/// Runs only the bash script, because the other shells may not be installed.
 #[test]
 fn bash_takes_its_script() {
     let script = script("tool", "bash").unwrap();

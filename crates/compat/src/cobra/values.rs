@@ -1,4 +1,4 @@
-//! The flags that a command knows, with their values.
+//! The parsed flag values of a command.
 
 use super::flag::{Flag, Kind, Value};
 use super::{Command, pflag};
@@ -6,8 +6,8 @@ use crate::duration::GoDuration;
 
 /// The flags of a command, its own and inherited ones, with their values.
 ///
-/// The readers (`text`, `int`, ...) panic when the command has no such flag or one of another type: a fault of the
-/// tool, which its first run shows.
+/// The getters (`text`, `int`, ...) panic if the flag does not exist or has another type. That is a bug in the tool,
+/// which the command's first run reveals.
 #[derive(Clone, Debug)]
 pub struct Values(Vec<Entry>);
 
@@ -76,12 +76,12 @@ impl Values {
         }
     }
 
-    /// Whether the flag was given, with whatever value.
+    /// Whether the flag was on the command line, even with its default value.
     pub fn given(&self, flag: &str) -> bool {
         self.entry(flag).is_some_and(|entry| entry.given)
     }
 
-    /// The flags that the command has from those above it, by name: the ones that environment variables may set.
+    /// The inherited flags, sorted by name. These are the ones that environment variables may set.
     pub fn inherited(&self) -> Vec<(&'static Flag, &Value)> {
         let mut flags: Vec<_> = self
             .0
@@ -93,10 +93,10 @@ impl Values {
         flags
     }
 
-    /// Sets a flag from elsewhere than the command line; it does not count as given.
+    /// Sets a flag from a source other than the command line, without marking it as given. Ignores unknown flags.
     ///
     /// # Errors
-    /// The value is none of the flag's type; the flag keeps the one it had.
+    /// The value is invalid for the flag's type. The flag is then unchanged.
     pub fn preset(&mut self, flag: &str, text: &str) -> Result<(), String> {
         let entry = self.0.iter_mut().find(|entry| entry.flag.name == flag);
         if let Some(entry) = entry {
@@ -153,7 +153,7 @@ impl pflag::Flags for Values {
         };
         let value = entry.flag.kind.parse(text)?;
         match (&mut entry.value, value) {
-            // The first list replaces the default, the next ones add to it.
+            // The first occurrence replaces the default, and later ones append.
             (Value::List(list), Value::List(more)) if entry.given => list.extend(more),
             (slot, value) => *slot = value,
         }

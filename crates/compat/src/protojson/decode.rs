@@ -1,8 +1,8 @@
-//! The second layer of reading: one JSON value into the bytes of a message.
+//! The second stage of decoding: converts one JSON value to an encoded protobuf message.
 //!
-//! Unknown fields and unknown enum names are passed over, duplicates and two members of a oneof are refused, `null` is
-//! "not there". A loop with its own stack, not recursion: the nesting limit is Go's 10 000, which no thread's stack
-//! would hold.
+//! Unknown fields and enum names are skipped, duplicate fields and a second field of a oneof are rejected, and `null`
+//! means absent. The decoder keeps an explicit stack, because recursion to Go's nesting limit of 10,000 would overflow
+//! a thread's.
 
 use super::lex::{Kind as Tok, Lexer, Token};
 use super::scalar;
@@ -10,21 +10,21 @@ use super::scan::Value;
 use super::table::{Field, Kind, Message, MessageType, Tables, tables};
 use super::wire::{self, Scalar};
 
-/// What `protojson` says of a value that is not the JSON of the message.
+/// `protojson`'s error for JSON that does not match the message type.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// A value of the wrong kind, a duplicate, a second member of a oneof.
+    /// A value of the wrong type, a duplicate field, or a second field of a oneof.
     #[error("proto: (line {line}:{column}): {what}")]
     Value { line: usize, column: usize, what: String },
-    /// Something else where an object or array belongs, or text that is no UTF-8.
+    /// Another token where an object or array is expected, or a string that is not valid Unicode.
     #[error("proto: syntax error (line {line}:{column}): {what}")]
     Syntax { line: usize, column: usize, what: String },
-    /// The value ends where the second half of a surrogate pair belongs.
+    /// The input ends before the second half of a surrogate pair.
     #[error("proto: unexpected EOF")]
     UnexpectedEof,
 }
 
-/// The message's bytes, fields in the order of the JSON, zeros left out.
+/// Returns the encoded message, with the fields in JSON order and implicit zeros omitted.
 ///
 /// # Errors
 /// As Go's protojson 1.36.11 with `DiscardUnknown`.
@@ -42,12 +42,12 @@ pub fn decode(message: MessageType, value: Value<'_>) -> Result<Vec<u8>, DecodeE
     .run()
 }
 
-/// A message being read.
+/// A message that is being decoded.
 struct Open {
     message: u16,
-    /// The number under which its parent has it.
+    /// Its field number in the parent message.
     number: u32,
-    /// Fields and oneofs that were there, by their index.
+    /// Bit sets, by index, of the fields and oneofs seen so far.
     fields: u64,
     oneofs: u64,
     /// The repeated field whose array is open.
@@ -107,7 +107,7 @@ impl Decoder<'_> {
         self.open.last_mut().expect("a message is open")
     }
 
-    /// Begins a message as the value of a field.
+    /// Starts decoding the nested message that is the value of `field`.
     fn enter(&mut self, field: &Field) -> Result<(), DecodeError> {
         let token = self.lexer.read()?;
         if token.kind != Tok::ObjectOpen {
@@ -169,7 +169,7 @@ impl Decoder<'_> {
             self.top().list = Some(index);
             return Ok(());
         }
-        // Numbers of a list travel packed, texts one by one.
+        // Repeated numbers are packed. Strings and bytes are encoded one per element.
         let packed = field.kind.wire_type() != 2;
         let mut numbers = Vec::new();
         while self.lexer.peek() != b']' {
@@ -195,7 +195,7 @@ impl Decoder<'_> {
     }
 }
 
-/// The value of a token for a field; none when it is no such value.
+/// Converts a token to the field's type. `None` if it is not a valid value.
 fn scalar_of(tables: &Tables, field: &Field, token: &Token<'_>) -> Option<Scalar> {
     let int = |bits| digits(token).and_then(|n| scalar::signed(n, bits));
     let uint = |bits| digits(token).and_then(|n| scalar::unsigned(n, bits));
@@ -205,7 +205,7 @@ fn scalar_of(tables: &Tables, field: &Field, token: &Token<'_>) -> Option<Scalar
             Tok::Bool(value) => Scalar::Varint(u64::from(value)),
             _ => return None,
         },
-        // Negative 32-bit numbers travel as ten bytes, as all of protobuf does it.
+        // Protobuf sign-extends a negative int32 to a ten-byte varint.
         Kind::Int32 => Scalar::Varint(int(32)? as u64),
         Kind::Int64 => Scalar::Varint(int(64)? as u64),
         Kind::Uint32 => Scalar::Varint(uint(32)?),

@@ -1,7 +1,7 @@
-//! Writing: the bytes of a message into JSON text.
+//! Converts an encoded protobuf message to the gateway's JSON.
 //!
-//! Proto names, fields by number, nothing that is not there, 64-bit integers and bytes as strings. Compact: Go's
-//! encoder adds a space here and there, by a coin toss of its build.
+//! Fields have their proto names and are in field number order, absent ones are omitted, and 64-bit integers and bytes
+//! are strings. The output is compact, whereas Go's encoder inserts spaces pseudo-randomly per build.
 
 use std::borrow::Cow;
 
@@ -12,15 +12,14 @@ use super::scalar::{base64_encode, number};
 use super::table::{Field, Kind, MessageType, Tables, tables};
 use super::wire::{Item, Reader};
 
-/// Whether texts are safe inside HTML: Go's gateway escapes `<`, `>`, `&` in the lines of a stream, not in single
-/// answers.
+/// Whether to escape `<`, `>` and `&` in strings. Go's gateway does so in streaming responses, but not in unary ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Escape {
     Plain,
     Html,
 }
 
-/// Bytes that are not those of the message.
+/// The bytes are not a valid encoding of the message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EncodeError {
     #[error("{0} is not valid protobuf")]
@@ -34,7 +33,7 @@ pub enum EncodeError {
 /// Appends the JSON of a message to `out`.
 ///
 /// # Errors
-/// When the bytes are not those of such a message; `out` then ends anywhere.
+/// If `bytes` is not a valid message of this type. `out` may then hold partial output.
 pub fn encode(message: MessageType, bytes: &[u8], escape: Escape, out: &mut Vec<u8>) -> Result<(), EncodeError> {
     Encoder {
         tables: tables(),
@@ -76,7 +75,7 @@ pub fn encode_text(text: &str, escape: Escape, out: &mut Vec<u8>) {
 struct Encoder<'a, 'o> {
     tables: &'static Tables,
     escape: Escape,
-    /// The fields of the messages that are open, each with its index in its message's table.
+    /// A stack of the field values of all enclosing messages, each with the field's index in its message type.
     items: Vec<(u8, Item<'a>)>,
     out: &'o mut Vec<u8>,
 }
@@ -124,7 +123,7 @@ impl<'a> Encoder<'a, '_> {
         first: &mut bool,
         depth: usize,
     ) -> Result<(), EncodeError> {
-        // Of a field that is there more than once and may not be, the last counts.
+        // If a singular field occurs more than once, the last value wins.
         let last = self.items[end - 1].1;
         if !field.repeated && !field.presence && is_zero(field.kind, last) {
             return Ok(());
@@ -201,7 +200,7 @@ impl<'a> Encoder<'a, '_> {
                 Some(name) => format!("\"{name}\"").into(),
                 None => (v as i32).to_string().into(),
             },
-            // JSON's own numbers are too short for those.
+            // Quoted, because a JSON number cannot hold every 64-bit integer exactly.
             (Kind::Int64 | Kind::Uint64 | Kind::Sint64 | Kind::Fixed64 | Kind::Sfixed64, item) => {
                 format!("\"{}\"", number(field.kind, item)).into()
             }
@@ -212,7 +211,7 @@ impl<'a> Encoder<'a, '_> {
     }
 }
 
-/// Of a number of 32 bits only those count.
+/// Whether the value is the field's default. For a 32-bit type, only the low 32 bits of the varint matter.
 pub(super) fn is_zero(kind: Kind, item: Item<'_>) -> bool {
     match item {
         Item::Varint(v) if matches!(kind, Kind::Enum(_) | Kind::Int32 | Kind::Uint32 | Kind::Sint32) => v as u32 == 0,

@@ -1,7 +1,6 @@
-//! Tokens of one JSON value, as `protojson` sees them.
+//! Tokenizes one JSON value as `protojson` does.
 //!
-//! Takes only what [`super::scan`] has found well-formed, so that what is left to refuse is text that is no UTF-8 and
-//! lone surrogates.
+//! [`super::scan`] has already checked the syntax, so the only errors left are invalid UTF-8 and lone surrogates.
 
 use std::borrow::Cow;
 
@@ -14,7 +13,7 @@ pub(super) enum Kind<'a> {
     Bool(bool),
     Number,
     Text(Cow<'a, str>),
-    /// The key of a member; its colon is behind.
+    /// An object key. The colon after it has been consumed.
     Name(Cow<'a, str>),
     ObjectOpen,
     ObjectClose,
@@ -39,7 +38,7 @@ impl<'a> Lexer<'a> {
         Lexer { whole: value.0, at: 0 }
     }
 
-    /// The first byte of the next token; commas are no tokens.
+    /// Returns the first byte of the next token, skipping white space and commas.
     pub(super) fn peek(&mut self) -> u8 {
         self.skip(true);
         self.byte()
@@ -60,7 +59,7 @@ impl<'a> Lexer<'a> {
                 let text = self.text()?;
                 let raw = &self.whole[start..self.at];
                 self.skip(false);
-                // In well-formed JSON, a string before a colon is a key, and no other is.
+                // In well-formed JSON, a string is a key exactly if a colon follows it.
                 let kind = if self.whole.get(self.at) == Some(&b':') {
                     self.at += 1;
                     Kind::Name(text)
@@ -90,7 +89,7 @@ impl<'a> Lexer<'a> {
         })
     }
 
-    /// Passes over one value, whatever it is; its texts are checked all the same.
+    /// Skips one value of any type. Its strings are still validated.
     pub(super) fn skip_value(&mut self) -> Result<(), DecodeError> {
         let mut open = 0usize;
         loop {
@@ -122,7 +121,7 @@ impl<'a> Lexer<'a> {
         self.syntax_error(token.position, format!("unexpected token {}", String::from_utf8_lossy(token.raw)))
     }
 
-    /// Line and column from 1; a column is a character, or a byte that is part of none.
+    /// The 1-based line and column. Each character and each invalid byte is one column.
     fn place(&self, position: usize) -> (usize, usize) {
         let before = &self.whole[..position];
         let line = before.iter().filter(|b| **b == b'\n').count() + 1;
@@ -189,7 +188,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// Reads the escape at `at` of the string that begins at `start`; gives where it ends.
+    /// Decodes the escape at `at` in the string that starts at `start`, and returns the offset after it.
     fn escape(&self, start: usize, at: usize, out: &mut String) -> Result<usize, DecodeError> {
         let plain = match self.whole[at + 1] {
             b'b' => '\u{8}',
@@ -210,7 +209,7 @@ impl<'a> Lexer<'a> {
             out.push(character);
             return Ok(at + 6);
         }
-        // A surrogate: the other half must follow, six bytes as this one. What follows may be anything, even the end.
+        // A surrogate, which needs a second `\uXXXX`. The scanner does not guarantee that one follows.
         let rest = &self.whole[at + 6..];
         let Some(second) = rest.get(..6) else {
             return Err(DecodeError::UnexpectedEof);

@@ -1,10 +1,10 @@
-//! JSON as grpc-gateway reads and writes it: JSON text to protobuf bytes and back, by descriptors.
+//! Converts between JSON and encoded protobuf as grpc-gateway does.
 //!
-//! Never builds a Rust message: names, numbers and kinds come from `api::pb::DESCRIPTORS`, read once. Reading has two
-//! layers with texts of their own, as in Go: [`Values`] cuts JSON values out of a byte stream (`encoding/json`),
-//! [`decode`] turns one into a message (`protojson`). Writing is [`encode`], for the tools [`encode_struct`], and for
-//! log lines, in protobuf's text form, [`to_text`]. For clients that speak JSON. Maps and floating point are left out:
-//! no message that the gateway carries has them.
+//! Conversion is driven by `api::pb::DESCRIPTORS` and never builds a Rust message. As in Go, decoding has two stages
+//! with their own error messages: [`Values`] splits a byte stream into JSON values (`encoding/json`), and [`decode`]
+//! converts one to a message (`protojson`). [`encode`] writes the gateway's JSON, [`encode_struct`] the tools' JSON,
+//! and [`to_text`] the protobuf text format for log lines. Maps and floating point are not supported, because no
+//! gateway message has them.
 
 mod decode;
 mod encode;

@@ -1,9 +1,9 @@
-//! Numbers and base64, as `protojson` takes them.
+//! Numbers and base64, by the rules of `protojson`.
 
 use super::table::Kind;
 use super::wire::Item;
 
-/// A number off the wire in decimal digits.
+/// Formats a wire value in decimal.
 pub(super) fn number(kind: Kind, item: Item<'_>) -> String {
     match (kind, item) {
         (Kind::Int32, Item::Varint(v)) => (v as i32).to_string(),
@@ -23,8 +23,8 @@ fn unzigzag(v: u64) -> i64 {
     (v >> 1) as i64 ^ -((v & 1) as i64)
 }
 
-/// A whole number out of a JSON number: `5`, `5.0`, `50e-1`, `0.5e1`. None when it is no whole number or has more than
-/// 20 digits.
+/// Normalizes a JSON number such as `5`, `5.0`, `50e-1` or `0.5e1` to a decimal integer. `None` if it has a fractional
+/// part, or if its exponent takes it beyond 20 digits.
 fn whole(number: &[u8]) -> Option<String> {
     let (negative, rest) = match number.strip_prefix(b"-") {
         Some(rest) => (true, rest),
@@ -32,7 +32,7 @@ fn whole(number: &[u8]) -> Option<String> {
     };
     let digits = |bytes: &[u8]| bytes.iter().take_while(|b| b.is_ascii_digit()).count();
     let (integer, rest) = match rest.strip_prefix(b"0") {
-        // A zero counts for nothing, and no digit follows it.
+        // A leading zero is the entire integer part, and is dropped.
         Some(rest) => (&rest[..0], rest),
         None => rest.split_at(digits(rest)),
     };
@@ -78,8 +78,8 @@ pub(super) fn unsigned(number: &[u8], bits: u32) -> Option<u64> {
     (bits == 64 || u32::try_from(value).is_ok()).then_some(value)
 }
 
-/// The JSON number that a text in quotes begins with. What follows it after a delimiter is not looked at: etcd 3.7.1's
-/// protojson (1.36.11) reads `"5 apples"` as 5.
+/// The JSON number at the start of a quoted string. Text after a delimiter is ignored: etcd 3.7.1's protojson (1.36.11)
+/// reads `"5 apples"` as 5.
 pub(super) fn leading_number(text: &str) -> Option<&[u8]> {
     if text.trim().len() != text.len() {
         return None;
@@ -102,7 +102,7 @@ pub(super) fn leading_number(text: &str) -> Option<&[u8]> {
             at += 1;
         }
     }
-    // An exponent needs a byte after its letter, but no digit: so it is in Go.
+    // As in Go, the `e` must be followed by a byte, which need not be a digit.
     if matches!(bytes.get(at), Some(b'e' | b'E')) && at + 1 < bytes.len() {
         at += 1;
         if matches!(bytes[at], b'+' | b'-') {
@@ -119,7 +119,8 @@ pub(super) fn leading_number(text: &str) -> Option<&[u8]> {
     (!bytes.get(at).is_some_and(glued)).then(|| &bytes[..at])
 }
 
-/// Base64 in any of the forms that Go takes: standard or URL alphabet, padded, or unpadded when the length shows it.
+/// Decodes base64 as Go's `protojson` does: in the standard or URL alphabet, and unpadded if the length is not a
+/// multiple of 4.
 pub fn base64_decode(text: &str) -> Option<Vec<u8>> {
     let url = text.contains(['-', '_']);
     let padded = text.len().is_multiple_of(4);

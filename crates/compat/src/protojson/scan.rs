@@ -1,15 +1,14 @@
-//! The first layer of reading: cuts JSON values out of a byte stream and says what Go's `encoding/json` says of a
-//! broken one.
+//! The first stage of decoding: splits a byte stream into JSON values, with the syntax errors of Go's `encoding/json`.
 //!
-//! Knows no message. A value is checked byte by byte as it arrives, so that a broken body is refused at once and a
-//! value that comes in many pieces is looked at once.
+//! Scanning is incremental, so a malformed body is rejected early, and a value that arrives in many chunks is scanned
+//! only once.
 
 use std::fmt;
 
-/// Deepest nesting of arrays and objects.
+/// The maximum nesting of arrays and objects.
 const MAX_DEPTH: usize = 10_000;
 
-/// What `encoding/json` says of bytes that are no JSON.
+/// A JSON syntax error, with the message of `encoding/json`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScanError {
     /// The stream ended within a value.
@@ -19,12 +18,12 @@ pub enum ScanError {
     Character { byte: u8, context: &'static str },
     #[error("exceeded max depth")]
     Depth,
-    /// Not one of Go's: its gateway has no limit.
+    /// Quorate only: etcd's gateway has no limit.
     #[error("JSON value larger than {limit} bytes")]
     TooLarge { limit: usize },
 }
 
-/// A byte as Go quotes it: taken as the character of that number, between single quotes.
+/// Displays a byte as Go does: as the character with that code point, in single quotes.
 struct Quoted(u8);
 
 impl fmt::Display for Quoted {
@@ -41,14 +40,14 @@ impl fmt::Display for Quoted {
             b'\t' => f.write_str(r"'\t'"),
             0x0b => f.write_str(r"'\v'"),
             b @ (0..0x20 | 0x7f) => write!(f, r"'\x{b:02x}'"),
-            // Not printable: the control characters above ASCII, the hard space, the soft hyphen.
+            // Not printable: the C1 control characters, the no-break space and the soft hyphen.
             b @ (0x80..=0xa0 | 0xad) => write!(f, r"'\u{b:04x}'"),
             b => write!(f, "'{}'", char::from(b)),
         }
     }
 }
 
-/// One well-formed JSON value, as it came, without the white space around it. Its strings may still be no UTF-8.
+/// The raw bytes of one well-formed JSON value, without surrounding white space. Its strings may be invalid UTF-8.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Value<'a>(pub(super) &'a [u8]);
 
@@ -58,23 +57,23 @@ impl<'a> Value<'a> {
     }
 }
 
-/// What [`Values::next`] found.
+/// The result of [`Values::next`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Next<'a> {
     Value(Value<'a>),
-    /// Push more bytes, or say that there are none.
+    /// The caller must call [`Values::push`] or [`Values::end`].
     NeedMore,
     /// The stream ended between values.
     End,
 }
 
-/// JSON values out of a byte stream, one after the other.
+/// Splits a byte stream into consecutive JSON values.
 #[derive(Debug)]
 pub struct Values {
     buffer: Vec<u8>,
-    /// Before it, all was handed out.
+    /// The bytes before this offset have been returned.
     from: usize,
-    /// Before it, all was scanned.
+    /// The bytes before this offset have been scanned.
     scanned: usize,
     scanner: Scanner,
     ended: bool,
@@ -83,7 +82,7 @@ pub struct Values {
 }
 
 impl Values {
-    /// `limit`: the most bytes that one value may have.
+    /// `limit` is the maximum size of one value, in bytes.
     pub fn new(limit: usize) -> Values {
         Values {
             buffer: Vec::new(),
@@ -106,15 +105,15 @@ impl Values {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// No more bytes will come.
+    /// Marks the end of the stream.
     pub fn end(&mut self) {
         self.ended = true;
     }
 
-    /// The next value. After an error, the same error.
+    /// Returns the next value. After an error, every call returns that error.
     ///
     /// # Errors
-    /// What `encoding/json` says.
+    /// A syntax error, or a value that is too large or too deeply nested.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<Next<'_>, ScanError> {
         if let Some(error) = &self.failed {
@@ -141,7 +140,7 @@ impl Values {
             let byte = self.buffer[self.scanned];
             match self.scanner.step(byte)? {
                 Step::Go => self.scanned += 1,
-                // A number or word ends where something else begins.
+                // The end of a number, literal or string is only detected at the next byte.
                 Step::EndedBefore => return Ok(self.found(self.scanned)),
                 Step::Ended => return Ok(self.found(self.scanned + 1)),
             }
@@ -200,7 +199,7 @@ enum State {
     FirstKey,
     /// After `,` in an object.
     Key,
-    /// After a value, inside something.
+    /// After a value or an object key.
     After,
     Text,
     Escape,
@@ -214,7 +213,7 @@ enum State {
     E,
     ESign,
     Exponent,
-    /// A word and how many of its letters were seen.
+    /// A literal, and how many of its letters have been matched.
     Word(Word, u8),
 }
 
@@ -282,7 +281,7 @@ impl Scanner {
         Ok(Step::Go)
     }
 
-    /// Whether the end of the stream completes a number, word or string at the top.
+    /// Whether the end of the stream completes a top-level number, literal or string.
     fn complete_at_end(&self) -> bool {
         self.stack.is_empty()
             && matches!(
@@ -332,14 +331,14 @@ impl Scanner {
         self.to(state)
     }
 
-    /// An array, object or string is done: its last byte is the one at hand.
+    /// Handles the byte that closes an array or object.
     fn close(&mut self) -> Result<Step, ScanError> {
         self.stack.pop();
         self.state = State::After;
         Ok(if self.stack.is_empty() { Step::Ended } else { Step::Go })
     }
 
-    /// A number, word or string was done before this byte.
+    /// Handles a byte after a value or an object key.
     fn after(&mut self, byte: u8) -> Result<Step, ScanError> {
         self.state = State::After;
         let Some(inside) = self.stack.last_mut() else {

@@ -1,7 +1,7 @@
-//! Writing as Go's `encoding/json` does it for etcd's message structs, which is what `etcdctl -w json` prints.
+//! Encodes a message as Go's `encoding/json` encodes etcd's generated structs, for `etcdctl -w json`.
 //!
-//! Unlike the gateway's JSON: numbers and enums are numbers, whatever is zero is left out, and what stands in a oneof
-//! lies one level deeper, under the oneof's name.
+//! Unlike in the gateway's JSON, all integers and enums are numbers, all zero scalars are omitted, and a oneof's field
+//! is nested under the oneof's name.
 
 use api::limits::MESSAGE_LEVELS;
 use api::nested::with_room;
@@ -14,7 +14,7 @@ use super::wire::{Item, Reader};
 /// Appends the JSON of a message, given as its bytes, to `out`.
 ///
 /// # Errors
-/// When the bytes are not those of such a message; `out` then ends anywhere.
+/// If `bytes` is not a valid message of this type. `out` may then hold partial output.
 pub fn encode_struct(message: MessageType, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), EncodeError> {
     write(tables(), message.0, bytes, 0, out)
 }
@@ -88,7 +88,7 @@ fn write(
     Ok(())
 }
 
-/// The name of the Go struct's member that holds the oneof: `response` is `Response`.
+/// The name of the Go struct field that holds the oneof: `response` becomes `Response`.
 fn one_of_name(message: &Message, at: u8) -> String {
     let full = &message.oneofs[usize::from(at)];
     let name = full.rsplit('.').next().unwrap_or_default();
@@ -113,7 +113,7 @@ fn value(
             return Ok(());
         }
         (Kind::String, Item::Bytes(bytes)) => {
-            // encoding/json puts the replacement character for what is no UTF-8.
+            // `encoding/json` replaces invalid UTF-8 with U+FFFD.
             encode_text(&String::from_utf8_lossy(bytes), Escape::Html, out);
             return Ok(());
         }
@@ -124,7 +124,7 @@ fn value(
         (Kind::Uint64, Item::Varint(v)) => v.to_string(),
         (Kind::Fixed32, Item::Fixed32(v)) => v.to_string(),
         (Kind::Fixed64, Item::Fixed64(v)) => v.to_string(),
-        // No message that a tool prints has another kind.
+        // The messages that the tools print have no other field types.
         _ => return Err(EncodeError::Wire(field.name.clone())),
     };
     out.extend_from_slice(number.as_bytes());

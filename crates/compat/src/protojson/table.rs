@@ -1,4 +1,4 @@
-//! Names, numbers and kinds of every message, read once from the descriptors into compact tables.
+//! Lookup tables of all message types, enums and methods, built once from the descriptors.
 
 use std::collections::HashMap;
 use std::sync::OnceLock;
@@ -11,10 +11,11 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, Fi
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MessageType(pub(super) u16);
 
-/// The types of a gRPC method.
+/// The signature of a gRPC method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Method {
     pub request: MessageType,
+    /// The response type.
     pub answer: MessageType,
     pub client_streams: bool,
     pub server_streams: bool,
@@ -40,7 +41,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// As protobuf spells it, for error texts.
+    /// The protobuf type name, for error messages.
     pub(super) fn name(self) -> &'static str {
         match self {
             Kind::Bool => "bool",
@@ -61,7 +62,7 @@ impl Kind {
         }
     }
 
-    /// 0 varint, 1 eight bytes, 2 length and bytes, 5 four bytes.
+    /// The wire type: 0 is varint, 1 is 64-bit, 2 is length-delimited, 5 is 32-bit.
     pub(super) fn wire_type(self) -> u8 {
         match self {
             Kind::String | Kind::Bytes | Kind::Message(_) => 2,
@@ -75,30 +76,30 @@ impl Kind {
 #[derive(Debug)]
 pub(super) struct Field {
     pub number: u32,
-    /// As in the .proto file; answers are written with it.
+    /// The name in the `.proto` file, which responses use.
     pub name: String,
-    /// lowerCamel; requests may use either.
+    /// The lowerCamelCase name. Requests may use either name.
     pub json_name: String,
     pub kind: Kind,
     pub repeated: bool,
-    /// Whether a zero that is there differs from nothing: members of a oneof, `optional`, messages.
+    /// Whether the field has explicit presence, so that zero differs from absent: oneof, `optional` and message fields.
     pub presence: bool,
     pub oneof: Option<u8>,
 }
 
 #[derive(Debug)]
 pub(super) struct Message {
-    /// `etcdserverpb.RangeRequest`
+    /// The full name, such as `etcdserverpb.RangeRequest`.
     pub name: String,
-    /// By number.
+    /// Sorted by field number.
     pub fields: Vec<Field>,
-    /// Full names, as error texts give them.
+    /// Full names, for error messages.
     pub oneofs: Vec<String>,
     names: HashMap<String, u8>,
 }
 
 impl Message {
-    /// The field under its JSON or proto name.
+    /// The index of the field with this JSON or proto name.
     pub(super) fn by_name(&self, name: &str) -> Option<usize> {
         self.names.get(name).map(|i| usize::from(*i))
     }
@@ -133,7 +134,7 @@ pub(super) struct Tables {
 pub(super) fn tables() -> &'static Tables {
     static TABLES: OnceLock<Tables> = OnceLock::new();
     TABLES.get_or_init(|| {
-        // Our own compiled-in descriptors: they decode, or the build is broken.
+        // The descriptors are compiled in, so a failure means a broken build.
         let set = FileDescriptorSet::decode(api::pb::DESCRIPTORS).expect("compiled-in descriptors decode");
         build(&set)
     })
@@ -154,12 +155,12 @@ pub fn message(name: &str) -> Option<MessageType> {
     tables().message_names.get(name).map(|i| MessageType(*i))
 }
 
-/// The types of a gRPC method by its path, such as `/etcdserverpb.KV/Range`.
+/// The signature of a gRPC method by its path, such as `/etcdserverpb.KV/Range`.
 pub fn method(path: &str) -> Option<Method> {
     tables().methods.get(path).copied()
 }
 
-/// Types by their name with a leading dot, as the descriptors refer to them.
+/// All types, by the names that descriptors use to refer to them: fully qualified, with a leading dot.
 #[derive(Default)]
 struct Found<'a> {
     messages: Vec<(String, &'a DescriptorProto, bool)>,
@@ -292,7 +293,7 @@ fn build_field(
         Type::Bytes => Kind::Bytes,
         Type::Enum => Kind::Enum(enums[field.type_name()]),
         Type::Message => Kind::Message(messages[field.type_name()]),
-        // etcd's API has none of these; their JSON forms would be dead code here.
+        // etcd's API uses none of these types.
         Type::Float | Type::Double | Type::Group => {
             panic!("field {} has a kind that etcd's API does not use", field.name())
         }
@@ -308,7 +309,7 @@ fn build_field(
         kind,
         repeated,
         presence: !repeated && (!proto3 || field.oneof_index.is_some() || matches!(kind, Kind::Message(_))),
-        // `optional` in proto3 is a oneof of one, by which nothing can conflict.
+        // A proto3 `optional` field is a synthetic oneof with one field, so it never conflicts.
         oneof: field.oneof_index.map(|i| u8::try_from(i).expect("few oneofs")),
         name,
         json_name,

@@ -1,6 +1,6 @@
-//! Read and written as Go does it: `tests/data/golden/protojson.tsv.gz` holds, for each message and body, what
-//! grpc-gateway 2.29.0 over protojson 1.36.11 (the versions in etcd 3.7.1) said: `ERR` and the text, or `OK`, the
-//! length on the wire, the JSON, the escaped JSON.
+//! Compares decoding and encoding with Go. For each message type and body, `tests/data/golden/protojson.tsv.gz` holds
+//! the result of grpc-gateway 2.29.0 with protojson 1.36.11 (the versions in etcd 3.7.1): `ERR` and the message, or
+//! `OK`, the encoded length, the JSON and the HTML-escaped JSON.
 
 use std::io::Read as _;
 
@@ -54,7 +54,7 @@ fn as_recorded() {
         let want = String::from_utf8_lossy(&want);
         let shown = String::from_utf8_lossy(&body);
         assert_eq!(answer(parts[0], &[&body]), want, "{}: {shown}", parts[0]);
-        // The same when it comes byte by byte.
+        // The result must not depend on how the body is split.
         let bytes: Vec<&[u8]> = body.chunks(1).collect();
         assert_eq!(answer(parts[0], &bytes), want, "{} in bytes: {shown}", parts[0]);
         count += 1;
@@ -95,7 +95,7 @@ fn too_large() {
     assert_eq!(values.next(), Err(ScanError::TooLarge { limit: 8 }));
 }
 
-/// As deep as Go allows, on a small stack; one more is refused.
+/// Go's maximum depth works on a small stack, and anything deeper is rejected.
 #[test]
 fn deep() {
     let nested = |depth: usize| {
@@ -127,8 +127,8 @@ fn deep() {
     done.unwrap().join().unwrap();
 }
 
-/// Bytes that our own encoder would not write are read as protobuf says: any order, the last counts, packed or not,
-/// unknown passed over.
+/// Follows protobuf's parsing rules: fields in any order, the last value wins, packed or unpacked, unknown fields
+/// skipped.
 #[test]
 fn any_wire() {
     // sort_order 1, key "b", unknown field 99, key "a".
@@ -137,7 +137,7 @@ fn any_wire() {
         write("etcdserverpb.RangeRequest", &bytes, Escape::Plain),
         r#"{"key":"YQ==","sort_order":"ASCEND"}"#
     );
-    // filters packed and bare.
+    // `filters`, once packed and once unpacked.
     let bytes = [0x2a, 2, 0, 1, 0x28, 1];
     assert_eq!(
         write("etcdserverpb.WatchCreateRequest", &bytes, Escape::Plain),
@@ -171,7 +171,7 @@ fn methods_have_types() {
     assert!(method("/etcdserverpb.KV/Nosuch").is_none());
 }
 
-/// Found by fuzzing: an enum of which only the upper half is set is its zero, which is not shown.
+/// An enum varint with only its upper 32 bits set is zero, and so is omitted.
 #[test]
 fn numbers_of_32_bits_are_cut_before_they_are_zero() {
     // alarm (field 3) as 1 << 32.

@@ -1,6 +1,6 @@
-//! Protobuf's text form, as Go prints messages into its log lines: `key:"a" range_end:"b"`.
+//! The protobuf text format, as in etcd's log lines: `key:"a" range_end:"b"`.
 //!
-//! Go's builds put one blank between fields or two, by a coin toss; here it is one.
+//! Go separates fields by one or two spaces, pseudo-randomly per build. This always uses one.
 
 use std::fmt::Write;
 
@@ -11,7 +11,7 @@ use super::scalar::number;
 use super::table::{Field, Kind, MessageType, tables};
 use super::wire::{Item, Reader};
 
-/// A message as text. What can't be read ends it: this is for people.
+/// Formats an encoded message. The output is only for the log, so it ends silently at the first malformed field.
 pub fn to_text(message: MessageType, bytes: &[u8]) -> String {
     let mut out = String::new();
     push_message(message.0, bytes, &mut out);
@@ -33,7 +33,7 @@ fn push_message(index: u16, bytes: &[u8], out: &mut String) {
     let begin = out.len();
     for (n, (at, item)) in items.iter().enumerate() {
         let field = &message.fields[*at];
-        // Of a field that is there more than once and may not be, the last counts.
+        // If a singular field occurs more than once, the last value wins.
         let overtaken = items.get(n + 1).is_some_and(|(next, _)| next == at);
         if !field.repeated && (overtaken || !field.presence && is_zero(field.kind, *item)) {
             continue;
@@ -46,7 +46,7 @@ fn push_message(index: u16, bytes: &[u8], out: &mut String) {
 }
 
 fn push_field(field: &Field, item: Item<'_>, out: &mut String) {
-    // Writing into a String cannot fail, so the results of write! say nothing.
+    // Writing into a String cannot fail.
     let _ = write!(out, "{}:", field.name);
     match (field.kind, item) {
         (Kind::Message(index), Item::Bytes(bytes)) => {

@@ -15,7 +15,7 @@ fn tag(out: &mut Vec<u8>, number: u32, wire_type: u8) {
 /// A value to be written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Scalar {
-    /// Not there: an enum name that is not known.
+    /// An unknown enum name, which is treated as absent.
     Unset,
     Varint(u64),
     Fixed32(u32),
@@ -34,7 +34,7 @@ impl Scalar {
     }
 }
 
-/// Appends a field; nothing when it is unset.
+/// Appends a field, unless it is `Unset`.
 pub(super) fn put(out: &mut Vec<u8>, number: u32, scalar: &Scalar) {
     match scalar {
         Scalar::Unset => return,
@@ -62,7 +62,7 @@ pub(super) fn put_bytes(out: &mut Vec<u8>, number: u32, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// A value as it lies on the wire.
+/// A field value read from the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Item<'a> {
     Varint(u64),
@@ -82,7 +82,7 @@ impl Item<'_> {
     }
 }
 
-/// Takes values from the front of a message. Every method gives none when the bytes are no protobuf.
+/// Consumes values from the front of an encoded message. The methods return `None` for malformed input.
 pub(super) struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -108,7 +108,7 @@ impl<'a> Reader<'a> {
         Some(head)
     }
 
-    /// A value of a wire type.
+    /// Reads a value of the given wire type.
     pub(super) fn item(&mut self, wire_type: u8) -> Option<Item<'a>> {
         Some(match wire_type {
             0 => Item::Varint(self.varint()?),

@@ -1,8 +1,8 @@
-//! YAML as etcd reads it: by the Go library `yaml.v2`, which is libyaml with YAML 1.1's numbers and booleans, on its
-//! way to JSON.
+//! Parses YAML as etcd does: with the rules of Go's `yaml.v2` (libyaml, with YAML 1.1 numbers and booleans), followed
+//! by a conversion to JSON.
 //!
-//! Merge keys take their maps in where they stand, of a key that stands twice the last counts, and only the first
-//! document does. The error texts are that library's.
+//! A merge key is applied at its position in the map, the last of duplicate keys wins, and only the first document is
+//! read. The error messages are those of `yaml.v2`.
 
 mod resolve;
 mod tree;
@@ -12,23 +12,23 @@ use std::collections::BTreeMap;
 
 use libyaml_safer::ErrorKind;
 
-/// Maps and lists in each other. Go takes a hundred times as many, which nobody writes.
+/// The maximum nesting of maps and lists. Go allows 10,000, which no configuration file needs.
 const MOST_NESTED: usize = 100;
 
-/// A value and the line on which it stands; in a map, that of its key.
+/// A value and its line. For a value in a map, this is the line of its key.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
-    /// Counted from 1.
+    /// 1-based.
     pub line: usize,
     pub value: Value,
 }
 
-/// A value as JSON can hold it.
+/// A value of the JSON data model.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
     Null,
     Bool(bool),
-    /// Of 64 bits, with or without a sign.
+    /// In the range of `i64` or `u64`.
     Int(i128),
     Float(f64),
     Text(String),
@@ -36,20 +36,20 @@ pub enum Value {
     Map(BTreeMap<String, Node>),
 }
 
-/// A file's content.
+/// The first document of a file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Document {
     pub root: Node,
-    /// The line on which another document begins, which does not count.
+    /// The line at which a second, ignored document starts.
     pub rest: Option<usize>,
 }
 
-/// Not YAML, or nothing that JSON can hold.
+/// Invalid YAML, or a value that JSON cannot represent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct Error {
     text: String,
-    /// Where it was found, counted from 1.
+    /// The 1-based line of the error.
     pub line: Option<usize>,
 }
 
@@ -63,7 +63,7 @@ impl Error {
 }
 
 impl From<libyaml_safer::Error> for Error {
-    /// Go counts the lines of some errors from 0, and then leaves the first out.
+    /// Reproduces Go's line numbers, which are 0-based for some errors, and omitted if 0.
     fn from(error: libyaml_safer::Error) -> Error {
         let line = |mark: Option<libyaml_safer::Mark>| mark.map_or(0, |mark| mark.line as usize);
         let (problem, context) = (line(error.problem_mark()), line(error.context_mark()));
@@ -79,19 +79,19 @@ impl From<libyaml_safer::Error> for Error {
     }
 }
 
-/// Reads the first document. A file without any is null.
+/// Parses the first document. An empty file yields null.
 ///
 /// # Errors
-/// `Error` in Go's words.
+/// `Error` with Go's message.
 pub fn read(bytes: &[u8]) -> Result<Document, Error> {
     tree::read(&decode(bytes)?)
 }
 
-/// The text of a file, which may be in UTF-16 if a byte order mark says so.
+/// Decodes the file as UTF-8, or as UTF-16 if it has that byte order mark.
 fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Error> {
     let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = rest.chunks(2).map(|pair| <[u8; 2]>::try_from(pair).map(unit));
-        // Half a unit is as wrong as half a pair of them.
+        // An odd trailing byte becomes a lone surrogate, so that it is an error too.
         let text: Result<String, _> = char::decode_utf16(units.map(|unit| unit.unwrap_or(0xdc00))).collect();
         text.map(Cow::Owned).map_err(|_| Error {
             text: "yaml: unexpected low surrogate area".to_owned(),

@@ -1,27 +1,27 @@
-//! What a scalar is: YAML 1.1's booleans and numbers as Go's library takes them, with Go's own forms of numbers beside.
+//! Resolves a scalar's type as Go's `yaml.v2` does: YAML 1.1 booleans and numbers, plus Go's number syntax.
 
 use super::Value;
 use crate::strconv;
 
-/// A scalar as it is written.
+/// A scalar before type resolution.
 pub(super) struct Scalar {
     pub text: String,
-    /// In full, as `tag:yaml.org,2002:int`; empty for none.
+    /// The full tag, such as `tag:yaml.org,2002:int`, or empty.
     pub tag: String,
-    /// Without quotes, and no block of text either.
+    /// Neither quoted nor a block scalar.
     pub plain: bool,
 }
 
 const TAGS: &str = "tag:yaml.org,2002:";
 
 impl Scalar {
-    /// Whether, as a key, it takes other maps in.
+    /// Whether this is the merge key, `<<`.
     pub fn is_merge(&self) -> bool {
         self.text == "<<" && (self.plain || self.tag.strip_prefix(TAGS) == Some("merge"))
     }
 }
 
-/// What a text is without a tag, and the name of its type.
+/// The implicit type name and value of an untagged scalar.
 fn untagged(text: &str) -> (&'static str, Value) {
     let float = |value| ("float", Value::Float(value));
     match text {
@@ -55,7 +55,7 @@ fn number(text: &str) -> Option<Value> {
     whole.map(Value::Int).ok().or_else(|| decimal(text).map(Value::Float))
 }
 
-/// A number with a fraction or an exponent. Sexagesimal ones (`1:30`) are texts, as in YAML 1.2.
+/// Parses a float. Sexagesimal numbers (`1:30`) remain strings, as in YAML 1.2.
 fn decimal(text: &str) -> Option<f64> {
     let is_form = text
         .bytes()
@@ -66,7 +66,7 @@ fn decimal(text: &str) -> Option<f64> {
 /// The value of a scalar.
 ///
 /// # Errors
-/// Go's text, when it is not what its tag says, or nothing that JSON has.
+/// Go's message, if the scalar does not match its tag or JSON cannot represent it.
 pub(super) fn resolve(scalar: &Scalar) -> Result<Value, String> {
     let text = &scalar.text;
     let value = match scalar.tag.strip_prefix(TAGS) {
@@ -77,7 +77,7 @@ pub(super) fn resolve(scalar: &Scalar) -> Result<Value, String> {
             (kind, _) => return Err(format!("yaml: cannot decode !!{kind} `{text}` as a !!{wanted}")),
         },
         Some("binary") => return Err("yaml: !!binary is not supported; use plain text".to_owned()),
-        // Quoted, a block, or of a type that only somebody else knows.
+        // Quoted, a block scalar, or an unknown tag.
         _ => Value::Text(text.clone()),
     };
     match value {

@@ -1,8 +1,8 @@
-//! Against what etcd 3.7.4 made of the same texts.
+//! The expected results are those of etcd 3.7.4 for the same input.
 
 use super::*;
 
-/// A value as JSON, near enough.
+/// Formats a value in a JSON-like notation.
 fn shown(value: &Value) -> String {
     let join = |parts: Vec<String>| parts.join(",");
     match value {
@@ -73,7 +73,7 @@ fn scalars() {
     }
 }
 
-/// A file that was cut off is read or refused, wherever that was.
+/// A file that is truncated at any point yields a value or an error.
 #[test]
 fn cut_anywhere() {
     let whole = "%YAML 1.1\n--- # first\na: &a !!str 'it''s'\n\"b\\x41\\\n  c\": *a\nc: |+2\n   text\n\n  more\nd: \

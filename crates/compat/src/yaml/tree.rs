@@ -1,4 +1,4 @@
-//! From the parser's events to values: anchors, aliases and merge keys.
+//! Builds values from the parser's events, resolving anchors, aliases and merge keys.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -7,7 +7,7 @@ use libyaml_safer::{Encoding, Event, EventData, Parser, ScalarStyle};
 use super::resolve::{Scalar, resolve};
 use super::{Document, Error, MOST_NESTED, Node, Value};
 
-/// A part of the document as it is written.
+/// A node before aliases are expanded. Nodes refer to each other by their index in `Tree::nodes`.
 struct Written {
     line: usize,
     kind: Kind,
@@ -15,23 +15,23 @@ struct Written {
 
 enum Kind {
     Scalar(Scalar),
-    /// What stands at an anchor.
+    /// The anchor's name, and the index of its node.
     Alias(String, usize),
     List(Vec<usize>),
     Map(Vec<(usize, usize)>),
 }
 
-/// All parts of the first document, each by its number.
+/// The nodes of the first document.
 struct Tree<'t> {
     parser: Parser<&'t [u8]>,
     parts: Vec<Written>,
     anchors: HashMap<String, usize>,
-    /// How many characters there are, if the end of the last line was put there by us.
+    /// If `read` appended a final newline, the length of the input in characters, including it.
     unended: Option<u64>,
 }
 
 pub(super) fn read(text: &str) -> Result<Document, Error> {
-    // The parser panics where a block of text ends without a line's end.
+    // libyaml-safer panics if a block scalar ends at EOF without a newline.
     let is_unended = text.rsplit(['\n', '\r']).next().is_some_and(|line| !line.trim().is_empty());
     let ended;
     let text = if is_unended {
@@ -74,14 +74,14 @@ pub(super) fn read(text: &str) -> Result<Document, Error> {
 }
 
 impl Tree<'_> {
-    /// Where there is something behind the first document. Whether it is YAML does not matter.
+    /// The line of the first content after the first document, even if that is not valid YAML.
     fn rest(&mut self) -> Option<usize> {
         loop {
             let line = match self.parser.parse() {
                 Ok(event) => match event.data {
                     EventData::StreamEnd => return None,
                     EventData::DocumentStart { .. } | EventData::DocumentEnd { .. } => continue,
-                    // `---` at the end of a file begins a document without anything.
+                    // A trailing `---` starts an empty document.
                     EventData::Scalar { value, .. } if value.is_empty() => continue,
                     _ => event.start_mark.line,
                 },
@@ -91,7 +91,7 @@ impl Tree<'_> {
         }
     }
 
-    /// The number of what begins with this event.
+    /// Parses the node that starts with `event`, and returns its index.
     fn part(&mut self, event: Event, depth: usize) -> Result<usize, Error> {
         let line = event.start_mark.line as usize + 1;
         if depth > MOST_NESTED {
@@ -126,10 +126,10 @@ impl Tree<'_> {
             }
             EventData::SequenceStart { anchor, .. } => (anchor, Kind::List(Vec::new())),
             EventData::MappingStart { anchor, .. } => (anchor, Kind::Map(Vec::new())),
-            // The parser gives nothing else where a value has to be.
+            // The parser emits no other event where a node is expected.
             other => return Err(Error::at(line, format!("yaml: unexpected {other:?}"))),
         };
-        // Before what is in it: that may name it, which is then refused.
+        // Registered before the children, so that an alias among them is reported as a cycle.
         if let Some(anchor) = anchor {
             self.anchors.insert(anchor, number);
         }
@@ -157,18 +157,18 @@ impl Tree<'_> {
     }
 }
 
-/// Makes values of the parts.
+/// Converts raw nodes to values, expanding aliases.
 struct Reading<'t> {
     parts: &'t [Written],
-    /// The aliases that are being read.
+    /// The aliases that are being expanded, for cycle detection.
     open: Vec<usize>,
-    /// Values read so far, and those of them behind an alias.
+    /// The number of values produced, in total and through aliases.
     read: usize,
     by_alias: usize,
 }
 
 impl Reading<'_> {
-    /// Counts a value. A short file must not become a long one by aliases of aliases; the figures are Go's.
+    /// Counts a value, and limits alias expansion (the "billion laughs" attack) with Go's thresholds.
     fn count(&mut self, line: usize) -> Result<(), Error> {
         self.read += 1;
         self.by_alias += usize::from(!self.open.is_empty());
@@ -239,7 +239,7 @@ impl Reading<'_> {
         Ok(())
     }
 
-    /// Takes in what stands behind `<<`: one map, or several, of which the first counts most.
+    /// Merges the value of `<<`: a map, or a list of maps in which earlier ones take precedence.
     fn merge(&mut self, map: &mut BTreeMap<String, Node>, number: usize, line: usize) -> Result<(), Error> {
         let parts = self.parts;
         let maps = match &parts[number].kind {

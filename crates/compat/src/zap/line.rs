@@ -1,4 +1,4 @@
-//! An entry as one line: zap's JSON encoder, and its console encoder.
+//! zap's JSON and console encoders.
 
 use super::{Entry, Value, timestamp};
 use std::fmt::Write;
@@ -34,7 +34,7 @@ pub fn json_line(entry: &Entry<'_>, out: &mut String) {
     out.push_str("}\n");
 }
 
-/// Appends the entry with tabs between its parts and its fields as a JSON object at the end, and a line feed.
+/// Appends the entry as a tab-separated line, which ends with the fields as a JSON object.
 pub fn console_line(entry: &Entry<'_>, out: &mut String) {
     timestamp(entry.time, entry.offset_seconds, out);
     out.push('\t');
@@ -59,7 +59,7 @@ pub fn console_line(entry: &Entry<'_>, out: &mut String) {
     out.push('\n');
 }
 
-/// The last directory, the file and the line, as zap shortens paths.
+/// Appends `dir/file:line`, as zap's short caller encoder does.
 fn caller(entry: &Entry<'_>, out: &mut String) {
     let file = entry.file;
     let short = match file.rfind('/').and_then(|last| file[..last].rfind('/')) {
@@ -70,7 +70,7 @@ fn caller(entry: &Entry<'_>, out: &mut String) {
 }
 
 fn value(value: &Value<'_>, spacing: Spacing, offset_seconds: i32, out: &mut String) {
-    // Writing into a String cannot fail, so the results of write! say nothing.
+    // Writing into a String cannot fail.
     match value {
         Value::Text(value) => text(value, out),
         Value::Texts(list) => {
@@ -101,7 +101,7 @@ fn value(value: &Value<'_>, spacing: Spacing, offset_seconds: i32, out: &mut Str
     }
 }
 
-/// A JSON string with zap's escapes: unlike Go's own encoder it leaves `<`, `>` and `&` alone.
+/// Appends a JSON string with zap's escapes. Unlike `encoding/json`, zap does not escape `<`, `>` and `&`.
 fn text(value: &str, out: &mut String) {
     out.push('"');
     for c in value.chars() {

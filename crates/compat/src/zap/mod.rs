@@ -1,7 +1,7 @@
-//! Log lines in the shape of zap, Go etcd's logger: JSON by default, or tab-separated for people.
+//! Log lines in the formats of zap, etcd's logger: JSON or console.
 //!
-//! Log collectors parse these lines, so the order of the keys, the form of the time and the escapes are zap's. Only
-//! makes lines: where they go, and which are left out, is the logger's business (`server/log`).
+//! Log collectors parse these lines, so the key order, time format and escapes are zap's. This module only formats.
+//! Outputs and filtering are in `telemetry::log`.
 
 mod line;
 mod time;
@@ -14,28 +14,24 @@ use std::borrow::Cow;
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
-/// How much a line matters.
+/// The severity of a log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Level {
-    /// For those who look for a fault.
     Debug = 0,
-    /// What a running server says.
     Info = 1,
-    /// Worth a look.
     Warn = 2,
-    /// Something failed.
     Error = 3,
-    /// A fault of the program; only a level name here.
+    /// zap's "panic in development". Here it is only a level name.
     DPanic = 4,
-    /// The process stops with a panic.
+    /// The process is about to panic.
     Panic = 5,
-    /// The process stops.
+    /// The process is about to exit.
     Fatal = 6,
 }
 
 impl Level {
-    /// As it stands in lines and in `--log-level`.
+    /// The name in log lines and in `--log-level`.
     pub const fn name(self) -> &'static str {
         match self {
             Level::Debug => "debug",
@@ -48,7 +44,7 @@ impl Level {
         }
     }
 
-    /// From `--log-level`: in letters of any case, and empty for `info`, as zap reads it.
+    /// Parses `--log-level` as zap does: case-insensitively, and empty means `info`.
     pub fn parse(text: &str) -> Option<Level> {
         match text.to_lowercase().as_str() {
             "debug" => Some(Level::Debug),
@@ -66,36 +62,28 @@ impl Level {
 /// The value of a field.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value<'a> {
-    /// A text.
     Text(Cow<'a, str>),
-    /// A list of texts.
     Texts(Cow<'a, [String]>),
-    /// A signed number.
     Int(i64),
-    /// An unsigned number.
     Uint(u64),
-    /// A number with a fraction.
     Float(f64),
-    /// True or false.
     Bool(bool),
-    /// A duration; written as text.
+    /// Written as a string in Go's format.
     Duration(GoDuration),
-    /// A moment; written as the line's own time is.
+    /// Written in the format of the line's timestamp.
     Time(SystemTime),
-    /// JSON that is written as it is.
+    /// Raw JSON, written verbatim.
     Json(Cow<'a, str>),
 }
 
-/// A key and its value; lines hold fields in the order they are given.
+/// A key and its value. Fields are written in the order given.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Field<'a> {
-    /// The key, in etcd's lower-case-with-dashes.
+    /// In lower case with dashes, by etcd's convention.
     pub key: &'static str,
-    /// The value.
     pub value: Value<'a>,
 }
 
-/// A field of any value a line can hold.
 pub fn field<'a>(key: &'static str, value: impl Into<Value<'a>>) -> Field<'a> {
     Field { key, value: value.into() }
 }
@@ -108,7 +96,7 @@ pub fn error<'a>(error: &dyn fmt::Display) -> Field<'a> {
     }
 }
 
-/// A field with the text of anything that prints itself.
+/// A string field with the `Display` output of `value`.
 pub fn display<'a>(key: &'static str, value: &dyn fmt::Display) -> Field<'a> {
     Field {
         key,
@@ -191,23 +179,19 @@ numbers! {
     Uint as u64: u8, u16, u32, u64, usize;
 }
 
-/// All that one line says.
+/// The content of one log line.
 #[derive(Clone, Debug)]
 pub struct Entry<'a> {
-    /// How much it matters.
     pub level: Level,
-    /// When it was said.
     pub time: SystemTime,
-    /// Seconds that the clock on the wall is ahead of UTC.
+    /// The local time zone's offset, east of UTC.
     pub offset_seconds: i32,
-    /// The logger's name; empty for the usual one.
+    /// The logger's name. Empty for the default logger.
     pub logger: &'a str,
-    /// The source file; only its last two parts are written.
+    /// The caller's source file. Only the last two path components are written.
     pub file: &'a str,
-    /// The line in it.
+    /// The caller's line.
     pub line: u32,
-    /// What happened.
     pub message: &'a str,
-    /// The particulars.
     pub fields: &'a [Field<'a>],
 }

@@ -1,4 +1,4 @@
-//! Moments in the form of etcd's log lines: `2006-01-02T15:04:05.000000Z0700`.
+//! The timestamp format of etcd's log lines: `2006-01-02T15:04:05.000000Z0700`.
 
 use std::fmt::Write;
 use std::time::SystemTime;
@@ -6,9 +6,9 @@ use std::time::SystemTime;
 use jiff::Timestamp;
 use jiff::tz::Offset;
 
-/// Appends a moment as the wall clock `offset_seconds` ahead of UTC shows it.
+/// Appends `time` in the zone that is `offset_seconds` east of UTC.
 pub fn timestamp(time: SystemTime, offset_seconds: i32, out: &mut String) {
-    // A clock that is set beyond the calendar's end stands there.
+    // A time outside jiff's range is shown as its maximum.
     let time = Timestamp::try_from(time).unwrap_or(Timestamp::MAX);
     let at = Offset::from_seconds(offset_seconds).unwrap_or(Offset::UTC).to_datetime(time);
     let _ = write!(

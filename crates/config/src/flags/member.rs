@@ -1,4 +1,4 @@
-//! The flags of one member and of its place in a cluster.
+//! The flags of the "member" and "clustering" groups.
 
 use super::Bind::*;
 use super::{Flag, flag, removed};

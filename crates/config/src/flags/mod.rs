@@ -1,7 +1,7 @@
-//! The flags of `etcd`, as data: the one list from which the command line, the `ETCD_*` variables, the configuration
-//! file, the defaults and the help come.
+//! The flag table of `etcd`. The command line, `ETCD_*` variables, configuration file, defaults and help derive from
+//! it.
 //!
-//! A test compares it with the contract's table. Never reads arguments itself.
+//! A test compares it with etcd's flags in `tests/data/contract`. Arguments are parsed in `load`.
 
 mod file;
 mod member;
@@ -19,86 +19,81 @@ use std::collections::BTreeSet;
 
 pub use value::ValueError;
 
-/// Where in the configuration a flag's value lies.
+/// An accessor for the [`Config`] field that holds a flag's value.
 pub type Slot<T> = fn(&mut Config) -> &mut T;
 
-/// The type of a flag and where its value lies.
+/// A flag's type, and the field that holds its value.
 #[derive(Clone, Copy)]
 pub enum Bind {
-    /// `true` or `false`; alone on the command line it means true.
+    /// A bare flag on the command line means true.
     Bool(Slot<bool>),
-    /// A whole number.
+    /// Go's `int`.
     Int(Slot<i64>),
-    /// A whole number of 64 bits by name; only its name differs from `Int`.
+    /// Go's `int64`, which differs from `Int` only in its type name.
     Int64(Slot<i64>),
-    /// A number that is not negative.
+    /// Go's `uint`.
     Uint(Slot<u64>),
-    /// The same of 32 bits, with other error texts.
+    /// etcd's `uint32` flag type, which reports the full `strconv` error.
     Uint32(Slot<u32>),
-    /// The same of 64 bits by name.
+    /// Go's `uint64`, which differs from `Uint` only in its type name.
     Uint64(Slot<u64>),
-    /// A duration with its unit.
+    /// A Go duration, such as `1m30s`.
     Duration(Slot<GoDuration>),
-    /// A duration that may also be given in days or weeks, and as text in the configuration file.
+    /// A duration that also accepts days and weeks, and may be a string in the configuration file.
     Period(Slot<GoDuration>),
-    /// Any text.
+    /// Any string.
     Text(Slot<String>),
-    /// One text of a few.
+    /// One of the listed strings.
     Choice(&'static [&'static str], Slot<String>),
-    /// Some texts of a few, with commas between.
+    /// A comma-separated list of the listed strings.
     Choices(&'static [&'static str], Slot<Vec<String>>),
-    /// URLs with commas between.
+    /// Comma-separated URLs.
     Urls(Slot<Vec<Url>>),
-    /// URLs with commas between, or `*`.
+    /// Comma-separated URLs, or `*`.
     Origins(Slot<BTreeSet<String>>),
-    /// Texts with commas between, in their order.
+    /// Comma-separated strings, in order.
     List(Slot<Vec<String>>),
-    /// Texts with commas between, each once.
+    /// Comma-separated strings, sorted and deduplicated.
     Set(Slot<BTreeSet<String>>),
-    /// Feature gates.
     Gates(Slot<FeatureGates>),
-    /// Accepted and ignored since etcd 2.
+    /// A boolean that is accepted and ignored, such as the flags left over from etcd 2.
     Ignored,
-    /// Only the help still knows it; given, it is unknown.
+    /// Listed in help, but rejected as unknown.
     Removed,
 }
 
-/// Where a flag stands in the configuration file.
+/// A flag's key in the configuration file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Yaml {
-    /// Under the flag's own name.
+    /// The flag's own name.
     Same,
-    /// Under another name; a dot leads into a nested map.
+    /// Another key. Dots separate nested maps.
     At(&'static str),
-    /// Not at all.
+    /// The flag cannot be set in the file.
     None,
 }
 
-/// How a value looks in the configuration file.
+/// The form of a flag's value in the configuration file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum YamlForm {
-    /// As its type says: lists are lists, durations are nanoseconds.
+    /// The natural form of its type: lists are YAML lists, and durations are nanoseconds.
     Usual,
-    /// A text with commas between, although the type is a list.
+    /// A comma-separated string, although the type is a list.
     Commas,
-    /// Anything: it is ignored.
+    /// Any string, which is ignored.
     Ignored,
 }
 
-/// One flag.
+/// The definition of a flag.
 #[derive(Clone, Copy)]
 pub struct Flag {
     /// Without dashes.
     pub name: &'static str,
-    /// Type and place of the value.
     pub bind: Bind,
-    /// The default as one would write it; the first two columns of the help.
+    /// The default in command-line syntax, as help shows it.
     pub default: &'static str,
-    /// One line for the help.
     pub help: &'static str,
-    /// Where it stands in the configuration file.
     pub yaml: Yaml,
-    /// How it looks there.
     pub yaml_form: YamlForm,
 }
 
@@ -156,16 +151,16 @@ impl Flag {
         }
     }
 
-    /// Whether the flag may stand alone on the command line, meaning true.
+    /// Whether the flag needs no value on the command line.
     pub fn is_bool(&self) -> bool {
         matches!(self.bind, Bind::Bool(_) | Bind::Ignored)
     }
 }
 
-/// The group of what etcd does not have.
+/// The group of flags that etcd does not have.
 const BEYOND_ETCD: &str = "beyond etcd";
 
-/// The groups of the help, in its order.
+/// The flags by group, in the order of `--help`.
 pub const GROUPS: &[(&str, &[Flag])] = &[
     ("member", member::MEMBER),
     ("clustering", member::CLUSTERING),
@@ -181,7 +176,7 @@ pub const GROUPS: &[(&str, &[Flag])] = &[
     ("ignored", rest::IGNORED),
 ];
 
-/// Every flag that can be given.
+/// All flags that the command line accepts.
 pub fn all() -> impl Iterator<Item = &'static Flag> {
     GROUPS
         .iter()
@@ -189,12 +184,12 @@ pub fn all() -> impl Iterator<Item = &'static Flag> {
         .filter(|flag| !matches!(flag.bind, Bind::Removed))
 }
 
-/// What can stand in the configuration file: flags, and settings that have none.
+/// All flags, plus the settings that exist only in the configuration file.
 pub fn in_file() -> impl Iterator<Item = &'static Flag> {
     all().chain(file::FILE)
 }
 
-/// The flag of this name.
+/// Looks up a command-line flag by name.
 pub fn find(name: &str) -> Option<&'static Flag> {
     all().find(|flag| flag.name == name)
 }

@@ -1,4 +1,4 @@
-//! The flags of single features, the unsafe ones, those about the configuration itself, and those of the past.
+//! The flags of the "features", "unsafe", "config" and "ignored" groups.
 
 use super::Bind::*;
 use super::{Flag, flag, ignored};

@@ -1,4 +1,4 @@
-//! The flags of certificates, of who may connect, and of tokens.
+//! The flags of the "security" and "auth" groups: TLS, access control and tokens.
 
 use super::Bind::*;
 use super::{Flag, flag};

@@ -1,10 +1,10 @@
-//! The list against the contract's table, line by line.
+//! Compares the flag table with etcd's, in `tests/data/contract`.
 
 use super::*;
 use crate::feature_gates::{GATES, Stage};
 use std::collections::BTreeMap;
 
-/// The rows of a table of the contract, each by column names.
+/// The rows of a contract table, each as a map from column name to cell.
 fn table(name: &str) -> Vec<BTreeMap<String, String>> {
     let path = format!("{}/../../tests/data/contract/{name}", env!("CARGO_MANIFEST_DIR"));
     let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
@@ -79,7 +79,7 @@ fn the_list_is_the_contracts() {
         } else {
             row["default"].as_str()
         };
-        // Two entries of the table describe what the value does, not how it is given.
+        // The contract has `--feature-gates` in a group of its own.
         let wanted_group = if row["group"] == "member (feature gates)" {
             "member"
         } else {
@@ -159,7 +159,7 @@ fn values_behave_as_gos() {
     let mut config = Config::new();
     let mut set =
         |name: &str, value: &str| find(name).unwrap().set(&mut config, value).map_err(|error| error.to_string());
-    // An empty list of URLs is taken and changes nothing; gates add up; lists are replaced.
+    // An empty URL list is accepted and changes nothing, gates accumulate, and lists are replaced.
     set("listen-client-urls", "").unwrap();
     set("feature-gates", "AllAlpha=true").unwrap();
     set("feature-gates", "InitialCorruptCheck=false,").unwrap();

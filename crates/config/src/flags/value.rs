@@ -1,6 +1,6 @@
-//! Values of flags: from text into the configuration, and back into text.
+//! Parses flag values into a [`Config`], and formats them again.
 //!
-//! The error texts are those of Go's `flag` package and of etcd's own flag types.
+//! The error messages are those of Go's `flag` package and of etcd's own flag types.
 
 use super::{Bind, Flag};
 use crate::feature_gates::GateError;
@@ -10,33 +10,31 @@ use compat::strconv::{self, NumError, NumErrorKind};
 use compat::url;
 use std::collections::BTreeSet;
 
-/// Why a value was refused.
+/// An invalid flag value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ValueError {
-    /// Not a value of this type.
+    /// Malformed for the flag's type.
     #[error("parse error")]
     Parse,
-    /// A number that does not fit.
+    /// A number that does not fit the type.
     #[error("value out of range")]
     Range,
-    /// Not one of the few texts.
+    /// Not one of the allowed strings.
     #[error("invalid value")]
     Choice,
-    /// Not one of the few texts, in a list.
+    /// A list item that is not one of the allowed strings.
     #[error("invalid value {0:?}")]
     Choices(String),
-    /// A number whose refusal shows Go's whole error.
+    /// An invalid `uint32`, for which etcd reports the full `strconv` error.
     #[error(transparent)]
     Number(#[from] NumError),
-    /// A refused URL.
     #[error(transparent)]
     Url(#[from] url::UrlError),
-    /// Refused feature gates.
     #[error(transparent)]
     Gates(#[from] GateError),
 }
 
-/// Go's `flag` package shortens the errors of numbers to these two.
+/// Go's `flag` package reduces `strconv` errors to these two.
 fn short(error: NumError) -> ValueError {
     match error.kind {
         NumErrorKind::Syntax => ValueError::Parse,
@@ -49,10 +47,10 @@ fn split(text: &str) -> impl Iterator<Item = String> {
 }
 
 impl Flag {
-    /// Sets the value from its text, as the command line and the variables do.
+    /// Parses and sets the value, from the command line or an environment variable.
     ///
     /// # Errors
-    /// `ValueError` with Go's text.
+    /// `ValueError` with Go's message.
     pub fn set(&self, config: &mut Config, text: &str) -> Result<(), ValueError> {
         match self.bind {
             Bind::Bool(slot) => *slot(config) = strconv::parse_bool(text).map_err(short)?,
@@ -78,7 +76,7 @@ impl Flag {
                 slot(config).extend(split(text));
                 slot(config).sort();
             }
-            // The empty text is accepted and changes nothing.
+            // An empty value is accepted and changes nothing.
             Bind::Urls(slot) if text.is_empty() => drop(slot(config)),
             Bind::Urls(slot) => *slot(config) = url::parse_list(text)?,
             Bind::Origins(slot) => set_origins(slot(config), text)?,
@@ -93,7 +91,7 @@ impl Flag {
     /// Sets the default.
     pub(crate) fn reset(&self, config: &mut Config) {
         match self.bind {
-            // Where the default is nothing, it is an empty list and not a list of one empty text.
+            // An empty default is an empty list, not a list of one empty string.
             Bind::Urls(slot) if self.default.is_empty() => slot(config).clear(),
             Bind::List(slot) if self.default.is_empty() => slot(config).clear(),
             Bind::Choices(_, slot) => slot(config).clear(),
@@ -105,7 +103,7 @@ impl Flag {
         }
     }
 
-    /// The value as one would write it.
+    /// The current value in command-line syntax.
     pub fn text(&self, config: &mut Config) -> String {
         fn join<'a>(parts: impl Iterator<Item = &'a String>) -> String {
             parts.map(String::as_str).collect::<Vec<_>>().join(",")
@@ -126,7 +124,7 @@ impl Flag {
     }
 }
 
-/// `*` joins what is there already; anything else replaces it. Both are how etcd's flag type behaves.
+/// As in etcd, `*` is added to the current origins, and any value that is not among them replaces them.
 fn set_origins(origins: &mut BTreeSet<String>, text: &str) -> Result<(), ValueError> {
     if origins.contains(text) || text == "*" {
         origins.insert(text.to_owned());

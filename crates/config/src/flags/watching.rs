@@ -1,4 +1,4 @@
-//! The flags of what a member tells about itself: metrics, logs, traces.
+//! The flags for metrics, logging and tracing.
 
 use super::Bind::*;
 use super::{Flag, flag};

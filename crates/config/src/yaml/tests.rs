@@ -1,4 +1,4 @@
-//! What files mean, against etcd's own verdicts.
+//! Compares the parsing of configuration files with etcd's.
 
 use super::*;
 
@@ -174,7 +174,7 @@ fn errors_know_their_place() {
     }
 }
 
-/// What etcd 3.7.4 made of each text, recorded from its log.
+/// The expected results were recorded from the log of etcd 3.7.4.
 #[test]
 fn values_are_etcds() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/config/values.tsv");

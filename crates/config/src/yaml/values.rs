@@ -1,4 +1,4 @@
-//! The values of the configuration file by the types that etcd gives them, and its errors for those of another type.
+//! Converts YAML values to the Go types of etcd's settings, with Go's errors for a type mismatch.
 
 use compat::yaml::{Node, Value};
 
@@ -8,7 +8,7 @@ use crate::flags::{self, Bind, YamlForm};
 pub(super) fn text(node: Node, name: &str, wanted: &'static str) -> Result<String, FileError> {
     match node.value {
         Value::Text(text) => Ok(text),
-        // A number is no text, however it is written: 1.10 would be taken for 1.1.
+        // A number is never converted to a string: 1.10 would become 1.1.
         _ => Err(wrong(&node, name, wanted)),
     }
 }
@@ -20,7 +20,7 @@ pub(super) fn boolean(node: &Node, name: &str) -> Result<bool, FileError> {
     }
 }
 
-/// A whole number of the type's size; one that is written with an exponent or a zero fraction counts.
+/// An integer in the range of `N`. A float without a fractional part, such as `1e2`, is accepted.
 pub(super) fn number<N: TryFrom<i128>>(node: &Node, name: &str, wanted: &'static str) -> Result<N, FileError> {
     let whole = match node.value {
         Value::Int(number) => Some(number),
@@ -45,8 +45,7 @@ pub(super) fn list(node: Node, name: &str) -> Result<Vec<String>, FileError> {
     }
 }
 
-/// The error for a value of the wrong type, with the place as Go names it: the structure that holds the key, and the
-/// path to it.
+/// The error for a type mismatch. Like Go's, it names the struct that holds the field, and the path to it.
 pub(super) fn wrong(node: &Node, name: &str, wanted: &'static str) -> FileError {
     let holder = name.rsplit_once('.').map_or("", |(section, _)| section);
     let structure = SECTIONS
@@ -55,7 +54,7 @@ pub(super) fn wrong(node: &Node, name: &str, wanted: &'static str) -> FileError 
         .map_or("configYAML", |(_, structure, _)| structure);
     let top = name.split('.').next().unwrap_or_default();
     let flag = flags::in_file().find(|flag| flag.yaml_key() == Some(name));
-    // Texts that are parsed later, and the two maps of certificates, are kept in a structure of their own.
+    // etcd keeps the strings that it parses later, and the two TLS sections, in a separate struct.
     let late = flag.is_some_and(|flag| {
         matches!(flag.bind, Bind::Urls(_) | Bind::Origins(_) | Bind::Gates(_))
             || matches!(flag.yaml_form, YamlForm::Commas)
@@ -75,7 +74,7 @@ pub(super) fn wrong(node: &Node, name: &str, wanted: &'static str) -> FileError 
     .at(name, node.line)
 }
 
-/// A number as Go's JSON has it.
+/// Formats a float as `encoding/json` does.
 fn json(number: f64) -> String {
     match number.abs() {
         0.0 => "0".to_owned(),

@@ -1,11 +1,11 @@
-//! Clients that cost the cluster dearly, or do not keep up with it.
+//! Clients with expensive reads or slow watches.
 
 use super::warning;
 use crate::Finding;
 use crate::cluster::{Cluster, Member};
 use crate::render::{count, size, time};
 
-/// So many large reads within the window are a pattern. Fewer are a restart of a client, or an export.
+/// This many large reads within the window are a pattern. Fewer may be a client's restart, or an export.
 const MIN_LARGE_READS: usize = 3;
 const LARGE_READ_WINDOW_MS: u64 = 300_000;
 const LARGE_READ_BYTES: f64 = (16 << 20) as f64;

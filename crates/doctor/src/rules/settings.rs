@@ -57,7 +57,7 @@ pub(super) fn expiring_certificates(cluster: &Cluster<'_>) -> Vec<Finding> {
     certificates(cluster, false)
 }
 
-/// If members differ in a value: the first member with the rarest value, and who has which.
+/// If members differ in a value: the first member with the rarest value, and a list of the members by value.
 fn outlier<'c, 'e>(
     cluster: &'c Cluster<'e>,
     value: impl Fn(&Member<'e>) -> Option<String>,

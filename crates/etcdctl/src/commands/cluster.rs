@@ -1,4 +1,4 @@
-//! Commands for members and what they keep.
+//! Definitions of the cluster maintenance commands.
 
 use compat::cobra::{Arguments, Command, Flag, Kind};
 
@@ -149,7 +149,7 @@ skipped.",
                 "Imports missing keys from a snapshot into a running cluster",
             )
         },
-        // etcdutl's, under the names that they had in etcdctl up to 3.5 and still have in handbooks.
+        // These run etcdutl's code. etcdctl had them up to 3.5, and runbooks still use them.
         Command {
             flags: etcdutl::commands::RESTORE_FLAGS,
             run: Some(snapshot::RESTORE),

@@ -1,11 +1,11 @@
-//! The commands that diagnose a cluster.
+//! Definitions of the diagnostic commands.
 
 use compat::cobra::{Arguments, Command, Kind};
 
 use super::{MAINTENANCE, flag, switch, text};
 use crate::{Run, diagnose};
 
-/// `etcdctl do` and `etcdctl t` keep meaning `downgrade` and `txn`.
+/// These commands cannot be abbreviated, so `etcdctl do` and `etcdctl t` keep meaning `downgrade` and `txn`.
 const fn command(usage: &'static str, short: &'static str, run: Run) -> Command<Run> {
     Command {
         group: MAINTENANCE,

@@ -1,4 +1,4 @@
-//! Commands for keys and leases.
+//! Definitions of the key-value and lease commands.
 
 use compat::cobra::{Command, Kind};
 

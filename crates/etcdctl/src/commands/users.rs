@@ -1,4 +1,4 @@
-//! Commands for users, roles and what they may do.
+//! Definitions of the commands for authentication, users and roles.
 
 use compat::cobra::{Command, Flag, Kind};
 

@@ -12,11 +12,12 @@ use futures_util::future::join_all;
 
 use super::members::{Candidate, Connection, Members};
 
-/// Between the two scrapes, whose difference shows what is happening now.
+/// The time between the two scrapes, whose difference shows the current activity.
 pub const WINDOW: Duration = Duration::from_secs(2);
-/// Between pairs of trivial requests. No divisor of a second, so that they narrow down when the `Date` header changes.
+/// The pause between pairs of pings. It does not divide a second, so the pings narrow down when the `Date` header
+/// changes.
 const PING_INTERVAL: Duration = Duration::from_millis(130);
-/// Kept of each listing of sizes.
+/// How many rows of each Space response are kept. The rest are added to `other`.
 const PREFIXES: usize = 100;
 
 #[derive(serde::Deserialize)]
@@ -30,7 +31,7 @@ fn unix_ms(time: SystemTime) -> i64 {
 
 /// A zero `window` takes one scrape.
 pub async fn examine(members: &Members, window: Duration) -> Evidence {
-    // Evidence from before and after a member's stop contradicts itself.
+    // If a member stops meanwhile, the evidence from before and after is inconsistent, so collect it again.
     let is_interrupted = Cell::new(false);
     let evidence = examine_once(members, window, &is_interrupted).await;
     if is_interrupted.get() {
@@ -78,7 +79,7 @@ struct Examination<'c> {
     members: &'c Members,
     connection: &'c Connection,
     begun: Instant,
-    /// The endpoint responded, and later did not.
+    /// Set if an endpoint responded at first, and then stopped responding.
     is_interrupted: &'c Cell<bool>,
     errors: RefCell<BTreeMap<String, String>>,
 }
@@ -104,7 +105,7 @@ impl Examination<'_> {
                 self.exists("compact_rev_key", &self.connection.is_kubernetes).await
             };
             (probe.is_kubernetes, probe.report, probe.flags) = tokio::join!(end, self.report(), self.flags());
-            // Quorate's metrics say so without a read.
+            // A Quorate member reports its quotas in its metrics, which needs no read.
             if probe.report.is_none() {
                 probe.has_prefix_quotas = self.exists(quotas::KEY, &self.connection.has_prefix_quotas).await;
             }
@@ -174,7 +175,7 @@ impl Examination<'_> {
             .unwrap_or_default()
     }
 
-    /// Asked once per connection, so that a console does not show its own reads as traffic.
+    /// Whether `key` exists. Cached per connection, so that the console does not show its own reads as traffic.
     async fn exists(&self, key: &'static str, known: &Cell<Option<bool>>) -> bool {
         if known.get().is_none() && !self.errors.borrow().contains_key("Status") {
             let request = RangeRequest {
@@ -207,7 +208,7 @@ impl Examination<'_> {
                     probe.clock_offset_ms =
                         Some((low.max(date - sent - took.as_millis() as i64), high.min(date + 1000 - sent)));
                 }
-                // The second of a pair finds the process running, and so shows the network's share.
+                // The second ping of a pair finds the process already scheduled, so it measures the network latency.
                 if probe.response_times_us.len().is_multiple_of(2) {
                     tokio::time::sleep(PING_INTERVAL).await;
                 }

@@ -20,7 +20,8 @@ use crate::dial::Dialler;
 use crate::exit::Exit;
 use crate::settings::{Login, Settings};
 
-/// Unless `--command-timeout` is set. With two of these and the examination itself, a verdict takes at most 5 s.
+/// The request timeout unless `--command-timeout` is set. With two timeouts and the examination, a verdict takes at
+/// most 5 s.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long other endpoints may take after the first member list, to outvote an endpoint of another cluster.
 const GRACE: Duration = Duration::from_millis(150);
@@ -30,9 +31,9 @@ pub struct Members {
     settings: Settings,
     timeout: Duration,
     connections: RefCell<HashMap<String, Rc<Connection>>>,
-    /// The client that has logged in, or why none has.
+    /// The client that has logged in, or the login error.
     login: RefCell<Option<Result<Client, Status>>>,
-    /// The last member list, which still leads to the others if the given endpoints fail.
+    /// The last member list. Its client URLs still reach the cluster if the given endpoints fail.
     known: RefCell<Vec<MemberInfo>>,
 }
 
@@ -45,13 +46,13 @@ pub struct MemberList {
 /// An endpoint at which a member may respond.
 pub struct Candidate {
     pub name: String,
-    /// A member's ID.
+    /// The ID of the member that advertises this endpoint.
     pub advertised_by: Option<String>,
     pub connection: Result<Rc<Connection>, String>,
 }
 
 pub struct Connection {
-    /// Without any credentials that the URL had.
+    /// The endpoint's URL, without credentials.
     pub name: String,
     pub client: Client,
     pub is_kubernetes: Cell<Option<bool>>,
@@ -62,7 +63,7 @@ pub struct Connection {
     timeout: Duration,
 }
 
-/// A failed call in an operator's words.
+/// Describes a failed call for an operator, without gRPC's wrapping.
 pub fn explain(error: &Status) -> String {
     let transport = error
         .message
@@ -145,7 +146,7 @@ impl Members {
         self.timeout
     }
 
-    /// As [`explain`], with the reason why the call had no user.
+    /// As [`explain`], but reports the login error if that is why the call had no user.
     pub fn explain(&self, error: &Status) -> String {
         match &*self.login.borrow() {
             Some(Err(cause)) if error.is(Error::UserEmpty) => format!("cannot log in: {}", explain(cause)),
@@ -215,7 +216,7 @@ impl Members {
                 .values()
                 .for_each(|other| other.client.share_login(client));
         }
-        // An endpoint that is down must not hide another's answer.
+        // The error of an unreachable endpoint must not replace another's success or rejection of the password.
         if login
             .as_ref()
             .is_none_or(|known| known.as_ref().is_err_and(|error| result.is_ok() || !error.is(Error::AuthFailed)))
@@ -301,7 +302,7 @@ impl Members {
         list
     }
 
-    /// The ID of the member at an endpoint, and its client.
+    /// The ID of the member at an endpoint, and a client for it. Fails if it belongs to another cluster.
     async fn identify(&self, endpoint: &Candidate, cluster_id: &str) -> Result<(String, Client), String> {
         let failed = |reason: &str| format!("{}: {reason}", endpoint.name);
         let client = &endpoint.connection.as_ref().map_err(|reason| failed(reason))?.client;

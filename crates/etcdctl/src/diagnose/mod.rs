@@ -1,4 +1,4 @@
-//! `doctor`, `top` and `console`. They only read, and ask each member separately, so they work without a quorum.
+//! `doctor`, `top` and `console`. They only read, and query each member separately, so they work without a quorum.
 
 mod examine;
 mod members;
@@ -22,7 +22,7 @@ use crate::{Context, Run};
 pub use members::Members;
 pub use top::TOP;
 
-/// Statuses up to 2 are verdicts. This one means that there is none, as in a Nagios plugin.
+/// Exit statuses up to 2 are verdicts. This one means that there is none, as in a Nagios plugin.
 const NO_VERDICT: i32 = 3;
 
 pub const DOCTOR: Run = |context| {

@@ -27,11 +27,11 @@ const KEYS: [(&str, &str); 6] = [
 
 struct Screen {
     query: Query,
-    /// The queries that were opened to get here.
+    /// The queries to which Esc returns, outermost first.
     parents: Vec<Query>,
     /// `None` until the query's first sample.
     usage: Option<Result<Usage, String>>,
-    /// `None` is by requests.
+    /// The index of the sort column; `None` sorts by requests.
     sort: Option<usize>,
     table: TableState,
     is_paused: bool,
@@ -91,7 +91,7 @@ impl Screen {
         }
     }
 
-    /// The selection stays on its row when the order changes.
+    /// Shows a new sample, unless the view is paused. The selection follows its row when the order changes.
     fn show(&mut self, usage: Option<Result<Usage, String>>) {
         if self.is_paused && matches!((&self.usage, &usage), (Some(_), Some(Ok(_)))) {
             return;
@@ -197,7 +197,7 @@ impl Screen {
         frame.render_widget(Paragraph::new(message).centered().wrap(Wrap { trim: true }), body);
     }
 
-    /// Without the opened prefix, which the title shows.
+    /// The row's label without the opened prefix, which the title shows.
     fn relative_label(&self, row: &Row) -> String {
         let is_key = ["prefix", "key"].contains(&self.query.by) && self.query.prefix.ends_with(b"/");
         let rest = row
@@ -250,7 +250,7 @@ impl Screen {
         let first = self.sort.map_or(0, |n| (n + 1).saturating_sub(fitting));
         let mut all = self.query.columns().iter().enumerate();
         let mut columns: Vec<(usize, &Column)> = all.clone().skip(first).take(fitting).collect();
-        // The last column is worth more than another if it shows a quota.
+        // If any row has a quota, the QUOTA column replaces the last one that fits.
         if self.sort.is_none() && self.rows().iter().any(|row| row.quota_percent.is_some()) {
             columns.pop();
             columns.extend(all.next_back());
@@ -303,7 +303,7 @@ impl Screen {
     }
 }
 
-/// Keeps the end of a name, in which keys differ.
+/// Truncates the start of a name, because keys differ at the end.
 fn shortened(name: &str, width: u16) -> String {
     match name.chars().count().checked_sub(usize::from(width.saturating_sub(1))) {
         None | Some(0) => format!(" {name}"),

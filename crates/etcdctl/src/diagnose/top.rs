@@ -53,7 +53,7 @@ async fn top(mut context: Context) -> Result<(), Exit> {
     Ok(())
 }
 
-/// The name comes last, since its width is unbounded.
+/// The headings and the rows. The name comes last, since its width is unbounded.
 fn cells(query: &Query, usage: &Usage) -> (Vec<String>, Vec<Vec<String>>) {
     let headings = query
         .columns()

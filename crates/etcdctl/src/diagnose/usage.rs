@@ -21,7 +21,7 @@ pub struct Query {
     pub interval: Duration,
 }
 
-/// Sizes exist only by prefix.
+/// The figures of one group. Sizes exist only when grouping by prefix.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Row {
@@ -38,7 +38,7 @@ pub struct Row {
     pub live_bytes: Option<u64>,
     pub history_bytes: Option<u64>,
     pub growth_bytes_per_second: Option<f64>,
-    /// Of the fullest quota that covers the prefix or lies within it.
+    /// The usage of the fullest quota that covers the prefix or lies within it.
     pub quota_percent: Option<f64>,
 }
 
@@ -110,7 +110,7 @@ impl Query {
         }
     }
 
-    /// A row's name for people.
+    /// A row's display name.
     pub fn label(&self, row: &Row) -> String {
         match (&*row.name, self.by) {
             ("", "user") => "(anonymous)".to_owned(),
@@ -155,7 +155,7 @@ fn stored(row: &SpaceRow) -> u64 {
     row.live_bytes + row.history_bytes
 }
 
-/// `space` is from the start and the end of so many seconds.
+/// `space` has the sizes at the start and the end of the sample, and the seconds between them.
 fn combine(traffic: &[TrafficResponse], space: Option<(SpaceResponse, SpaceResponse, f64)>) -> Usage {
     let (mut rows, mut other) = (BTreeMap::<&str, Row>::new(), Row::default());
     for member in traffic {
@@ -193,7 +193,7 @@ fn combine(traffic: &[TrafficResponse], space: Option<(SpaceResponse, SpaceRespo
 }
 
 /// # Errors
-/// No member gave a sample.
+/// No member returned a sample.
 pub async fn sample(members: &Members, query: &Query) -> Result<Usage, String> {
     let clients = members.each().await;
     let sizes = SpaceRequest {

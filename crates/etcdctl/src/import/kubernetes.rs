@@ -1,4 +1,4 @@
-//! Which keys make a Kubernetes namespace, and in which order running controllers may see them.
+//! Selects the keys of a Kubernetes namespace, and orders them so that running controllers do not interfere.
 //!
 //! A controller re-creates what it misses, so claims and secrets go before the objects that use them. The garbage
 //! collector deletes an object whose owner is missing, so owners go before their dependents. A claim with an owner can
@@ -25,13 +25,13 @@ const PASSIVE: [&str; 12] = [
     "StorageClass",
 ];
 
-/// The ranks before the first dependents.
+/// The ranks of objects without an owner. A dependent ranks after its owners.
 const NAMESPACE: u32 = 0;
 pub(super) const UNOWNED_PASSIVE: u32 = 1;
 const UNOWNED: u32 = 2;
 /// After all objects whose owners are known, because an encrypted object may have any of them as its owner.
 const UNREADABLE: u32 = 100;
-/// Longer chains of owners are cycles.
+/// A longer chain of owners is assumed to be a cycle.
 const MAX_OWNER_DEPTH: usize = 16;
 
 /// `runtime.Unknown`, the envelope of a protobuf value.
@@ -77,7 +77,7 @@ pub(super) struct Object {
 }
 
 impl Object {
-    /// `None` if the value is encrypted at rest, or is no Kubernetes object.
+    /// `None` if the value is encrypted at rest, or is not a Kubernetes object.
     pub fn read(value: &[u8]) -> Option<Object> {
         let Some(protobuf) = value.strip_prefix(b"k8s\0") else {
             return serde_json::from_slice(value).ok();

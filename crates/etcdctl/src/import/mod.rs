@@ -1,4 +1,4 @@
-//! `snapshot import`: puts keys of a snapshot file back into a running cluster.
+//! `snapshot import`: copies keys from a snapshot file into a running cluster.
 //!
 //! Writes are conditional on the state that was read, so a concurrent change is not overwritten, and an interrupted
 //! import can be repeated.
@@ -28,7 +28,7 @@ use kubernetes::{Namespace, Object};
 /// A transaction stays well below etcd's default limits of 128 operations and 1.5 MiB.
 const BATCH_KEYS: usize = 32;
 const BATCH_BYTES: usize = 256 << 10;
-/// A key that has changed before so many writes in a row is skipped.
+/// A key is skipped after this many consecutive write conflicts.
 const MAX_CONFLICTS: usize = 100;
 
 pub const IMPORT: Run = |context| Box::pin(import(context));
@@ -44,7 +44,7 @@ enum Outcome {
 }
 
 impl Outcome {
-    /// The line's label and the summary's words.
+    /// Each outcome with its label in a key's line and its text in the summary.
     const ALL: [(Outcome, &str, &str); 6] = [
         (Outcome::Create, "create", "created"),
         (Outcome::Overwrite, "overwrite", "overwritten"),
@@ -74,14 +74,14 @@ fn load(file: &Keys, key: &KeyValue) -> Result<KeyValue, Exit> {
     Ok(file.range(get(&key.key)).map_err(unreadable)?.pop().expect("the file has this key"))
 }
 
-/// Sorts the keys for the import. Returns a claim that no order protects from running controllers.
+/// Sorts the keys for the import. Returns a PersistentVolumeClaim that no order protects from running controllers.
 fn order(file: &Keys, keys: &mut Vec<KeyValue>, namespace: Option<&Namespace<'_>>) -> Result<Option<Bytes>, Exit> {
     let objects = keys.iter().map(|key| Ok(Object::read(&load(file, key)?.value)));
     let ranks = kubernetes::ranks(&objects.collect::<Result<Vec<_>, Exit>>()?);
     let mut ranked: Vec<(u32, KeyValue)> = ranks.into_iter().zip(keys.drain(..)).collect();
     ranked.sort_by_cached_key(|(rank, kv)| {
         let is_content = !namespace.is_some_and(|namespace| namespace.is_object(&kv.key));
-        // The quotas go last, because a prefix can be beyond its own.
+        // The quotas go last, because a prefix can already exceed its quota.
         (kv.key == quotas::KEY, is_content, *rank, kv.create_revision)
     });
     let is_exposed =
@@ -91,7 +91,7 @@ fn order(file: &Keys, keys: &mut Vec<KeyValue>, namespace: Option<&Namespace<'_>
     Ok(exposed)
 }
 
-/// Kubernetes would delete a namespace again that was imported in the phase `Terminating`.
+/// Rejects a namespace in the phase `Terminating`, because Kubernetes would delete it again.
 fn check_not_terminating(file: &Keys, keys: &[KeyValue], namespace: &str) -> Result<(), Exit> {
     // `status.phase` in protobuf and in JSON. A value that is encrypted at rest shows neither.
     const PHASES: [&[u8]; 2] = [b"\x0a\x0bTerminating", b"\"phase\":\"Terminating\""];

@@ -1,4 +1,4 @@
-//! `make-mirror`: copies keys to another cluster, and then every change of them.
+//! `make-mirror`: copies keys to another cluster, then follows their changes.
 
 mod quota_key;
 
@@ -18,7 +18,7 @@ use crate::settings::{Security, Settings, login};
 use crate::{Context, Run};
 use quota_key::QuotaKey;
 
-/// Keys that are read at once.
+/// The limit of each Range request of the initial copy.
 const PAGE: i64 = 1000;
 
 /// One transaction of the initial copy, well below the default `--max-request-bytes`.
@@ -72,7 +72,7 @@ async fn make_mirror(mut context: Context) -> Result<(), Exit> {
         progress: Progress::new(),
     };
     let next = match revision {
-        // From a revision on the history itself is copied.
+        // With `--rev`, replay the history from there instead of copying the current keys.
         1.. => revision,
         _ => mirror.copy_all().await? + 1,
     };
@@ -86,14 +86,14 @@ struct Mirror {
     new_prefix: String,
     quota_key: QuotaKey,
     max_operations: usize,
-    /// Of one revision, not yet sent.
+    /// The operations of the next transaction at the destination.
     operations: Vec<RequestOp>,
     copied: u64,
     progress: Progress,
 }
 
 impl Mirror {
-    /// All keys from the prefix on.
+    /// The range of the keys with the prefix.
     fn range(&self) -> (Bytes, Bytes) {
         match self.prefix.as_bytes() {
             b"" => (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")),
@@ -106,7 +106,7 @@ impl Mirror {
         [self.new_prefix.as_bytes(), rest].concat().into()
     }
 
-    /// Copies what is there, page by page at one revision, which it returns.
+    /// Copies the current keys page by page, all at one revision, and returns that revision.
     async fn copy_all(&mut self) -> Result<i64, Exit> {
         let (mut key, range_end) = self.range();
         let (mut revision, mut settings) = (0, None);
@@ -148,14 +148,14 @@ impl Mirror {
             }
         }
         self.send().await?;
-        // Last, because a prefix can be beyond its quota.
+        // The quotas go last, because a prefix can already exceed its quota.
         if settings.is_some() {
             self.quota_key.copy(settings).await;
         }
         Ok(revision)
     }
 
-    /// Copies every change from a revision on. Ends with an error alone.
+    /// Mirrors every change from `start_revision` on. Returns only on an error.
     async fn follow(&mut self, start_revision: i64) -> Exit {
         let (key, range_end) = self.range();
         let request = WatchCreateRequest {
@@ -179,7 +179,7 @@ impl Mirror {
             let mut revision = 0;
             for event in answer.events {
                 let kv = event.kv.unwrap_or_default();
-                // What was one transaction stays one, as far as --max-txn-ops lets it.
+                // Each source transaction stays one transaction, unless it exceeds `--max-txn-ops`.
                 if kv.mod_revision != revision
                     && let Err(error) = self.send().await
                 {

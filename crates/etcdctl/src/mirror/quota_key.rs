@@ -45,7 +45,7 @@ impl QuotaKey {
         }
     }
 
-    /// Gives the destination this value of the source, or none.
+    /// Writes this value of the source to the destination. `None` deletes the key.
     pub async fn copy(&mut self, value: Option<Bytes>) {
         match self.held().await {
             Ok(held) if held == value => self.copied = value,
@@ -60,13 +60,14 @@ impl QuotaKey {
         }
     }
 
-    /// Removes the source's quotas from the destination, which has rejected what the source holds. Returns them.
+    /// Removes the mirrored quotas from the destination, so that a rejected write can be retried. Returns them.
     pub async fn lift(&mut self) -> Option<Bytes> {
         let held = self.held().await.ok()?.filter(|held| self.copied.as_ref() == Some(held))?;
         self.write(None).await.ok().map(|()| held)
     }
 
-    /// The destination's value. One that the source has had is from an earlier run.
+    /// Reads the destination's value. If the source once had it, an earlier run copied it, so it is recorded in
+    /// `copied`.
     async fn held(&mut self) -> Result<Option<Bytes>, Status> {
         let held = read(&self.destination, KEY.into(), 0).await?.map(|kv| kv.value);
         let Some(origin) = self.origin.as_ref().filter(|_| held.is_some() && held != self.copied) else {

@@ -1,4 +1,4 @@
-//! Users, roles and permissions.
+//! Output of users, roles and permissions.
 
 use api::pb::authpb::{Permission, permission};
 use api::pb::etcdserverpb::{AuthRoleGetResponse, AuthRoleListResponse, ResponseHeader};
@@ -31,7 +31,7 @@ impl Answer for AuthRoleGetResponse {
     fn fields(&self, out: &mut Fields) -> bool {
         for Permission { perm_type, key, range_end } in &self.perm {
             let kind = permission::Type::try_from(*perm_type).map_or("UNKNOWN", |kind| kind.as_str_name());
-            // Two spaces, as in etcdctl.
+            // Two spaces, as in etcd's etcdctl.
             out.plain("PermType", format!(" {kind}"));
             out.quoted("Key", key);
             out.quoted("RangeEnd", range_end);

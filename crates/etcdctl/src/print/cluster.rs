@@ -1,4 +1,4 @@
-//! Members, alarms, leadership and downgrades.
+//! Output of members, alarms, leadership transfers and downgrades.
 
 use api::pb::etcdserverpb::{AlarmMember, AlarmResponse, AlarmType, Member, MemberListResponse, ResponseHeader};
 use compat::{protojson, table};
@@ -16,12 +16,12 @@ answers! {
     DowngradeResponse DowngradeResponse: false;
 }
 
-/// As members' ids are written everywhere: hexadecimal, without zeros before it.
+/// Formats a member ID as etcd does: hexadecimal, without leading zeros.
 pub fn member_id(id: u64) -> String {
     format!("{id:x}")
 }
 
-/// An alarm as `alarm list` and the errors of `endpoint status` show it.
+/// Formats an alarm as etcd does in `alarm list` and in the errors of `endpoint status`.
 pub fn alarm_text(alarm: &AlarmMember) -> String {
     format!("memberID:{}  alarm:{}", alarm.member_id, alarm_name(alarm.alarm))
 }
@@ -69,7 +69,6 @@ impl Answer for MemberListResponse {
 
 const MEMBER_COLUMNS: &[&str] = &["ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"];
 
-/// A row a member.
 fn members_table(members: &[Member]) -> Vec<Vec<String>> {
     let row = |member: &Member| {
         vec![
@@ -96,7 +95,7 @@ impl Printer {
         let rows = members_table(&answer.members);
         match self.format {
             Format::Table => out(table::draw(MEMBER_COLUMNS, &rows, self.style).as_bytes()),
-            // The only JSON in which `--hex` means the ids.
+            // The only JSON output that `--hex` affects: IDs become hexadecimal strings.
             Format::Json if self.hex => out(&members_hex_json(answer)),
             _ => return self.answer(answer, |out| out.extend_from_slice(super::endpoint::lines(&rows).as_bytes())),
         }

@@ -1,4 +1,4 @@
-//! What each endpoint said: health, status, hash.
+//! Output of `endpoint health`, `endpoint status` and `endpoint hashkv`.
 
 use api::pb::etcdserverpb::{HashKvResponse, StatusResponse};
 use compat::{gojson, sizes, table};
@@ -6,16 +6,16 @@ use compat::{gojson, sizes, table};
 use super::{Fields, Format, Printer, complain, json, member_id, out};
 use crate::exit::Exit;
 
-/// Rows as people read them without a table: a line each, with commas.
+/// The `simple` form of a table: one comma-separated line per row.
 pub fn lines(rows: &[Vec<String>]) -> String {
     rows.iter().map(|row| row.join(", ") + "\n").collect()
 }
 
-/// Whether an endpoint works.
+/// The result of one endpoint's health check.
 pub struct Health {
     pub endpoint: String,
     pub took: String,
-    /// Why it does not; empty if it does.
+    /// Empty if the endpoint is healthy.
     pub error: String,
 }
 
@@ -135,10 +135,10 @@ impl Printer {
         Ok(())
     }
 
-    /// A JSON list, or fields with an empty line behind each.
+    /// Prints a JSON array, or each item's fields followed by an empty line.
     fn each<T>(&self, list: &[T], json: impl Fn(&T) -> String, fields: impl Fn(&T, &mut Fields)) -> Result<(), Exit> {
         match self.format {
-            // Go prints a list that nothing was put into so.
+            // Go encodes a nil slice as `null`.
             Format::Json if list.is_empty() => out(b"null\n"),
             Format::Json => out(format!("[{}]\n", list.iter().map(json).collect::<Vec<_>>().join(",")).as_bytes()),
             Format::Fields => {

@@ -1,4 +1,4 @@
-//! Keys and what happened to them.
+//! Output of key-value responses and watch events.
 
 use api::pb::etcdserverpb::{
     DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader, TxnResponse, WatchResponse, response_op::Response,
@@ -123,7 +123,7 @@ impl Printer {
     }
 }
 
-/// A key and its value, a line each.
+/// Appends the key and the value, one line each.
 fn push_kv(printer: &Printer, kv: &KeyValue, out: &mut Vec<u8>) {
     if !printer.values_only {
         push_bytes(printer, &kv.key, out);
@@ -144,7 +144,7 @@ fn push_bytes(printer: &Printer, bytes: &[u8], out: &mut Vec<u8>) {
 
 impl Printer {
     /// # Errors
-    /// For a format that watches don't have.
+    /// The format is `table`, which watches do not support.
     pub fn watch(&self, answer: &WatchResponse) -> Result<(), Exit> {
         // One write: a script that stops the watch at the progress line must not lose the response after it.
         let mut text = Vec::new();
@@ -192,7 +192,7 @@ fn kind(number: i32) -> &'static str {
     EventType::try_from(number).map_or("UNKNOWN", |kind| kind.as_str_name())
 }
 
-/// The client library's own struct around the API's events.
+/// The JSON of clientv3's `WatchResponse` struct, which differs from the API's message.
 fn watch_json(answer: &WatchResponse) -> Vec<u8> {
     let header = json("ResponseHeader", &answer.header.unwrap_or_default());
     let events: Vec<Vec<u8>> = answer.events.iter().map(|event| json("Event", event)).collect();

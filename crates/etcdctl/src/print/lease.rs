@@ -1,4 +1,4 @@
-//! Leases. Go's client library has structs of its own for their answers, so their JSON differs from the API's.
+//! Output of leases. clientv3 has its own structs for these responses, so their JSON differs from the API's.
 
 use api::pb::etcdserverpb::{
     LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse, ResponseHeader,
@@ -13,7 +13,7 @@ answers! {
     LeaseRevokeResponse LeaseRevokeResponse: true;
 }
 
-/// Sixteen digits, a sign among them, as Go prints them.
+/// Formats a lease ID as Go's `%016x` does: 16 characters, including any sign.
 pub fn lease_id(id: i64) -> String {
     match id < 0 {
         true => format!("-{:015x}", id.unsigned_abs()),
@@ -42,7 +42,7 @@ impl Printer {
         })
     }
 
-    /// `with_keys`: whether the keys were asked for.
+    /// `with_keys` is whether `--keys` was given.
     pub fn lease_time(&self, answer: &LeaseTimeToLiveResponse, with_keys: bool) -> Result<(), Exit> {
         let LeaseTimeToLiveResponse {
             header,
@@ -84,7 +84,7 @@ impl Printer {
         })
     }
 
-    /// `json_rest` is what follows the header's members. The protobuf form is the header alone.
+    /// `json_rest` is the JSON fields after those of the header. The protobuf form is the header alone.
     fn lease(
         &self,
         header: Option<&ResponseHeader>,
@@ -119,7 +119,7 @@ impl Printer {
     }
 }
 
-/// The list of keys out of an answer's JSON, where there is one.
+/// Extracts the `keys` array from a response's JSON; `null` if it has none.
 fn keys_json(answer: &[u8]) -> String {
     let text = String::from_utf8_lossy(answer);
     match text.split_once("\"keys\":") {

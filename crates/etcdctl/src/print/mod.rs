@@ -1,7 +1,7 @@
-//! What the commands print, in each of the formats of `--write-out`.
+//! The output of the commands, in each format of `--write-out`.
 //!
-//! JSON is that of the API's messages, `fields` a line a value, `protobuf` the answer's own bytes; what people read
-//! (`simple`) stands with each command.
+//! `json` follows the API's messages, `fields` prints one value per line, and `protobuf` is the encoded response. The
+//! caller supplies the `simple` form.
 
 mod auth;
 mod cluster;
@@ -31,7 +31,7 @@ pub enum Format {
 
 impl Format {
     /// # Errors
-    /// For a format that does not exist.
+    /// The format is unknown.
     pub fn parse(text: &str) -> Result<Format, Exit> {
         Ok(match text {
             "simple" => Format::Simple,
@@ -54,31 +54,32 @@ impl Format {
     }
 }
 
-/// How answers are printed.
+/// Prints responses in the selected format.
 #[derive(Clone, Copy, Debug)]
 pub struct Printer {
     pub format: Format,
-    /// `--hex`: bytes as `\x61`, ids in hexadecimal.
+    /// `--hex`: prints bytes as `\x61`, and IDs in hexadecimal.
     pub hex: bool,
-    /// Of a pair the value alone, for people.
+    /// `--print-value-only`: omits the keys in the `simple` format.
     pub values_only: bool,
     pub style: table::Style,
 }
 
-/// An answer of the API that can be printed.
+/// An API response that can be printed.
 pub trait Answer: Message {
-    /// Its type's name: `RangeResponse`.
+    /// The protobuf message name, such as `RangeResponse`.
     const NAME: &'static str;
 
     fn header(&self) -> Option<&ResponseHeader>;
 
-    /// Adds what `-w fields` shows behind the header. `false`: this answer has no such form.
+    /// Adds what `-w fields` prints after the header. Returns false if the response does not support that format.
     fn fields(&self, _out: &mut Fields) -> bool {
         false
     }
 }
 
-/// Answers by whether `-w fields` shows their header, or refuses.
+/// Implements `Answer` for responses without fields of their own. With `true`, `-w fields` prints the header; with
+/// `false`, it is unsupported.
 macro_rules! answers {
     ($($name:ident $as:ident: $header:literal;)*) => {
         $(impl $crate::print::Answer for api::pb::etcdserverpb::$name {
@@ -91,10 +92,10 @@ macro_rules! answers {
 use answers;
 
 impl Printer {
-    /// Prints an answer; `simple` adds what people are shown.
+    /// Prints a response. `simple` appends its `simple` form.
     ///
     /// # Errors
-    /// When the answer has no such format.
+    /// The response does not support the format.
     pub fn answer<A: Answer>(&self, answer: &A, simple: impl FnOnce(&mut Vec<u8>)) -> Result<(), Exit> {
         let mut text = Vec::new();
         match self.format {
@@ -123,7 +124,7 @@ impl Printer {
     }
 }
 
-/// A message of the API as JSON.
+/// Encodes an API message as JSON.
 pub fn json(name: &str, message: &impl Message) -> Vec<u8> {
     let kind = protojson::message(&format!("etcdserverpb.{name}"))
         .or_else(|| protojson::message(&format!("mvccpb.{name}")))
@@ -133,7 +134,7 @@ pub fn json(name: &str, message: &impl Message) -> Vec<u8> {
     text
 }
 
-/// `"Name" : value`, a line each.
+/// The `fields` format: one `"Name" : value` per line.
 pub struct Fields {
     pub text: String,
     hex: bool,
@@ -152,7 +153,7 @@ impl Fields {
         fields::quoted(&mut self.text, name, value);
     }
 
-    /// An id of a cluster or member.
+    /// Adds a cluster or member ID.
     pub fn id(&mut self, name: &str, id: u64) {
         match self.hex {
             true => self.plain(name, format!("{id:x}")),
@@ -171,7 +172,7 @@ impl Fields {
         let header = header.cloned().unwrap_or_default();
         self.id("ClusterID", header.cluster_id);
         self.id("MemberID", header.member_id);
-        // Answers that have nothing to do with keys have no revision.
+        // Responses that do not involve the key-value store have no revision.
         if header.revision != 0 {
             self.plain("Revision", header.revision);
         }
@@ -188,7 +189,7 @@ impl Fields {
     }
 }
 
-/// Writes to stdout. A script that takes half an answer for the whole must not be told that all went well.
+/// Writes to stdout, and exits with an error if that fails, so that a script never takes partial output for success.
 pub fn out(bytes: &[u8]) {
     if let Err(error) = output::to_stdout(bytes) {
         complain(&format!("Error: write /dev/stdout: {}\n", compat::errno::reason(&error)));
@@ -196,7 +197,6 @@ pub fn out(bytes: &[u8]) {
     }
 }
 
-/// Writes to stderr.
 pub fn complain(text: &str) {
     output::to_stderr(text.as_bytes());
 }

@@ -1,4 +1,4 @@
-//! What `member replace` checks before it changes anything.
+//! The checks that `member replace` makes before it changes anything.
 
 use api::pb::etcdserverpb::{Member, StatusRequest};
 
@@ -9,13 +9,13 @@ use crate::metrics;
 /// Member IDs are printed with up to 16 hexadecimal digits, and almost never with fewer than this.
 const MIN_ID_DIGITS: usize = 12;
 
-/// A member that was removed and not replaced yet leaves an even number of voters, as a rule. Else the name is more
-/// likely mistyped.
+/// Whether an unknown member may have been removed already, which usually leaves an even number of voters. Otherwise
+/// its name is more likely mistyped.
 pub fn may_be_gone(members: &[Member]) -> bool {
     members.iter().filter(|member| !member.is_learner).count() % 2 == 0
 }
 
-/// Refuses arguments that are more likely a slip than an interrupted replacement.
+/// Rejects arguments that are more likely a mistake than the resumption of an interrupted replacement.
 pub fn check_arguments(
     members: &[Member],
     pair: &Pair<'_>,
@@ -24,7 +24,7 @@ pub fn check_arguments(
     name: Option<&str>,
 ) -> Result<(), String> {
     let is_id = wanted.len() >= MIN_ID_DIGITS && u64::from_str_radix(wanted, 16).is_ok();
-    // Once the old member is removed, its ID no longer tells its name.
+    // Once the old member is removed, its name cannot be looked up by its ID.
     let expected = name.or(pair.old.map(|old| &*old.name)).or((!is_id).then_some(wanted));
     let is_successor = |new: &Member| new.is_learner || expected.is_none_or(|expected| new.name == expected);
     let is_involved = |member: &Member| {
@@ -54,7 +54,7 @@ pub fn check_arguments(
     }
 }
 
-/// The steps that are left, for `--dry-run`.
+/// The remaining steps, for `--dry-run`.
 pub fn plan(old: Option<&Member>, new: Option<&Member>, removes_first: bool, name: &str, urls: &[String]) -> String {
     let remove = old.map(|old| format!("remove {}", called(old)));
     let (first, last) = if removes_first { (remove, None) } else { (None, remove) };
@@ -87,7 +87,7 @@ fn is_connected(page: &str, id: u64) -> Option<bool> {
 }
 
 impl Replacement {
-    /// A client URL that this host cannot reach proves nothing, so the other members are asked too.
+    /// A client URL that this host cannot reach proves nothing, so the other members' metrics are checked too.
     pub(super) async fn is_running(&self, member: &Member) -> Result<bool, Exit> {
         let settings = &self.session.settings;
         let (mut is_denied, mut problem) = (false, String::new());

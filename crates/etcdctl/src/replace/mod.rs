@@ -1,9 +1,9 @@
-//! `member replace`: a new member takes the place of another, by steps that each leave a cluster that works.
+//! `member replace`: replaces a member with a new one, in steps that each leave the cluster working.
 //!
-//! What is left to do is read from the list of members alone: the newcomer is who has the peer URLs. So the command can
-//! be stopped anywhere and given again. The newcomer gets all data before it has a vote, and the old member goes only
-//! then. One that is down goes first where the others would be too few for a change otherwise: it is no part of the
-//! quorum that works.
+//! The remaining steps follow from the member list alone: the new member is the one with the given peer URLs. So the
+//! command can be interrupted at any point and run again. The new member catches up as a learner and is promoted before
+//! the old one is removed. An old member that is down is removed first if the cluster would otherwise reject the change
+//! as unhealthy. That is safe, because it is not part of the working quorum.
 
 mod checks;
 
@@ -20,11 +20,11 @@ use crate::progress::Progress;
 use crate::settings::Session;
 use crate::{Context, Run};
 
-/// Between two attempts.
 const PAUSE: Duration = Duration::from_millis(500);
-/// How long a promotion may take before it is looked how far the newcomer is: a server may wait for it by itself.
+/// The timeout of one promotion attempt, after which the learner's progress is checked. A server may hold the request
+/// while the learner catches up.
 const PROMOTION_LIMIT: Duration = Duration::from_secs(2);
-/// Servers take no changes before they have been in touch with each other for five seconds.
+/// How long to retry a change. Members reject changes until they have been connected to each other for five seconds.
 const HEALTH_LIMIT: Duration = Duration::from_secs(10);
 
 pub const MEMBER_REPLACE: Run = |context| Box::pin(member_replace(context));
@@ -50,16 +50,16 @@ async fn member_replace(mut context: Context) -> Result<(), Exit> {
 
 struct Replacement {
     session: Session,
-    /// The name or ID of who is to go.
+    /// The name or ID of the member to replace.
     wanted: String,
-    /// Those of the newcomer.
+    /// The new member's peer URLs.
     urls: Vec<String>,
-    /// The newcomer's, if it is not to be called as the old one.
+    /// The new member's name; `None` keeps the old member's.
     name: Option<String>,
     is_dry_run: bool,
 }
 
-/// Who is to go and who comes. Either may not be there: not yet, or not any more.
+/// The old and the new member. `old` is `None` once it is removed, and `new` until it is added.
 #[derive(Debug, PartialEq)]
 struct Pair<'m> {
     old: Option<&'m Member>,
@@ -67,7 +67,7 @@ struct Pair<'m> {
 }
 
 impl<'m> Pair<'m> {
-    /// Both are the same where one is replaced at its own address, and where that is done already.
+    /// Both are the same member if it is to be replaced at its own peer URLs, or if the replacement is complete.
     fn find(members: &'m [Member], wanted: &str, urls: &[String]) -> Result<Pair<'m>, String> {
         let is_new = |member: &&Member| {
             member.peer_ur_ls.len() == urls.len() && urls.iter().all(|url| member.peer_ur_ls.contains(url))
@@ -82,7 +82,7 @@ impl<'m> Pair<'m> {
             (Some(old), None) => Some(old),
             (None, _) => others().find(|member| has_id(member, wanted)),
         };
-        // A learner with the name is the newcomer, whose predecessor has gone.
+        // A learner with that name is the new member, whose predecessor is already removed.
         let itself = new.filter(|new| !new.is_learner && (new.name == wanted || has_id(new, wanted)));
         Ok(Pair { old: old.or(itself), new })
     }
@@ -164,12 +164,12 @@ impl Replacement {
         Ok(())
     }
 
-    /// What fails here is tried again or told in other words.
+    /// A client that logs no failed attempts, because this command retries or explains them itself.
     fn client(&self) -> Client {
         self.session.quick().unobserved()
     }
 
-    /// The same of one member alone.
+    /// As `client`, for one endpoint.
     fn at(&self, url: &str) -> Option<Client> {
         self.session.at(url).ok().map(|client| client.unobserved())
     }
@@ -210,7 +210,7 @@ impl Replacement {
 
     async fn say_what_to_start(&self, new: &Member, name: &str) -> Result<(), Exit> {
         let mut members = self.members().await?;
-        // Members are known by their addresses; the names only have to differ.
+        // Members are matched by their peer URLs, so the other names only have to be unique.
         for member in members.iter_mut().filter(|member| member.name == name) {
             member.name = format!("{name}-{:x}", member.id);
         }
@@ -220,7 +220,7 @@ impl Replacement {
         Ok(())
     }
 
-    /// Gives the newcomer its vote as soon as it has all data, however long that takes.
+    /// Promotes the learner as soon as it has caught up, however long that takes.
     async fn promote(&self, id: u64) -> Result<(), Exit> {
         let client = self.client().within(Some(PROMOTION_LIMIT));
         let mut progress = Progress::new();
@@ -228,7 +228,7 @@ impl Replacement {
         loop {
             match client.member_promote(&MemberPromoteRequest { id }).await {
                 Ok(_) => return Ok(()),
-                // An earlier attempt whose answer got lost.
+                // An earlier attempt succeeded, but its response was lost.
                 Err(error) if error.is(Error::MemberNotLearner) => return Ok(()),
                 Err(error) if passes(&error) => {
                     let (state, detail) = self.how_far(id, &error).await;
@@ -244,7 +244,7 @@ impl Replacement {
         }
     }
 
-    /// What a learner is at, and details of it.
+    /// The learner's state, and details for the progress line.
     async fn how_far(&self, id: u64, error: &Status) -> (&'static str, String) {
         let members = self.members().await.unwrap_or_default();
         let Some(learner) = members.into_iter().find(|member| member.id == id) else {
@@ -265,7 +265,8 @@ impl Replacement {
         ("Waiting for the new member to catch up", detail)
     }
 
-    /// Removes a member; one that leads hands over first, so that nobody has to wait for an election.
+    /// Removes a member. If it leads, leadership is first transferred to `successor`, so that clients do not wait for
+    /// an election.
     async fn remove(&self, old: &Member, successor: Option<u64>) -> Result<(), Exit> {
         if let Some(target_id) = successor {
             self.hand_over(old, target_id).await;
@@ -283,7 +284,8 @@ impl Replacement {
         Ok(())
     }
 
-    /// Has a leader make another one. Without it the cluster elects one by itself, a little later.
+    /// Transfers leadership if `old` is the leader. Errors are ignored: the cluster then elects a leader after the
+    /// removal.
     async fn hand_over(&self, old: &Member, target_id: u64) {
         let status = self.client().status(&StatusRequest {}).await;
         if status.is_ok_and(|status| status.leader == old.id) {
@@ -301,7 +303,7 @@ fn say_done(line: &str) {
     print::out(format!("{line}\n").as_bytes());
 }
 
-/// Whether time may help: members that start, catch up, or have just got in touch.
+/// Whether a retry may succeed, because members are starting, catching up or have only just connected.
 fn passes(error: &Status) -> bool {
     matches!(error.code, Code::Unavailable | Code::DeadlineExceeded)
         || [Error::LearnerNotReady, Error::MemberNotEnoughStarted, Error::Unhealthy]
@@ -324,7 +326,7 @@ mod tests {
         }
     }
 
-    /// The IDs of who goes and who comes.
+    /// The IDs of the old and the new member; 0 for none.
     fn found(members: &[Member], wanted: &str, url: &str) -> (u64, u64) {
         let pair = Pair::find(members, wanted, &[url.to_owned()]).expect("clear");
         (pair.old.map_or(0, |old| old.id), pair.new.map_or(0, |new| new.id))

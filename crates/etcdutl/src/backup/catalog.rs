@@ -1,5 +1,5 @@
-//! A target's histories, their lineage, and which one holds a moment. Where more than one could be meant, the
-//! operator chooses.
+//! A target's histories, their lineage, and which one holds a restore point. If that is ambiguous, the operator must
+//! choose.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,7 @@ pub struct Catalog {
     pub all: Vec<History>,
 }
 
-/// A history, and a moment in it that is not a time.
+/// A history and a restore point in it. `until` is never a time: that has been resolved to a Raft index.
 pub struct Selection {
     pub target: Target,
     pub history: History,
@@ -163,7 +163,7 @@ impl Catalog {
         )))
     }
 
-    /// Of several records of one Raft log, keeps the one that reaches furthest.
+    /// Of several histories that record one Raft log, keeps the one that reaches furthest.
     fn without_duplicates<'h>(&self, histories: &[&'h History]) -> Vec<&'h History> {
         let order = |history: &History| (history.tip(), !history.snapshots.is_empty(), history.name);
         let is_covered = |shorter: &History| {

@@ -1,5 +1,5 @@
-//! `backup history`: when keys changed. A Raft entry does not say what it did, so the backup is replayed into a
-//! temporary database.
+//! `backup history`: lists when keys changed. A Raft entry does not record its effects, so the backup is replayed into
+//! a temporary database.
 
 use std::ops::ControlFlow;
 use std::os::fd::AsRawFd;
@@ -87,7 +87,7 @@ pub fn changes(disk: &DynDisk, url: &str, wanted: &Changes<'_>, format: Format, 
         let message = "showing the current history only: for an earlier one, use its URL from etcdutl backup list";
         tell(Level::Info, message, &[display("history", &history.name)]);
     }
-    // It has no name, so an interrupted command leaves no copy of the data.
+    // The file is unlinked, so an interrupted command leaves no copy of the data.
     let file = tempfile::tempfile().map_err(|error| Failure::new(format!("a temporary file: {error}")))?;
     let replay = Replay {
         selection: &selection,

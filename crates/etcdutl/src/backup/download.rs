@@ -51,7 +51,7 @@ pub fn segment(target: &Target, history: HistoryName, object: &SegmentObject) ->
     Segment::decode(object, &bytes).map_err(|damage| Unreadable::Corrupt(format!("{target}/{path} {damage}")))
 }
 
-/// Hands a snapshot's image to `take`. Only success means that it was intact.
+/// Passes a snapshot's image to `consume` in chunks. The data is verified only when this returns `Ok`.
 pub fn snapshot(
     target: &Target,
     history: HistoryName,
@@ -66,7 +66,7 @@ pub fn snapshot(
     }
 }
 
-/// Hands segments to `take` in order, while later ones are downloaded.
+/// Passes segments to `consume` in order, while later ones are downloaded.
 pub fn segments<B>(
     target: &Target,
     history: HistoryName,

@@ -1,4 +1,4 @@
-//! `backup export`: a moment of a backup as an ordinary snapshot file.
+//! `backup export`: writes a restore point of a backup as an ordinary snapshot file.
 
 use std::path::{Path, PathBuf};
 
@@ -9,10 +9,10 @@ use super::{Catalog, Reached, Selection, Until};
 use crate::log::Tell;
 use crate::{Failure, files, restore};
 
-/// Writes the file, and says which moment it holds.
+/// Writes the file, and returns a line that names its restore point.
 ///
 /// # Errors
-/// The file exists, or the moment cannot be restored. Nothing is left behind.
+/// The file exists, or the point cannot be restored. The partial file is removed.
 pub fn export(disk: &DynDisk, url: &str, until: Until, file: &Path, tell: Tell) -> Result<String, Failure> {
     if disk.exists(file).unwrap_or(false) {
         return Err(
@@ -35,7 +35,7 @@ pub fn export(disk: &DynDisk, url: &str, until: Until, file: &Path, tell: Tell) 
 
 fn write(disk: &DynDisk, selection: &Selection, part: &Path, file: &Path, tell: Tell) -> Result<Reached, Failure> {
     let reached = selection.fetch(disk, part, tell)?;
-    // The file is allocated ahead of the database.
+    // The file is preallocated beyond the end of the database, so it is truncated before the hash is appended.
     let size = files::open_to_read(disk, part)?.begin_read().size();
     let finish = || {
         let image = disk.open(part, OpenMode::ReadWrite)?;

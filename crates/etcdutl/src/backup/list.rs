@@ -33,14 +33,14 @@ const SIMPLE_COLUMNS: usize = 8;
 #[serde(rename_all = "camelCase")]
 struct Row {
     name: String,
-    /// Moments between these two can be restored.
+    /// The time range that can be restored.
     from: String,
     to: String,
     from_revision: i64,
     snapshots: usize,
     log_pieces: usize,
     size: u64,
-    /// Entries that are missing within it.
+    /// The number of Raft entries that are missing within the range.
     missing: u64,
     /// Format 1 does not record it.
     to_revision: Option<i64>,
@@ -68,10 +68,10 @@ impl Row {
     }
 }
 
-/// Says which moments a backup can be restored to.
+/// Lists the time range that each history of a backup can restore.
 ///
 /// # Errors
-/// The target can't be read, or there is nothing.
+/// The target cannot be read, or holds no backup.
 pub fn list(url: &str, format: Format) -> Result<String, Failure> {
     let catalog = Catalog::open(super::open(url, log::line)?)?;
     let rows = catalog.histories().into_iter().map(|history| row(&catalog.target, history));
@@ -91,7 +91,7 @@ pub fn list(url: &str, format: Format) -> Result<String, Failure> {
     })
 }
 
-/// The time and revision of the newest restorable entry, as far as names tell.
+/// The time and revision of the newest restorable entry, as far as object names show them.
 fn end(history: &History) -> Option<(Moment, Option<i64>)> {
     let (snapshot, index) = (history.snapshots.last()?, history.restorable()?);
     Some(

@@ -1,10 +1,10 @@
 //! Reads continuous backups.
 //!
-//! | module | its job |
+//! | Module | Job |
 //! | --- | --- |
-//! | `catalog` | a target's histories, their lineage, and which one holds a moment |
+//! | `catalog` | a target's histories, their lineage, and which one holds a restore point |
 //! | `time` | resolves a time within one history |
-//! | `replay` | builds the database of a moment |
+//! | `replay` | builds the database of a restore point |
 //! | `download` | reads and checks objects, several at a time |
 //! | `list`, `verify`, `changes`, `export` | the subcommands of `backup` |
 
@@ -31,17 +31,17 @@ pub use export::export;
 pub use list::list;
 pub use verify::{verify, verify_target};
 
-/// Up to where a backup is restored.
+/// The requested restore point of a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Until {
-    /// All there is.
+    /// The latest restore point.
     #[default]
     Newest,
-    /// The last moment at which this was the newest revision.
+    /// The last point at which this was the latest revision.
     Revision(i64),
-    /// What was applied at this time, in milliseconds since 1970.
+    /// The state at this time, in milliseconds since 1970.
     Time(u64),
-    /// The entry of the log with this index.
+    /// The state after the entry with this Raft index.
     Index(u64),
 }
 
@@ -56,7 +56,7 @@ impl std::fmt::Display for Until {
     }
 }
 
-/// The moment that a restore or an export has reached.
+/// The restore point that a restore or an export has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reached {
     pub history: HistoryName,

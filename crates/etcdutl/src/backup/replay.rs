@@ -1,4 +1,4 @@
-//! Builds the database of a moment: downloads a snapshot, and applies the entries after it as a member does.
+//! Builds the database of a restore point: downloads a snapshot, and applies the entries after it as a member does.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -20,10 +20,10 @@ use crate::progress::Progress;
 /// How often a history is listed again without progress, because members merge and expire objects meanwhile.
 const RELISTINGS: usize = 3;
 
-/// Is called after each entry with the database and the entry's mark. `Break` ends the replay without committing.
+/// Called after each entry with the database and the entry's mark. `Break` ends the replay without committing.
 pub type Visit<'v> = &'v mut dyn FnMut(&AtRest, Option<&Mark>) -> Result<ControlFlow<()>, Failure>;
 
-/// A database file, and the entries that it has.
+/// Replays the selected history into the database file at `path`.
 pub struct Replay<'r> {
     pub selection: &'r Selection,
     pub disk: &'r DynDisk,
@@ -53,12 +53,12 @@ pub struct End {
     pub index: u64,
     pub revision: i64,
     pub is_interrupted: bool,
-    /// The object that was in the way, if the end was not reached.
+    /// The error of the unreadable object that stopped the replay early, if any.
     pub obstacle: Option<String>,
 }
 
 impl Selection {
-    /// Creates the database of the selected moment at `path`.
+    /// Creates the database of the selected restore point at `path`.
     pub fn fetch(&self, disk: &DynDisk, path: &Path, tell: Tell) -> Result<Reached, Failure> {
         let replay = Replay {
             selection: self,
@@ -130,7 +130,8 @@ impl Selection {
 }
 
 impl Replay<'_> {
-    /// Downloads the newest usable snapshot before the moment. An older one leads to the same state, only slower.
+    /// Downloads the newest usable snapshot before the restore point. An older one leads to the same state, only
+    /// slower.
     fn download_newest(&self) -> Result<&SnapshotObject, Failure> {
         let Selection { history, until, .. } = self.selection;
         let is_before = |snapshot: &&SnapshotObject| match *until {
@@ -185,7 +186,8 @@ impl Replay<'_> {
         }
     }
 
-    /// Applies the entries through `end`, or as far as segments lead. `point` follows what the file holds.
+    /// Applies the entries through `end`, or as far as the segments reach. `point` tracks the running hash of the
+    /// file's last commit.
     pub fn run(&self, point: &mut Option<Point>, end: u64, visit: Visit<'_>) -> Result<End, Failure> {
         let Selection { target, history, .. } = self.selection;
         let mut pass = Pass {

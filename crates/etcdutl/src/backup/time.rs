@@ -31,7 +31,7 @@ fn times(history: &History, segment: &SegmentObject) -> (u64, u64) {
     (from, after.map_or(u64::MAX, |snapshot| snapshot.taken.millis() + RESOLUTION))
 }
 
-/// Every place in the history where the clock showed `time`.
+/// Every position in the history at which the uploader's clock showed `time`.
 pub fn find(target: &Target, history: &History, time: u64) -> Result<Vec<Match>, Unreadable> {
     let (mut matches, oldest) = (Vec::new(), history.snapshots.first().map_or(0, |snapshot| snapshot.index));
     for run in runs(history) {

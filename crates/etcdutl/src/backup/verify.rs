@@ -12,15 +12,15 @@ use super::{Catalog, unreachable};
 use crate::progress::Progress;
 use crate::{Failure, log};
 
-/// Names each history that is intact.
+/// Verifies a backup, and returns a line for each intact history.
 ///
 /// # Errors
-/// The objects that are corrupt or missing, each on a line of its own.
+/// Objects are corrupt or missing, each listed on its own line, or the target cannot be read.
 pub fn verify(url: &str) -> Result<String, Failure> {
     verify_target(super::open(url, log::line)?)
 }
 
-/// As [`verify`].
+/// As [`verify`], for a target that is already open.
 ///
 /// # Errors
 /// As [`verify`].
@@ -29,7 +29,7 @@ pub fn verify_target(target: Target) -> Result<String, Failure> {
     let (mut intact, mut faults, mut unread) = (String::new(), Vec::new(), None);
     let histories = catalog.histories();
     for history in &histories {
-        // After a key change, the key at hand may open only the later histories.
+        // After a key rotation, the given key may decrypt only the later histories.
         let Ok(mut found) = check(&catalog.target, history).map_err(|failure| _ = unread.get_or_insert(failure)) else {
             continue;
         };
@@ -122,7 +122,7 @@ fn check(target: &Target, history: &History) -> Result<Vec<String>, Failure> {
             .first()
             .map(|index| format!("{target}/{name}: two clusters wrote to it, from index {index}")),
     );
-    // Members merge and expire objects meanwhile. Only what a new listing lacks too is missing.
+    // Members merge and expire objects meanwhile, so an object is missing only if a new listing has a gap too.
     let current = if has_changed {
         &History::list(target, name).map_err(unreachable)?
     } else {

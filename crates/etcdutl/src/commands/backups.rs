@@ -1,4 +1,4 @@
-//! The command line for continuous backups: `backup`, and the flags that choose a moment.
+//! The command line for continuous backups: `backup`, and the flags that choose a restore point.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -93,7 +93,7 @@ pub const BACKUP: Command<Run> = Command {
     ..Command::new("backup <subcommand>", "Inspects and exports continuous backups (etcd --backup-to)")
 };
 
-/// The moment of a backup that is asked for.
+/// The restore point that the `--to-*` flags select.
 pub fn until(flags: &Values) -> Result<Until, Failure> {
     // An empty time is an unset shell variable, not a request for the newest state.
     let time = flags.given("to-time").then(|| flags.text("to-time"));
@@ -117,7 +117,7 @@ pub fn until(flags: &Values) -> Result<Until, Failure> {
     }
 }
 
-/// A backup's URL, with the keys to it.
+/// A backup's URL, with the key files of `--identity` added.
 fn url(argument: &std::ffi::OsStr, flags: &Values) -> String {
     let files = flags.list("identity");
     // The flag splits at commas, which a file name may contain.

@@ -20,7 +20,7 @@ pub(super) struct Comparison {
 }
 
 /// # Errors
-/// The backup holds writes that the choice lacks, and the operator has not given them up.
+/// The backup holds writes that the chosen data lacks, and `--ignore-backup` is not set.
 pub(super) fn compare(
     disk: &DynDisk,
     ours: &[&Found],
@@ -52,7 +52,7 @@ pub(super) fn compare(
     let log = choice.log.and_then(|found| found.log.as_ref().ok());
     let held = choice.database.database.as_ref().map_or(0, |database| database.last.index);
     let committed = log.map_or(0, |log| log.committed).max(held).min(choice.reach.index);
-    // The new cluster vouches for the backup only as far as its data is known to be the same.
+    // The new cluster continues the backup's history only up to the index at which their data is known to be equal.
     let (text, index) = match &histories {
         Err(problem) if choice.may_lack() => {
             let advice = "It may hold later writes: check with etcdutl backup list, or recover again with --backup=URL";
@@ -86,16 +86,16 @@ pub(super) fn compare(
     Ok(Comparison { text, origin })
 }
 
-/// Histories, oldest first.
+/// The histories of a target that concern this cluster, oldest first.
 struct Listed {
     target: Target,
-    /// Of this cluster's Raft log.
+    /// Those that record this cluster's Raft log.
     own: Vec<History>,
-    /// Of clusters that were restored or recovered from it.
+    /// Those of clusters that were restored or recovered from it.
     successors: Vec<History>,
 }
 
-/// The history that keeps the most.
+/// The history from which the most data can be restored.
 fn furthest<'h>(ahead: impl Iterator<Item = &'h History>, successors: &'h [History]) -> Option<&'h History> {
     let own = ahead.max_by_key(|history| (!history.snapshots.is_empty(), history.tip()));
     own.into_iter()
@@ -126,7 +126,8 @@ fn list(url: &str, ours: &[&Found], verified: Option<&Bookmark>) -> Result<Liste
     }
 }
 
-/// A deposed leader's WAL can be the longer one, and still lack what its successor committed.
+/// Whether the history has entries that the chosen WAL lacks. Hashes are compared, because a deposed leader's WAL can
+/// be the longer one and still lack what its successor committed.
 fn is_ahead(disk: &DynDisk, history: &History, choice: &Choice<'_>, committed: u64) -> bool {
     let is_in_wal = || {
         let [from, end] = history.last_segment()?.points()?;

@@ -1,27 +1,27 @@
-//! Which of the data directories that are left lead furthest, and what may be lost nevertheless.
+//! Selects the most up-to-date surviving data, and determines whether acknowledged writes may be lost.
 //!
-//! A write was acknowledged when a quorum of the voters had it in their logs. So it is in one of the logs that are
-//! left, unless those that are lost are a quorum by themselves; and of two logs the one that raft would elect has all
-//! that was acknowledged.
+//! A write is acknowledged once a quorum of voters has it in their WALs. So a surviving WAL has it, unless the lost
+//! voters are a quorum by themselves. Of two Raft logs, the one that would win an election has every acknowledged write
+//! of the other.
 
 use api::MemberId;
 use member::cluster::{Member, State};
 
 use super::found::{Found, Place, members};
 
-/// Data directories of one cluster, and what can be made of them.
+/// The database and the WAL from which to recover, and the state of the voters.
 pub struct Choice<'f> {
-    /// Whose database is taken.
+    /// The directory whose database is used.
     pub database: &'f Found,
-    /// Whose log carries it on; `None` if the database is all there is.
+    /// The directory whose WAL is replayed onto that database; `None` if only the database is used.
     pub log: Option<&'f Found>,
-    /// The last entry that this gives.
+    /// The last entry that the recovered database will have applied.
     pub reach: Place,
-    /// The members as of that entry.
+    /// The membership as of that entry.
     pub state: State,
-    /// The voters whose directories are whole.
+    /// The voters whose directories are intact.
     pub whole: Vec<MemberId>,
-    /// The voters whose logs are not there, or not usable to their ends.
+    /// The voters whose WALs are missing, or not usable to their ends.
     pub lost: Vec<Member>,
 }
 
@@ -29,12 +29,12 @@ fn known(found: &Found) -> Option<&State> {
     found.database.as_ref().ok().map(|database| &database.members)
 }
 
-/// Those that belong to the cluster of the first that says what it is of.
+/// The directories that belong to the same cluster as the first one whose WAL names a cluster ID.
 pub fn of_one_cluster(found: &[Found]) -> Vec<&Found> {
     let cluster = found.iter().find_map(|found| found.identity).map(|(cluster, _)| cluster);
     let is_ours = |found: &&Found| found.identity.is_none_or(|(its, _)| Some(its) == cluster);
     let ours: Vec<&Found> = found.iter().filter(is_ours).collect();
-    // Without its log a database says only who its members are.
+    // Without a WAL there is no cluster ID, so a database is matched by its member IDs.
     let knows = |state: &State| {
         let mut named = ours
             .iter()
@@ -48,7 +48,7 @@ pub fn of_one_cluster(found: &[Found]) -> Vec<&Found> {
 }
 
 impl<'f> Choice<'f> {
-    /// `None` if there is no whole database.
+    /// `None` if no database is intact.
     pub fn make(found: &[&'f Found]) -> Option<Choice<'f>> {
         let mut best: Option<(Place, bool, &Found, Option<&Found>)> = None;
         for with_database in found {
@@ -59,7 +59,7 @@ impl<'f> Choice<'f> {
                 fits.then_some((log.last, std::ptr::eq(*found, *with_database), Some(*found)))
             });
             for (reach, is_own, log) in logs.chain([(database.last, true, None)]) {
-                // Of equals the first, and rather one member's than two members' halves.
+                // On a tie, prefer a database with its own WAL to a mix of two members, and otherwise the first.
                 if best.is_none_or(|(place, own, ..)| (reach, is_own) > (place, own)) {
                     best = Some((reach, is_own, with_database, log));
                 }
@@ -103,12 +103,12 @@ impl<'f> Choice<'f> {
         self.voters() / 2 + 1
     }
 
-    /// Whether the members that are whole can go on as the cluster that they were.
+    /// Whether the intact members can resume as the original cluster.
     pub fn has_quorum(&self) -> bool {
         self.whole.len() >= self.quorum()
     }
 
-    /// Whether those that are lost may have acknowledged something among themselves.
+    /// Whether the lost voters are a quorum, and so may have committed writes that no survivor has.
     pub fn may_lack(&self) -> bool {
         self.lost.len() >= self.quorum()
     }

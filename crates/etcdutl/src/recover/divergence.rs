@@ -4,7 +4,7 @@
 use super::choice::Choice;
 use super::found::{Found, Log};
 
-/// Why these directories cannot be of one history, if they cannot.
+/// Returns the evidence, if any, that these directories hold different histories.
 pub fn find(found: &[&Found], choice: &Choice<'_>) -> Option<String> {
     let logs: Vec<(&Found, &Log)> = found.iter().filter_map(|found| Some((*found, found.log.as_ref().ok()?))).collect();
     for (first, second) in logs.iter().flat_map(|first| logs.iter().map(move |second| (first, second))) {

@@ -1,4 +1,5 @@
-//! How far the log and the database of a member at rest go, and whether they are whole. Changes nothing.
+//! Inspects the data directory of a stopped member: how far its WAL and database reach, and whether they are intact. It
+//! changes nothing.
 
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
@@ -17,7 +18,7 @@ use world::DynDisk;
 
 use crate::{Failure, files};
 
-/// A place in the log: of two, raft takes the one of the higher term for the newer, and only then the one further on.
+/// The term and index of a Raft entry. Ordered by term and then by index, as Raft compares logs in an election.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
     pub term: u64,
@@ -33,36 +34,36 @@ impl Place {
     }
 }
 
-/// A log that can be read to its end.
+/// A WAL that is readable to its end.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Log {
-    /// The entry before the first that there is.
+    /// The index before its first entry.
     pub begins: u64,
     pub last: Place,
-    /// When something was written last, in milliseconds since 1970.
+    /// The time of the last write, in milliseconds since 1970.
     pub written: Option<u64>,
-    /// The changes of members in it.
+    /// Its membership change entries.
     pub changes: Vec<Entry>,
     pub committed: u64,
     /// The term and checksum of each entry.
     pub digests: Vec<(u64, u32)>,
 }
 
-/// A database whose pages are all sound.
+/// A database whose pages all passed the integrity check.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Database {
-    /// The last entry whose effects it holds.
+    /// The last applied entry.
     pub last: Place,
     pub revision: i64,
     pub members: State,
 }
 
-/// What a data directory holds. Texts say what is wrong.
+/// A surviving data directory. An `Err` says why its WAL or database is unusable.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Found {
     pub dir: PathBuf,
     pub wal_dir: PathBuf,
-    /// Who it is, if the log says it.
+    /// From the WAL's metadata, if that is readable.
     pub identity: Option<(ClusterId, MemberId)>,
     pub log: Result<Log, String>,
     pub database: Result<Database, String>,
@@ -70,7 +71,7 @@ pub struct Found {
 
 impl Found {
     /// # Errors
-    /// Only when the member runs: what it holds changes then.
+    /// The member is running, so its data can change, or `separate_wal` belongs to another member.
     pub fn look(disk: &DynDisk, dir: &Path, separate_wal: Option<&Path>) -> Result<Found, Failure> {
         let path = files::database_of(dir);
         files::check_free(disk, &path)?;
@@ -91,7 +92,7 @@ impl Found {
         })
     }
 
-    /// Whether a member starts on it with all that it has ever acknowledged.
+    /// Whether a member can start on it with every write that it has acknowledged.
     pub fn is_whole(&self) -> bool {
         match (&self.log, &self.database) {
             (Ok(log), Ok(database)) => log.begins <= database.last.index && database.last.index <= log.last.index,
@@ -149,7 +150,7 @@ fn newest(read: &ReadTx) -> Result<i64, PageError> {
 
 fn identity(disk: &DynDisk, wal_dir: &Path) -> Option<(ClusterId, MemberId)> {
     let names = wal::segments(disk, wal_dir).ok().filter(|names| !names.is_empty())?;
-    // The first record behind the checksum that each segment begins with.
+    // The metadata record follows the CRC record with which each segment begins.
     let mut records = wal::Records::open(disk, wal_dir, &names).ok()?;
     loop {
         let record = records.next().ok()??;
@@ -160,18 +161,18 @@ fn identity(disk: &DynDisk, wal_dir: &Path) -> Option<(ClusterId, MemberId)> {
     }
 }
 
-/// The content of a WAL after a disk snapshot, and that snapshot's place: the newest one that a database with the
-/// effects up to `held` has; without a database the oldest.
+/// Reads the WAL after one of its snapshot records, and returns that snapshot's ID too. It uses the newest snapshot at
+/// or before `consistent_index`, or the oldest if there is no database.
 ///
 /// # Errors
-/// What is wrong with the log.
+/// The WAL cannot be read.
 pub fn entries(disk: &DynDisk, wal_dir: &Path, held: Option<u64>) -> Result<(Place, wal::ReadOutcome), String> {
     let mut snapshots = wal::valid_snapshots(disk, wal_dir).map_err(|error| error.to_string())?;
     let first = wal::segments(disk, wal_dir)
         .ok()
         .and_then(|names| names.first().map(|name| name.index));
     let index = |snapshot: &walpb::Snapshot| snapshot.index.unwrap_or(0);
-    // Of older ones the segments are gone.
+    // The segments of older snapshots have been purged.
     snapshots.retain(|snapshot| first.is_none_or(|first| index(snapshot) >= first));
     let start = match held {
         Some(held) => snapshots.into_iter().filter(|snapshot| index(snapshot) <= held).max_by_key(index),
@@ -218,11 +219,11 @@ fn log(disk: &DynDisk, wal_dir: &Path, held: Option<u64>) -> Result<Log, String>
     })
 }
 
-/// The members as a database has them, carried on by the log behind it.
+/// The database's membership, with the later membership changes of the WAL applied.
 pub fn members(database: &Database, log: Option<&Log>) -> State {
     let mut state = database.members.clone();
     if let Some(log) = log {
-        // What can't be read stops the member's start, too, and is found there.
+        // An unreadable change also fails the member's startup, which reports it.
         let _ = carry_on(&mut state, &log.changes, database.last.index, MAX_LEARNERS);
     }
     state

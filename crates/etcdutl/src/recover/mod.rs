@@ -1,8 +1,8 @@
-//! `recover`: a cluster of one from what is left of one that has lost its quorum.
+//! `recover`: creates a one-member cluster from the surviving data of a cluster that has lost its quorum.
 //!
-//! Looks at the data directories of members at rest, says what each holds, and makes a new directory of the best of
-//! them. The old ones stay as they are. What it makes is a new cluster, as a restore makes it: a member of the old one
-//! that turns up again is kept out.
+//! It inspects the data directories of stopped members, reports what each holds, and builds a new directory from the
+//! most up-to-date data. The old directories are not changed. As after a restore, the result is a new cluster, so it
+//! rejects any old member that returns.
 
 mod backed_up;
 mod choice;
@@ -26,16 +26,16 @@ use crate::progress::Progress;
 use crate::restore::{Restore, Until, copy, restore_from};
 use crate::{Failure, files};
 
-/// What is recovered, and to where: the flags of the same names.
+/// The flags of `recover`, under the same names.
 #[derive(Clone, Debug)]
 pub struct Recover {
-    /// The member whose place the new cluster takes.
+    /// The data directory of the member that becomes the new cluster.
     pub data_dir: PathBuf,
-    /// Further members that are left.
+    /// The data directories of other surviving members.
     pub compare: Vec<PathBuf>,
-    /// `None`: beside the data directory, with `.recovered` behind its name.
+    /// `None` means `DATA-DIR.recovered`, or `DATA-DIR/recovered` if the data directory cannot be renamed.
     pub output_dir: Option<PathBuf>,
-    /// How much revisions are raised: clients may have seen some that are lost.
+    /// Added to the latest revision, because clients may have seen revisions that are lost.
     pub bump_revision: u64,
 }
 
@@ -53,7 +53,7 @@ pub struct Options {
     pub ignores_backup: bool,
 }
 
-/// A database at rest with the log that carries it on.
+/// A stopped member's database, and the WAL to replay onto it.
 pub struct Remains {
     database: PathBuf,
     log: Option<PathBuf>,
@@ -62,7 +62,7 @@ pub struct Remains {
 }
 
 impl Remains {
-    /// Makes the database as of the log's end, in a file that is not there yet.
+    /// Copies the database to the new file `path`, and applies the WAL's later entries to it.
     pub fn fetch(&self, disk: &DynDisk, path: &Path) -> Result<(), Failure> {
         let failed = |action, path: &Path, error| Failure::new(compat::errno::at_path(action, path, &error));
         let from = disk
@@ -94,15 +94,16 @@ impl Remains {
     }
 }
 
-/// Recovers; gives what is to be said of it.
+/// Recovers, and returns the report for the operator.
 ///
 /// # Errors
-/// Why not. The data directories are as they were, always.
+/// Recovery is impossible, unnecessary or unsafe, or a disk operation failed. The old data directories are never
+/// changed.
 pub fn recover(disk: &DynDisk, what: &Recover, tell: Tell) -> Result<String, Failure> {
     recover_with(disk, what, &Options::default(), tell)
 }
 
-/// As [`recover`].
+/// As [`recover`], with further options.
 ///
 /// # Errors
 /// As [`recover`].
@@ -151,7 +152,7 @@ pub fn recover_with(disk: &DynDisk, what: &Recover, options: &Options, tell: Tel
     Ok(format!("{report}\n{taken}\n{lost}\n{backup}{doubts}\n{outcome}. {next}"))
 }
 
-/// A mistyped directory must not count as a lost member.
+/// Inspects each directory. A missing one is an error, so that a mistyped path does not count as a lost member.
 fn examine(disk: &DynDisk, what: &Recover, options: &Options) -> Result<Vec<Found>, Failure> {
     let wal_dirs = &options.compare_wal_dirs;
     if !wal_dirs.is_empty() && wal_dirs.len() != what.compare.len() {
@@ -187,7 +188,7 @@ fn separate_wal(found: &Found) -> Option<PathBuf> {
     (!is_inside).then(|| if is_linked { real } else { found.wal_dir.clone() })
 }
 
-/// Writes the new data directory, and says what it holds.
+/// Writes the new data directory, and returns its description for the report.
 fn build(
     disk: &DynDisk,
     choice: &Choice<'_>,
@@ -206,7 +207,7 @@ fn build(
         data_dir: Some(output.to_owned()),
         wal_dir: None,
         initial_cluster: initial.join(","),
-        // Another one than any before, so that no member of the old cluster takes this for its own.
+        // A new token gives a new cluster ID, so that no member of the old cluster mistakes this one for its own.
         initial_cluster_token: format!("recovered-{}-{}-{}", own.id, choice.reach.term, choice.reach.index),
         initial_advertise_peer_urls: own.peer_urls.join(","),
         skip_hash_check: true,
@@ -264,10 +265,11 @@ fn refuse_divergent(why: &str, ours: &[&Found], report: &str) -> Failure {
     ))
 }
 
-/// The member in whose place the new cluster begins: that of the data directory, as far as it is known.
+/// The member that becomes the new cluster: the owner of `--data-dir` if that is known, else the owner of the chosen
+/// database, else the first member.
 fn own<'f>(first: &Found, choice: &'f Choice<'_>) -> Option<&'f Member> {
     let before = choice.database.database.as_ref().ok().map(|database| &database.members);
-    // One that was removed is still named in the database behind which its log goes on.
+    // A member that the WAL removes is still listed in the database.
     let known = |id: MemberId| choice.state.members.get(&id.0).or_else(|| before?.members.get(&id.0));
     let taken = || choice.database.member().and_then(known);
     first
@@ -284,7 +286,6 @@ fn called(member: &Member) -> String {
     }
 }
 
-/// By their names, as people look for them.
 fn listed(members: &[&Member]) -> String {
     let mut names: Vec<_> = members.iter().map(|member| called(member)).collect();
     names.sort_unstable();
@@ -345,7 +346,6 @@ fn refuse_with_quorum(choice: &Choice<'_>, ours: &[&Found], report: &str) -> Fai
     ))
 }
 
-/// Which is the best, and why.
 fn taken(choice: &Choice<'_>) -> String {
     let database = choice.database.dir.display();
     let end = format!("Raft index {} (term {})", choice.reach.index, choice.reach.term);

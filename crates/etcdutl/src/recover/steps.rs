@@ -1,4 +1,4 @@
-//! The commands that put a recovered data directory in place. They run as printed.
+//! The shell commands that put a recovered data directory in place. An operator can run them as printed.
 
 use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt;
@@ -29,7 +29,7 @@ pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// `mv` would move a directory into one of the same name that an earlier recovery has left.
+/// Numbers the path if an earlier recovery has left it, because `mv` would move a directory into an existing one.
 fn unused(path: PathBuf) -> PathBuf {
     let numbered = (2..).map(|number| with_suffix(&path, &format!(".{number}")));
     [path.clone()]
@@ -48,7 +48,7 @@ fn word(path: &Path) -> String {
 /// `wal_dir` is the member's separate WAL directory.
 pub fn file_commands(data_dir: &Path, wal_dir: Option<&Path>, output: &Path) -> Vec<String> {
     let (old, new, mut commands) = (word(data_dir), word(output), Vec::new());
-    // Root recovers for a service that has a user of its own.
+    // Root may run the recovery for a service that has its own user.
     let creator = files::owner(output).or_else(|| files::owner(Path::new("/proc/self")));
     if files::owner(data_dir) != creator {
         commands.push(format!("chown -R --reference={old} {new}"));
@@ -82,7 +82,7 @@ pub fn file_commands(data_dir: &Path, wal_dir: Option<&Path>, output: &Path) -> 
     commands
 }
 
-/// The commands that lead back to a cluster.
+/// The next steps for the operator: start the recovered member, then add the others.
 pub fn describe(file_commands: &[String], own: &Member, state: &State) -> String {
     let mut text = format!(
         "Next, replace the old data directory with it, and start {} with its usual flags:\n  {}",

@@ -1,4 +1,4 @@
-//! Copies the database out of a snapshot, and hashes it on the way.
+//! Copies the database out of a snapshot, and hashes the copy meanwhile.
 
 use std::io;
 use std::sync::mpsc;
@@ -10,14 +10,12 @@ use world::DiskFile;
 use crate::Failure;
 use crate::progress::Progress;
 
-/// How much is copied at once, and then begins its way to the disk. Left to the end, that alone would take as long as
-/// all the rest.
+/// Writeback starts after each chunk, because a single sync at the end would take as long as the rest of the restore.
 const STRIDE: u64 = 8 << 20;
-/// How much is read and hashed at once.
 const PIECE: usize = 256 << 10;
 
-/// Copies the first `len` bytes; gives the SHA-256 of what has arrived. Hashing has a thread of its own: it takes as
-/// long as the copying. Not durable yet.
+/// Copies the first `len` bytes, and returns the SHA-256 of the copy. Hashing has its own thread, because it takes as
+/// long as copying. The caller must sync the copy.
 pub fn copy(from: &dyn DiskFile, to: &dyn DiskFile, len: u64) -> Result<[u8; 32], Failure> {
     let (copied, to_hash) = mpsc::channel();
     let failed = |action, file: &dyn DiskFile, error: io::Error| {
@@ -32,7 +30,7 @@ pub fn copy(from: &dyn DiskFile, to: &dyn DiskFile, len: u64) -> Result<[u8; 32]
             to.copy_from(from, at, stride).map_err(|error| failed("write", to, error))?;
             to.begin_sync(at, stride);
             at += stride;
-            // Only an error over there ends the channel, and that is told below.
+            // The send fails only if the hashing thread has failed, which the join below reports.
             let _ = copied.send(at);
             progress.show(at, len);
         }
@@ -41,7 +39,7 @@ pub fn copy(from: &dyn DiskFile, to: &dyn DiskFile, len: u64) -> Result<[u8; 32]
     })
 }
 
-/// Hashes a file from its beginning on, up to each of these places in turn.
+/// Hashes a file from its start, up to each offset of `ends` in turn, so that it can follow a writer.
 pub fn hash(file: &dyn DiskFile, ends: impl Iterator<Item = u64>) -> io::Result<[u8; 32]> {
     let (mut hash, mut piece, mut at) = (Sha256::new(), vec![0; PIECE], 0);
     for end in ends {

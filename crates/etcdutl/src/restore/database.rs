@@ -1,5 +1,5 @@
-//! Makes the copied database that of a new cluster: other members, another place in another log, and no revision that
-//! was seen before.
+//! Converts the copied database for a new cluster: replaces its members, resets its consistent index and term, and
+//! bumps its revision if requested.
 
 use std::path::Path;
 
@@ -12,12 +12,12 @@ use world::DynDisk;
 use super::Restore;
 use crate::{Failure, files};
 
-/// A database on which a member can start.
+/// A restored database, on which a member can start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ready {
-    /// The newest revision.
+    /// The latest revision, including any bump.
     pub revision: i64,
-    /// The members that the snapshot knew.
+    /// The members in the snapshot.
     pub old_members: Vec<MemberId>,
 }
 
@@ -47,7 +47,7 @@ pub fn make_ready(disk: &DynDisk, path: &Path, beginning: &Beginning, restore: &
         .ok()
         .and_then(|bump| found.revision.checked_add(bump))
     {
-        // Far beyond what clients can count on from there.
+        // The limit leaves room for future revisions.
         Some(revision) if revision < i64::MAX / 2 => revision,
         _ => {
             return Err(Failure::arguments(format!(
@@ -68,20 +68,20 @@ pub fn make_ready(disk: &DynDisk, path: &Path, beginning: &Beginning, restore: &
     })
 }
 
-/// What the snapshot says of the old cluster.
+/// The latest revision and the members in the snapshot.
 struct Found {
     revision: i64,
     members: Vec<MemberId>,
 }
 
 impl Found {
-    /// `None` if this is not etcd's.
+    /// `None` if it is not an etcd database. `base` is the revision of an empty store.
     fn read(tx: &ReadTx, base: i64) -> Result<Option<Found>, PageError> {
         let (Some(keys), Some(meta)) = (tx.bucket(Bucket::Key.name())?, tx.bucket(Bucket::Meta.name())?) else {
             return Ok(None);
         };
         let newest = keys.cursor().last()?.and_then(|(key, _)| RevisionKey::parse(key));
-        // Of a key that was deleted and compacted away only the compaction knows the revision.
+        // If the latest revision was a deletion that has been compacted, only the compaction record still has it.
         let compacted = meta.get(schema::SCHEDULED_COMPACT)?.and_then(RevisionKey::parse);
         let revision = newest.max(compacted).map_or(base, |at| at.revision.main);
         let mut members = Vec::new();
@@ -111,7 +111,7 @@ fn change(tx: &mut WriteTx<'_>, beginning: &Beginning, bumped: Option<Revision>)
     tx.put(meta, schema::CONSISTENT_INDEX, &schema::encode_u64(index.0))?;
     tx.put(meta, schema::TERM, &schema::encode_u64(term.0))?;
     if let Some(bumped) = bumped {
-        // The server compacts up to here at its first start. An empty pair gives the store its revision.
+        // An empty key-value pair sets the store's revision. The member compacts up to it at its first startup.
         let key = bumped.to_key();
         let keys = tx.create_bucket_if_missing(&[Bucket::Key.name()])?;
         tx.put(keys, &key, b"")?;

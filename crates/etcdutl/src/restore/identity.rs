@@ -1,7 +1,7 @@
 //! The first revision and the cluster ID of a cluster that is restored from a backup.
 //!
-//! The ID depends on the restored moment and the first revision. Members that differ in either reject each other,
-//! so they cannot form one cluster.
+//! The ID depends on the restore point and the first revision. Members that differ in either reject each other, so they
+//! cannot form one cluster.
 
 use ::backup::History;
 use ::backup::segment::short_hash;
@@ -72,7 +72,8 @@ impl Identity<'_> {
         Ok(start)
     }
 
-    /// If these members were restored to this moment before, this may be the last of them, or a new cluster.
+    /// Fails if these members were restored to this point before. Only the operator knows whether this member is to
+    /// join that cluster or to replace it.
     fn check_not_running(&self, bump: i64, start: i64) -> Result<(), Failure> {
         for history in self.histories.iter().rev().filter(|_| self.beginning.members.len() > 1) {
             let raise = history.snapshots.first().map_or(0, |first| first.revision) - self.reached.revision;

@@ -1,8 +1,8 @@
-//! `snapshot restore`: a data directory for one member of a new cluster, with the content of a snapshot.
+//! `snapshot restore`: creates the data directory of one member of a new cluster from a snapshot or a backup.
 //!
-//! Log first, database last ([`member::bootstrap::restore`]): whoever starts a member on a restore that was killed is
-//! refused. The snapshot is read once: what is copied is hashed on the way, and only the pages that name the members
-//! are written anew.
+//! The WAL is written first and the database last ([`member::bootstrap::restore`]), so a member refuses to start on an
+//! interrupted restore. The snapshot is read once: the copy is hashed as it grows, and only the pages with membership
+//! and metadata are rewritten.
 
 mod copy;
 mod database;
@@ -30,22 +30,22 @@ pub(crate) use copy::{copy, hash};
 pub use database::Ready;
 use identity::Identity;
 
-/// The hash that `snapshot save` puts behind the database, in bytes.
+/// The size of the SHA-256 that `snapshot save` appends to the database.
 pub(crate) const HASH_BYTES: u64 = 32;
-/// Databases end at a multiple of this, so what is over is a hash.
+/// A database's size is a multiple of this, so a remainder of `HASH_BYTES` is the hash.
 pub(crate) const SECTOR: u64 = 512;
-/// Where the database is until it is whole. A server deletes what it finds under such a name.
+/// The database's name until it is complete. A member deletes `db.tmp*` files at startup.
 const UNFINISHED: &str = "db.tmp.restore";
 
-/// What is restored, and for whom: the flags of the same names.
+/// The flags of `snapshot restore`, under the same names.
 #[derive(Clone, Debug)]
 pub struct Restore {
     /// A file, or the URL of a backup.
     pub snapshot: PathBuf,
-    /// Of a backup: which moment of it.
+    /// The restore point, for a backup.
     pub until: Until,
     pub name: String,
-    /// `None`: the name with `.etcd` behind it.
+    /// `None` means `NAME.etcd`.
     pub data_dir: Option<PathBuf>,
     pub wal_dir: Option<PathBuf>,
     pub initial_cluster: String,
@@ -59,7 +59,8 @@ pub struct Restore {
 /// Restores a snapshot.
 ///
 /// # Errors
-/// The reason. Nothing is left behind then, and what was there before is as it was.
+/// The settings or the source are invalid, or a disk operation failed. New files are removed; existing ones are
+/// unchanged.
 pub fn restore(disk: &DynDisk, restore: &Restore, tell: Tell) -> Result<Ready, Failure> {
     match restore.snapshot.to_str().filter(|text| Target::is_url(text)) {
         Some(url) => Ok(restore_backup(disk, restore, &crate::backup::open(url, tell)?, None, tell)?.0),
@@ -90,7 +91,7 @@ pub fn restore_backup(
     Ok((ready, reached.expect("a backup has a moment")))
 }
 
-/// Restores what is left of a member.
+/// Restores from the surviving data that `recover` has selected.
 ///
 /// # Errors
 /// As [`restore`].
@@ -148,7 +149,7 @@ fn config(restore: &Restore, tell: Tell) -> Result<Config, Failure> {
     })
 }
 
-/// Refuses to write over anything. Gives whether the data directory is still to be made.
+/// Refuses to overwrite anything. Returns whether the data directory has to be created.
 fn check_target(disk: &DynDisk, config: &Config, restore: &Restore) -> Result<bool, Failure> {
     let dir = &config.data_dir;
     let is_there = disk.exists(dir).unwrap_or(true);
@@ -210,7 +211,7 @@ impl Source {
 }
 
 impl FromBackup {
-    /// Gives the cluster the ID of the moment reached; returns how much its revision is raised.
+    /// Derives the cluster ID from the restore point, and returns the revision bump.
     fn settle(
         &self,
         beginning: &mut Beginning,
@@ -232,9 +233,9 @@ impl FromBackup {
 /// The file to be restored.
 struct Snapshot {
     file: Box<dyn DiskFile>,
-    /// Bytes of the database in it.
+    /// The size of the database without the trailing hash, in bytes.
     database: u64,
-    /// What its hash has to be, if it is to be checked.
+    /// The expected hash; `None` skips the check.
     hash: Option<[u8; HASH_BYTES as usize]>,
 }
 
@@ -245,7 +246,7 @@ impl Snapshot {
         let file = disk.open(path, OpenMode::Read).map_err(failed("open"))?;
         let len = file.len().map_err(failed("stat"))?;
         let Some(before_hash) = len.checked_sub(HASH_BYTES) else {
-            // Go looks for the hash before the beginning of the file.
+            // Go fails when it seeks to the hash, before the start of the file.
             let text = format!("seek {}: invalid argument", path.display());
             return Err(
                 Failure::new(text).advise(format!("{} is not a snapshot: it has only {len} bytes", path.display()))
@@ -296,7 +297,7 @@ impl Snapshot {
     }
 }
 
-/// Makes all that a member needs, the database last.
+/// Writes all files that a member needs, the database last.
 fn fill(
     disk: &DynDisk,
     config: &Config,
@@ -328,14 +329,14 @@ fn fill(
         saved.map_err(|error| Failure::new(compat::errno::at_path("write", &config.member_dir(), &error)))?;
     }
     let ready = database::make_ready(disk, &unfinished, beginning, &restore)?;
-    // From here on a member starts on it.
+    // After this rename, a member can start on the directory.
     disk.rename(&unfinished, &config.db_path()).map_err(failed("rename"))?;
     disk.sync_dir(&config.snap_dir()).map_err(failed("sync"))?;
     Ok((ready, reached))
 }
 
-/// Removes what an unfinished restore has made, the database first: it makes a directory whole. What can't be removed
-/// stays.
+/// Removes the files of a failed restore, and ignores errors. The database goes first, because a member can start once
+/// it exists.
 fn clean(disk: &DynDisk, config: &Config, made_folder: bool) {
     let _ = disk.remove_file(&config.db_path());
     let _ = disk.remove_dir_all(&config.member_dir());
@@ -348,7 +349,7 @@ fn clean(disk: &DynDisk, config: &Config, made_folder: bool) {
     }
 }
 
-/// Tells of what hurts later if nobody thinks of it now.
+/// Warns if the new cluster reuses revisions or IDs of the old one.
 fn warn(restore: &Restore, beginning: &Beginning, ready: &Ready, has_own_id: bool, tell: Tell) {
     if restore.bump_revision == 0 {
         let advice = "revisions continue from the snapshot's revision: clients that saw newer ones (watches, caches, \
@@ -363,7 +364,7 @@ fn warn(restore: &Restore, beginning: &Beginning, ready: &Ready, has_own_id: boo
     }
 }
 
-/// Root restores into the folder of etcd's user, who then can't open what is in it.
+/// Warns if, for example, root has restored into the directory of etcd's user, who then cannot open the files.
 fn warn_of_owner(config: &Config, tell: Tell) {
     if files::owner(&config.data_dir) != files::owner(&config.member_dir()) {
         let dir = config.data_dir.display();
@@ -382,7 +383,7 @@ fn refused(error: OpenError) -> Failure {
     }
 }
 
-/// Bytes as Go prints a slice of them.
+/// Formats bytes as Go prints a `[]byte`.
 fn go_bytes(bytes: &[u8]) -> String {
     let numbers: Vec<String> = bytes.iter().map(ToString::to_string).collect();
     format!("[{}]", numbers.join(" "))

@@ -1,4 +1,4 @@
-//! Commands and flags are those of etcd 3.7.1, from the contract's tables.
+//! Compares the commands and flags with the contract tables of etcd 3.7.1.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +36,7 @@ fn collect(command: &Command<Run>, above: &str, usages: &mut BTreeSet<String>, f
     }
 }
 
-/// What etcd does not have: commands, and flags of commands that it has.
+/// Quorate's additions: commands, and flags of etcd's commands.
 const OWN_COMMANDS: &[&str] = &["etcdutl backup", "etcdutl recover", "etcdutl snapshot usage"];
 const OWN_FLAGS: &[&str] = &["identity", "start-revision", "to-index", "to-revision", "to-time"];
 
@@ -53,7 +53,7 @@ fn commands_and_flags() {
         .map(|row| std::array::from_fn(|at| row[at].clone()))
         .collect();
     assert_eq!(flags, theirs);
-    // `help` and `__complete` come with the framework.
+    // cobra adds `help` and `__complete` itself.
     let theirs = rows("etcdutl-commands.tsv").into_iter().map(|row| row[1].clone());
     let theirs: BTreeSet<String> = theirs.filter(|usage| !usage.contains(" help") && !usage.contains("__")).collect();
     usages.remove("etcdutl");

@@ -1,5 +1,5 @@
-//! A restore that is killed, or loses its power, at any call of the disk: a member that is started on what is left
-//! refuses, or has all.
+//! Kills a restore, or cuts its power, at every disk call. A member that starts on the result must refuse, have all
+//! data, or start empty as if no restore had begun.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -35,7 +35,7 @@ fn restore_on(disk: &DynDisk) -> bool {
 enum Start {
     Refused,
     Whole,
-    /// As a member that was never there, which is what the folder was before.
+    /// The restore left no trace, so the member created a new data directory.
     New,
 }
 

@@ -1,4 +1,5 @@
-//! Files that are no snapshots, or not any more, and places that are taken: a reason for each, and nothing left behind.
+//! Invalid or corrupt snapshots, existing directories and locked databases: each fails with a reason, and leaves no
+//! files.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +14,7 @@ fn words(failure: &Failure) -> String {
     format!("{} | {}", failure.text, failure.advice.clone().unwrap_or_default())
 }
 
-/// Restores a file into an empty folder, which must be as empty after a failure.
+/// Restores a file into an empty directory, and asserts that a failure leaves it empty.
 fn restoring(content: &[u8], skip_hash_check: bool) -> Result<i64, String> {
     let folder = tempfile::tempdir().unwrap();
     let (file, target) = (folder.path().join("saved.db"), folder.path().join("target"));
@@ -78,7 +79,7 @@ fn a_copy_with_a_damaged_page() {
         assert_eq!(restoring(&bytes, false).is_err(), is_refused, "page {page}");
         refused += usize::from(is_refused);
     }
-    // The others are free.
+    // The other pages are free, so their corruption is harmless.
     assert!(refused > 10, "{refused} pages were missed");
 }
 
@@ -99,7 +100,8 @@ fn a_place_that_is_taken() {
     assert!(!at("new").exists());
 }
 
-/// The ids come from names, URLs and token: whoever restores with the old ones is told.
+/// Member IDs derive from the peer URLs and the token, which is why a restore with the old ones warns. The warning
+/// itself is not checked.
 #[test]
 fn warns_of_the_old_cluster() {
     let folder = tempfile::tempdir().unwrap();

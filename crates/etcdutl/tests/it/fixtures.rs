@@ -1,4 +1,4 @@
-//! Files of tests/data, unpacked.
+//! Loads and unpacks the fixtures in `tests/data`.
 
 use std::fs::File;
 use std::io::Read;
@@ -20,12 +20,12 @@ pub fn gunzip(name: &str) -> Vec<u8> {
     bytes
 }
 
-/// A snapshot of etcd 3.7.1, made by its etcdctl.
+/// A snapshot of etcd 3.7.1, saved by its etcdctl.
 pub fn snapshot() -> Vec<u8> {
     gunzip("fixtures/snapshots/3.7.1-good.db.gz")
 }
 
-/// A data directory that real etcd wrote; only what is no hole at the end.
+/// Unpacks a data directory that etcd wrote. Its files lack their trailing holes.
 pub fn unpack(name: &str, to: &Path) {
     let packed = File::open(data(&format!("fixtures/data-dirs/{name}.tar.gz"))).unwrap();
     tar::Archive::new(GzDecoder::new(packed)).unpack(to).unwrap();
@@ -35,7 +35,7 @@ pub fn disk() -> DynDisk {
     Arc::new(OsDisk::without_sync())
 }
 
-/// What the recorded restores were asked for.
+/// The flags with which etcd's etcdutl restored the fixtures.
 pub fn asked(snapshot: &Path, data_dir: &Path) -> Restore {
     Restore {
         snapshot: snapshot.to_owned(),

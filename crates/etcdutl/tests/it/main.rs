@@ -1,4 +1,4 @@
-//! Restores, and the other commands, on files that real etcd wrote, on damaged ones, and through power cuts.
+//! Tests of restore and the other commands: on files that etcd wrote, on corrupt files, and with power losses.
 
 mod backup;
 mod contract;

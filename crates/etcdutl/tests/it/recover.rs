@@ -1,4 +1,4 @@
-//! What is left of a cluster after a disaster: which directory is taken, what it leads to, and what is said of it.
+//! `recover` after a loss of quorum: which directory it selects, what the result holds, and what it reports.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,14 +19,14 @@ use wal::{Wal, WalBatch};
 
 use crate::fixtures::{asked, disk, snapshot};
 
-/// The data directories of a cluster that all begin with the same snapshot.
+/// The data directories of a cluster, all restored from the same snapshot.
 struct Disaster {
     folder: tempfile::TempDir,
     voters: u64,
 }
 
 impl Disaster {
-    /// The members `m0`, `m1` and so on of one cluster, before anything was written.
+    /// Creates the members `m0`, `m1` and so on, with no writes after the restore.
     fn of(voters: u64, token: &str) -> Disaster {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("snapshot");
@@ -50,7 +50,7 @@ impl Disaster {
         self.folder.path().join(format!("m{member}"))
     }
 
-    /// Writes entries into a member's log, all in the second term.
+    /// Appends committed entries of term 2 to a member's WAL.
     fn append(&self, member: u64, entries: &[(EntryType, Bytes)]) {
         let start = walpb::Snapshot {
             index: Some(self.voters),
@@ -83,7 +83,7 @@ impl Disaster {
         opened.wal.close().unwrap();
     }
 
-    /// Puts so many new keys.
+    /// Appends `count` puts of new keys.
     fn put(&self, member: u64, count: u64) {
         let put = |number| {
             let request = PutRequest {
@@ -120,7 +120,7 @@ impl Disaster {
         names.filter(|path| path.extension().is_some_and(|end| end == "wal")).min().unwrap()
     }
 
-    /// Recovers with what is left, and finds that left as it was.
+    /// Recovers from these members' directories, and asserts that they are unchanged.
     fn recover(&self, left: &[u64]) -> Result<String, Failure> {
         self.recover_from(left.iter().map(|member| self.dir(*member)).collect())
     }
@@ -141,10 +141,10 @@ impl Disaster {
         result
     }
 
-    /// How many keys the new cluster has more than the snapshot.
+    /// How many keys the new cluster has in addition to those of the snapshot.
     fn kept(&self) -> usize {
         let new = status(&disk(), &self.folder.path().join("new/member/snap/db")).unwrap();
-        // One pair without a key gives the store its raised revision.
+        // The revision bump adds one pair with an empty key.
         new.total_key - 1 - status(&disk(), &self.folder.path().join("snapshot")).unwrap().total_key
     }
 }
@@ -163,7 +163,7 @@ fn content(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     found
 }
 
-/// Changes a byte where this text stands first.
+/// Flips a bit in the first occurrence of `text`.
 fn damage(file: &Path, text: &[u8]) {
     let mut bytes = fs::read(file).unwrap();
     let at = bytes.windows(text.len()).position(|found| found == text).unwrap();
@@ -251,7 +251,7 @@ fn a_log_is_torn() {
     let log = all.log_file(0);
     let bytes = fs::read(&log).unwrap();
     let last = bytes.windows(5).position(|found| found == b"new 3").unwrap();
-    // As a power cut leaves it.
+    // A torn write, as after a power loss.
     fs::write(&log, &bytes[..last]).unwrap();
     says(&all.recover(&[0]).unwrap(), &["most up to date: it reaches Raft index 6"]);
     assert_eq!(all.kept(), 3);

@@ -1,6 +1,8 @@
-//! The recording of etcd 3.7.1's `etcdutl`, played against our binary: status, output and errors must be equal.
+//! Replays the golden script of etcd 3.7.1's `etcdutl` against our binary. Exit status, stdout and stderr must be
+//! equal.
 //!
-//! What the recording's running members did is put in their place: the snapshot is given, and `m0` is restored from it.
+//! The script's steps that need a running member are skipped. Instead, the snapshot is a fixture, and `m0` is restored
+//! from it.
 
 use std::collections::HashMap;
 use std::fs::{self, OpenOptions};
@@ -14,13 +16,13 @@ use serde_json::Value;
 
 use crate::fixtures::{asked, data, disk, gunzip};
 
-/// What differs, and why that is right.
+/// The steps that differ on purpose, with the reason.
 const DIFFERENT: &[(&str, &str)] = &[
     ("status.11", "ours says that the file is empty"),
     ("spoiled.5", "Go's hashkv writes into the snapshot that it reads, ours does not"),
 ];
 
-/// Our server's file of the same content is smaller.
+/// Sizes in the golden file, and ours: our database with the same content is smaller.
 const SIZES: &[(&str, &str)] = &[("28672", "20480"), ("29 kB", "20 kB")];
 
 /// A line of the script: options in brackets, then words.
@@ -97,12 +99,12 @@ fn tree(folder: &Path, below: &str) -> String {
     out
 }
 
-/// Blanks what the recording blanks.
+/// Replaces variable text with the placeholders of the golden file.
 fn normal(text: &str) -> String {
     let mut out = String::new();
     for line in text.split_inclusive('\n') {
         if line.starts_with("Usage:") {
-            // Help on its own, or usage behind an error.
+            // Usage after an error, or help by itself.
             return if out.starts_with("Error: ") {
                 out + "$USAGE\n"
             } else {
@@ -130,7 +132,7 @@ fn recorded(step: &Value) -> Outcome {
     (step["rc"].as_i64().unwrap(), text("stdout"), text("stderr"))
 }
 
-/// Lines that prepare files.
+/// Runs a script line that only prepares files.
 fn prepare(words: &[String], folder: &Path) {
     let path = |at: usize| folder.join(&words[at]);
     let number = |at: usize| words[at].parse::<i64>().unwrap();

@@ -1,5 +1,5 @@
-//! What is restored is what etcd 3.7.1 restores from the same file: the same log, the same `.snap` file, the database
-//! key for key.
+//! A restore must equal that of etcd 3.7.1 from the same file: the same WAL, the same `.snap` file, and the same
+//! database content.
 
 use std::fs;
 use std::path::Path;
@@ -25,7 +25,8 @@ struct Restored {
     hash: HashKv,
 }
 
-/// 3.7 leaves out what is false. The older ones, which must start on it too, want it there.
+/// etcd 3.7 omits a false `auto_leave`. We write it, because older releases, which must also start on the directory,
+/// require it.
 fn said_in_full(state: ConfState) -> ConfState {
     ConfState {
         auto_leave: Some(state.auto_leave.unwrap_or(false)),
@@ -43,7 +44,7 @@ fn read(dir: &Path) -> Restored {
     }
     let file = wal::snap::read(&disk(), &member.join("snap/0000000000000001-0000000000000001.snap")).unwrap();
     let mut status = status(&disk(), &database).unwrap();
-    // Where the pages lie is nobody's business.
+    // The page layout may differ.
     status.total_size = 0;
     Restored {
         metadata: found.metadata.unwrap().to_vec(),
@@ -68,7 +69,7 @@ fn compare(theirs: &str, bump: u64) {
     assert_eq!(read(&ours), read(&folder.path().join(theirs)));
 }
 
-/// The newer of the two meta pages may rot: the older one must not tell of the old cluster.
+/// If the newer meta page is corrupt, the older one must not bring back the old cluster's state.
 #[test]
 fn either_meta_page_tells_of_what_was_restored() {
     let folder = tempfile::tempdir().unwrap();
