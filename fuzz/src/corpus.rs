@@ -11,7 +11,7 @@ pub fn data(path: &str) -> PathBuf {
 }
 
 /// The decompressed content of a `.gz` file in `tests/data`.
-pub fn unpacked(path: &str) -> Vec<u8> {
+pub fn gunzip(path: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     let file = File::open(data(path)).unwrap_or_else(|error| panic!("{path}: {error}"));
     GzDecoder::new(file).read_to_end(&mut bytes).expect("gzip");
@@ -20,7 +20,7 @@ pub fn unpacked(path: &str) -> Vec<u8> {
 
 /// The files of a recorded data directory, with their relative paths. The preallocated zeros at the end of each WAL
 /// segment are trimmed to about 4 KiB.
-pub fn directory(name: &str) -> Vec<(PathBuf, Vec<u8>)> {
+pub fn data_dir(name: &str) -> Vec<(PathBuf, Vec<u8>)> {
     let file = File::open(data(&format!("fixtures/data-dirs/{name}.tar.gz")))
         .unwrap_or_else(|error| panic!("{name}: {error}"));
     let mut archive = tar::Archive::new(GzDecoder::new(file));
@@ -45,7 +45,7 @@ pub fn directory(name: &str) -> Vec<(PathBuf, Vec<u8>)> {
 
 /// The content of all files with this extension in these data directories.
 pub fn files(directories: &[&str], extension: &str) -> Vec<Vec<u8>> {
-    let all = directories.iter().flat_map(|name| directory(name));
+    let all = directories.iter().flat_map(|name| data_dir(name));
     let wanted = |path: &Path| path.extension().is_some_and(|found| found == extension);
     let found: Vec<Vec<u8>> = all.filter(|(path, _)| wanted(path)).map(|(_, bytes)| bytes).collect();
     assert!(!found.is_empty(), "no .{extension} in {directories:?}");

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 
-/// The iterations to run. The run ends at the iteration limit or the time limit, whichever comes first.
+/// The iterations to run. A worker is given only one limit: `iterations` if it is set, otherwise `time`.
 #[derive(Clone, Debug)]
 struct Plan {
     seed: u64,
@@ -29,10 +29,10 @@ struct Plan {
 }
 
 /// An iteration that takes longer counts as a hang. The limit allows for a busy host.
-const HANG: Duration = Duration::from_secs(30);
+const ITERATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The limit on a worker's resident memory. It catches parsers that trust a length field in their input.
-const MEMORY_BYTES: u64 = 4 << 30;
+const MAX_MEMORY_BYTES: u64 = 4 << 30;
 
 fn main() -> anyhow::Result<ExitCode> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -51,12 +51,12 @@ fn main() -> anyhow::Result<ExitCode> {
         "all" => targets::ALL.iter().collect(),
         name => vec![targets::find(name)?],
     };
-    let mut found = 0;
+    let mut failures = 0;
     for target in chosen {
-        found += u32::from(!watch(target.name, &plan)?);
+        failures += u32::from(!supervise(target.name, &plan)?);
     }
-    if found > 0 {
-        println!("{found} targets found something");
+    if failures > 0 {
+        println!("{failures} targets found something");
         return Ok(ExitCode::FAILURE);
     }
     Ok(ExitCode::SUCCESS)
@@ -71,9 +71,9 @@ fn parse(arguments: &[String]) -> anyhow::Result<(String, Plan, Option<String>)>
         time: Duration::from_secs(60),
     };
     let (mut name, mut progress) = (None, None);
-    let mut coming = arguments.iter();
-    while let Some(argument) = coming.next() {
-        let mut value = || coming.next().with_context(|| format!("{argument} needs a value"));
+    let mut remaining = arguments.iter();
+    while let Some(argument) = remaining.next() {
+        let mut value = || remaining.next().with_context(|| format!("{argument} needs a value"));
         match argument.as_str() {
             "--seed" => plan.seed = value()?.parse()?,
             "--from" => plan.from = value()?.parse()?,
@@ -91,7 +91,7 @@ fn parse(arguments: &[String]) -> anyhow::Result<(String, Plan, Option<String>)>
 }
 
 /// Runs a target in a child process, and returns whether it passed.
-fn watch(name: &str, plan: &Plan) -> anyhow::Result<bool> {
+fn supervise(name: &str, plan: &Plan) -> anyhow::Result<bool> {
     let progress = tempfile::NamedTempFile::new()?;
     let mut command = Command::new(std::env::current_exe()?);
     command.args([name, "--seed", &plan.seed.to_string(), "--from", &plan.from.to_string()]);
@@ -100,42 +100,42 @@ fn watch(name: &str, plan: &Plan) -> anyhow::Result<bool> {
     } else {
         command.args(["--seconds", &plan.time.as_secs().to_string()]);
     }
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut worker = command
         .arg("--progress")
         .arg(progress.path())
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .spawn()?;
-    let (mut last, mut moved) = (None, Instant::now());
-    let ended = loop {
+    let (mut last, mut last_progress) = (None, Instant::now());
+    let failure = loop {
         if let Some(status) = worker.try_wait()? {
             break if status.success() { None } else { Some(status.to_string()) };
         }
-        if worker::memory_bytes(worker.id()) > MEMORY_BYTES {
+        if worker::memory_bytes(worker.id()) > MAX_MEMORY_BYTES {
             worker.kill()?;
             worker.wait()?;
-            break Some(format!("more than {MEMORY_BYTES} bytes of memory"));
+            break Some(format!("more than {MAX_MEMORY_BYTES} bytes of memory"));
         }
-        let now = worker::iteration(progress.path());
-        if now != last {
-            (last, moved) = (now, Instant::now());
-        } else if moved.elapsed() > HANG {
+        let current = worker::iteration(progress.path());
+        if current != last {
+            (last, last_progress) = (current, Instant::now());
+        } else if last_progress.elapsed() > ITERATION_TIMEOUT {
             worker.kill()?;
             worker.wait()?;
-            break Some(format!("no end after {} s", HANG.as_secs()));
+            break Some(format!("no end after {} s", ITERATION_TIMEOUT.as_secs()));
         }
         std::thread::sleep(Duration::from_millis(20));
     };
     let at = worker::iteration(progress.path()).unwrap_or(plan.from);
-    match ended {
+    match failure {
         None => println!(
             "{name:14} {} iterations in {:.1} s",
             at + 1 - plan.from,
-            begun.elapsed().as_secs_f64()
+            started.elapsed().as_secs_f64()
         ),
-        Some(how) => println!(
-            "{name:14} FOUND at iteration {at}: {how}\n    cargo run -p fuzz -- {name} --seed {} --from {at} \
+        Some(reason) => println!(
+            "{name:14} FOUND at iteration {at}: {reason}\n    cargo run -p fuzz -- {name} --seed {} --from {at} \
              --iterations 1",
             plan.seed
         ),

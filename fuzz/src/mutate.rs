@@ -4,10 +4,10 @@ use world::Rng;
 use world::os::SplitMix;
 
 /// The source of randomness for one iteration.
-pub struct Chance<'a>(&'a mut SplitMix);
+pub struct FuzzRng<'a>(&'a mut SplitMix);
 
 /// Values that commonly expose overflows and off-by-one errors.
-const EDGES: [u64; 12] = [
+const BOUNDARY_VALUES: [u64; 12] = [
     0,
     1,
     0x7f,
@@ -22,18 +22,18 @@ const EDGES: [u64; 12] = [
     u64::MAX,
 ];
 
-impl<'a> Chance<'a> {
-    pub fn new(seed: &'a mut SplitMix) -> Chance<'a> {
-        Chance(seed)
+impl<'a> FuzzRng<'a> {
+    pub fn new(seed: &'a mut SplitMix) -> FuzzRng<'a> {
+        FuzzRng(seed)
     }
 
-    pub fn number(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.0.next_u64()
     }
 
     /// A number in `0..n`, or 0 if `n` is 0.
     pub fn below(&mut self, n: usize) -> usize {
-        (self.number() % n.max(1) as u64) as usize
+        (self.next_u64() % n.max(1) as u64) as usize
     }
 
     /// True with probability `1/n`.
@@ -46,50 +46,50 @@ impl<'a> Chance<'a> {
     }
 
     pub fn bytes(&mut self, len: usize) -> Vec<u8> {
-        (0..len).map(|_| self.number() as u8).collect()
+        (0..len).map(|_| self.next_u64() as u8).collect()
     }
 
     /// Applies one to eight random mutations. `dictionary` holds tokens that are meaningful in the format.
-    pub fn damage(&mut self, bytes: &mut Vec<u8>, words: &[&[u8]]) {
-        let most = *self.pick(&[1, 3, 8]);
-        let times = 1 + self.below(most);
+    pub fn mutate(&mut self, bytes: &mut Vec<u8>, dictionary: &[&[u8]]) {
+        let max_mutations = *self.pick(&[1, 3, 8]);
+        let times = 1 + self.below(max_mutations);
         for _ in 0..times {
-            self.damage_once(bytes, words);
+            self.mutate_once(bytes, dictionary);
         }
     }
 
-    fn damage_once(&mut self, bytes: &mut Vec<u8>, words: &[&[u8]]) {
+    fn mutate_once(&mut self, bytes: &mut Vec<u8>, dictionary: &[&[u8]]) {
         let at = self.below(bytes.len() + 1);
-        let most = *self.pick(&[1, 4, 16, 200]);
-        let end = (at + 1 + self.below(most)).min(bytes.len());
+        let max_len = *self.pick(&[1, 4, 16, 200]);
+        let end = (at + 1 + self.below(max_len)).min(bytes.len());
         match self.below(12) {
             0..=2 if at < bytes.len() => bytes[at] ^= 1 << self.below(8),
-            3 if at < bytes.len() => bytes[at] = self.number() as u8,
+            3 if at < bytes.len() => bytes[at] = self.next_u64() as u8,
             4 => {
-                let edge = *self.pick(&EDGES);
+                let boundary = *self.pick(&BOUNDARY_VALUES);
                 let width = *self.pick(&[1, 2, 4, 8]);
-                let piece = if self.one_in(2) {
-                    edge.to_le_bytes()[..width].to_vec()
+                let chunk = if self.one_in(2) {
+                    boundary.to_le_bytes()[..width].to_vec()
                 } else {
-                    edge.to_be_bytes()[8 - width..].to_vec()
+                    boundary.to_be_bytes()[8 - width..].to_vec()
                 };
                 let end = (at + width).min(bytes.len());
-                bytes.splice(at..end, piece);
+                bytes.splice(at..end, chunk);
             }
             5 if at < end => drop(bytes.drain(at..end)),
             6 => bytes.truncate(at),
             7 if at < end => {
-                let piece = bytes[at..end].to_vec();
+                let chunk = bytes[at..end].to_vec();
                 let to = self.below(bytes.len());
-                bytes.splice(to..to, piece);
+                bytes.splice(to..to, chunk);
             }
             8 if at < end => bytes[at..end].fill(0),
             9 => {
-                let piece = self.bytes(most);
-                bytes.splice(at..at, piece);
+                let chunk = self.bytes(max_len);
+                bytes.splice(at..at, chunk);
             }
             _ => {
-                if let Some(word) = words.get(self.below(words.len())) {
+                if let Some(word) = dictionary.get(self.below(dictionary.len())) {
                     let end = if self.one_in(2) { end.max(at) } else { at };
                     bytes.splice(at..end, word.iter().copied());
                 }
@@ -98,7 +98,7 @@ impl<'a> Chance<'a> {
     }
 
     /// Returns a mutated copy of a random seed, occasionally spliced with a second one.
-    pub fn damaged(&mut self, seeds: &[Vec<u8>], words: &[&[u8]]) -> Vec<u8> {
+    pub fn mutated(&mut self, seeds: &[Vec<u8>], dictionary: &[&[u8]]) -> Vec<u8> {
         let mut bytes = self.pick(seeds).clone();
         if self.one_in(8) {
             let other = self.pick(seeds);
@@ -106,7 +106,7 @@ impl<'a> Chance<'a> {
             bytes.truncate(cut);
             bytes.extend_from_slice(&other[from..]);
         }
-        self.damage(&mut bytes, words);
+        self.mutate(&mut bytes, dictionary);
         bytes
     }
 }

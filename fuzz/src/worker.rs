@@ -8,26 +8,26 @@ use std::time::Instant;
 use world::os::SplitMix;
 
 use crate::Plan;
-use crate::mutate::Chance;
+use crate::mutate::FuzzRng;
 use crate::targets::Target;
 
 /// Runs the plan's iterations, and writes each one's number to `progress` first. A panic aborts the process.
 pub fn run(target: &Target, plan: &Plan, progress: &Path) -> anyhow::Result<()> {
-    let print = std::panic::take_hook();
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        print(panic);
+        default_hook(panic);
         std::process::abort();
     }));
     let progress = File::options().write(true).open(progress)?;
-    let mut play = (target.prepare)();
-    let begun = Instant::now();
+    let mut run_iteration = (target.prepare)();
+    let started = Instant::now();
     for iteration in plan.from..plan.from.saturating_add(plan.iterations) {
-        if begun.elapsed() > plan.time {
+        if started.elapsed() > plan.time {
             break;
         }
         progress.write_all_at(&iteration.to_le_bytes(), 0)?;
         let mut seed = SplitMix(plan.seed ^ iteration.wrapping_mul(0x9E37_79B9_7F4A_7C15));
-        play(&mut Chance::new(&mut seed));
+        run_iteration(&mut FuzzRng::new(&mut seed));
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ fn descriptors() -> FileDescriptorSet {
 }
 
 /// Our own services are not part of the contract.
-fn is_etcds(package: &str) -> bool {
+fn is_etcd_package(package: &str) -> bool {
     !package.starts_with("quorate.")
 }
 
@@ -22,7 +22,7 @@ fn walk(
     each_message: &mut dyn FnMut(&FileDescriptorProto, &str, &DescriptorProto),
     each_enum: &mut dyn FnMut(&str, &str, &EnumDescriptorProto),
 ) {
-    for file in descriptors().file.iter().filter(|file| is_etcds(file.package())) {
+    for file in descriptors().file.iter().filter(|file| is_etcd_package(file.package())) {
         let package = file.package();
         for item in &file.enum_type {
             each_enum(package, item.name(), item);
@@ -40,7 +40,7 @@ fn walk(
 }
 
 #[test]
-fn every_field_is_etcds() {
+fn proto_fields_match_etcd() {
     let expected: BTreeSet<String> = table(
         "proto-fields.tsv",
         ["package", "message", "field", "number", "type", "label", "oneof", "json_name"],
@@ -93,7 +93,7 @@ fn every_field_is_etcds() {
 }
 
 #[test]
-fn every_enum_value_is_etcds() {
+fn enum_values_match_etcd() {
     let expected: BTreeSet<String> = table("proto-enums.tsv", ["package", "enum", "value", "number"])
         .into_iter()
         .map(|row| row.join(" "))
@@ -109,13 +109,13 @@ fn every_enum_value_is_etcds() {
 }
 
 #[test]
-fn every_method_is_etcds() {
+fn grpc_methods_match_etcd() {
     let expected: BTreeSet<String> = table("grpc-services.tsv", ["grpc_path", "request", "response", "streaming"])
         .into_iter()
         .map(|row| row.join(" "))
         .collect();
     let mut ours = BTreeSet::new();
-    for file in descriptors().file.iter().filter(|file| is_etcds(file.package())) {
+    for file in descriptors().file.iter().filter(|file| is_etcd_package(file.package())) {
         for service in &file.service {
             for method in &service.method {
                 let streaming = match (method.client_streaming(), method.server_streaming()) {
@@ -136,7 +136,7 @@ fn every_method_is_etcds() {
 }
 
 #[test]
-fn every_error_is_etcds() {
+fn grpc_errors_match_etcd() {
     let mut rows = BTreeMap::new();
     for [kind, identifier, code, message] in table("errors.tsv", ["kind", "go_identifier", "code_name", "message"]) {
         if kind == "grpc" {

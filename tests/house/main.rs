@@ -2,14 +2,18 @@
 
 mod boundaries;
 mod contract;
-mod documents;
-mod pages;
+mod doc_accuracy;
+mod doc_links;
 
 use std::path::{Path, PathBuf};
 
 fn root() -> PathBuf {
     let manifest = Path::new(env!("CARGO_MANIFEST_DIR"));
-    manifest.ancestors().nth(2).expect("crates/api lies two below the root").to_owned()
+    manifest
+        .ancestors()
+        .nth(2)
+        .expect("crates/api is two levels below the root")
+        .to_owned()
 }
 
 fn read(path: impl AsRef<Path>) -> String {
@@ -22,7 +26,7 @@ fn table<const N: usize>(name: &str, columns: [&str; N]) -> Vec<[String; N]> {
     let text = read(Path::new("tests/data/contract").join(name));
     let mut lines = text.lines();
     let header: Vec<&str> = lines.next().expect("a header").split('\t').collect();
-    let places = columns.map(|column| {
+    let indexes = columns.map(|column| {
         header
             .iter()
             .position(|h| *h == column)
@@ -31,7 +35,7 @@ fn table<const N: usize>(name: &str, columns: [&str; N]) -> Vec<[String; N]> {
     lines
         .map(|line| {
             let cells: Vec<&str> = line.split('\t').collect();
-            places.map(|place| cells.get(place).copied().unwrap_or_default().to_owned())
+            indexes.map(|index| cells.get(index).copied().unwrap_or_default().to_owned())
         })
         .collect()
 }

@@ -14,19 +14,19 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, MEMBER_ADD, MOVE_LEADER, PUT, RANGE};
 use crate::harness::{Member, Plan, call, connect, free_port};
-use crate::requests::{DELETE, GRANT, TXN, delete, metric, otherwise, put, send};
-use crate::wait::{so, until};
+use crate::requests::{DELETE, GRANT, TXN, delete, metric, put, send, txn_with_false_compare};
+use crate::wait::{ensure, until};
 use crate::{auth, tls};
 
 /// Reads the complete lines of a file that may be growing, without the `Start` and `Stop` records.
-fn read(path: &Path) -> Vec<Value> {
+fn read_records(path: &Path) -> Vec<Value> {
     let text = std::fs::read(path).unwrap_or_default();
     let lines = text.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n"));
     let records = lines.map(|line| serde_json::from_slice::<Value>(line).unwrap());
     records.filter(|record| record["op"] != "Start" && record["op"] != "Stop").collect()
 }
 
-fn audited(plan: Plan, path: &Path, flags: &[&str]) -> Plan {
+fn with_audit_log(plan: Plan, path: &Path, flags: &[&str]) -> Plan {
     plan.with(&[&format!("--audit-log={}", path.display()), "--bcrypt-cost=4"])
         .with(flags)
 }
@@ -60,17 +60,17 @@ async fn open_stream(client: &Client, token: &str, path: &'static str, request: 
 }
 
 #[tokio::test]
-async fn records_name_the_author_and_hold_no_secret() {
-    let (folder, authority) = (tempfile::tempdir().unwrap(), tls::authority());
-    let path = folder.path().join("audit.log");
-    let member = tls::start(&audited(tls::asking(folder.path(), &authority), &path, &[]), &authority).await;
-    let alice = tls::grpc(&member.endpoint, authority.client(Some("alice"))).await.unwrap();
-    tls::post(&member.endpoint, authority.client(Some("alice"))).await.unwrap();
-    auth::set_up(&alice).await;
-    auth::ask(&alice, "Auth/Authenticate", &json!({"name": "root", "password": "planted"}), None).await;
+async fn records_name_the_caller_and_hold_no_secret() {
+    let (dir, ca) = (tempfile::tempdir().unwrap(), tls::test_ca());
+    let path = dir.path().join("audit.log");
+    let member = tls::start(&with_audit_log(tls::mtls_plan(dir.path(), &ca), &path, &[]), &ca).await;
+    let alice = tls::grpc(&member.endpoint, ca.client(Some("alice"))).await.unwrap();
+    tls::post(&member.endpoint, ca.client(Some("alice"))).await.unwrap();
+    auth::enable_auth(&alice).await;
+    auth::call_json(&alice, "Auth/Authenticate", &json!({"name": "root", "password": "planted"}), None).await;
     let root = auth::login(&alice).await;
-    auth::ask(&alice, "Auth/UserAdd", &json!({"name": "bob", "password": "planted"}), Some(&root)).await;
-    auth::ask(
+    auth::call_json(&alice, "Auth/UserAdd", &json!({"name": "bob", "password": "planted"}), Some(&root)).await;
+    auth::call_json(
         &alice,
         "Auth/UserChangePassword",
         &json!({"name": "bob", "password": "planted"}),
@@ -90,14 +90,19 @@ async fn records_name_the_author_and_hold_no_secret() {
         })),
     };
     open_stream(&alice, "", "/etcdserverpb.Watch/Watch", &watch).await;
-    let nested = otherwise(
+    let nested = txn_with_false_compare(
         vec![Op::RequestPut(put("a-not", "planted"))],
         vec![Op::RequestDeleteRange(delete("a", "a0"))],
     );
     let ran = vec![Op::RequestPut(put("a1", "planted")), Op::RequestTxn(nested.into())];
-    send(&alice, "", TXN, &otherwise(vec![Op::RequestPut(put("a-not", ""))], ran))
-        .await
-        .unwrap();
+    send(
+        &alice,
+        "",
+        TXN,
+        &txn_with_false_compare(vec![Op::RequestPut(put("a-not", ""))], ran),
+    )
+    .await
+    .unwrap();
     send(&alice, "", DELETE, &delete("a-missing", "")).await.unwrap();
     for token in ["", &root] {
         open_stream(&alice, token, "/etcdserverpb.Maintenance/Snapshot", &pb::SnapshotRequest {}).await;
@@ -112,7 +117,7 @@ async fn records_name_the_author_and_hold_no_secret() {
 
     let text = std::fs::read_to_string(&path).unwrap();
     assert!(!text.contains("planted") && !text.contains(&root) && !text.contains("$2"), "{text}");
-    let mut lines = read(&path);
+    let mut lines = read_records(&path);
     assert!(
         lines
             .iter()
@@ -163,7 +168,7 @@ async fn records_name_the_author_and_hold_no_secret() {
 
 #[tokio::test]
 async fn levels_and_filters_never_hide_administration() {
-    let authority = tls::authority();
+    let ca = tls::test_ca();
     let admin = ["Put /quorate/quotas", "Compact "];
     for (flags, others) in [
         (&["--audit-level=admin"][..], &[][..]),
@@ -177,10 +182,10 @@ async fn levels_and_filters_never_hide_administration() {
             &["Put /a/1", "Range /a/1", "DeleteRange /"],
         ),
     ] {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("audit.log");
-        let member = tls::start(&audited(tls::asking(folder.path(), &authority), &path, flags), &authority).await;
-        let alice = tls::grpc(&member.endpoint, authority.client(Some("alice"))).await.unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("audit.log");
+        let member = tls::start(&with_audit_log(tls::mtls_plan(dir.path(), &ca), &path, flags), &ca).await;
+        let alice = tls::grpc(&member.endpoint, ca.client(Some("alice"))).await.unwrap();
         for key in ["/a/1", "/a/x/1", "/b"] {
             send(&alice, "", PUT, &put(key, "")).await.unwrap();
         }
@@ -194,7 +199,11 @@ async fn levels_and_filters_never_hide_administration() {
         send(&alice, "", "/etcdserverpb.KV/Compact", &compact).await.unwrap();
         drop(alice);
         member.terminate();
-        assert_eq!(summary(&read(&path), &["op", "key"]), [others, &admin].concat(), "{flags:?}");
+        assert_eq!(
+            summary(&read_records(&path), &["op", "key"]),
+            [others, &admin].concat(),
+            "{flags:?}"
+        );
     }
 }
 
@@ -202,24 +211,24 @@ async fn levels_and_filters_never_hide_administration() {
 #[tokio::test]
 async fn each_revision_is_in_exactly_one_members_log() {
     let writes: u64 = std::env::var("QUORATE_AUDIT_WRITES").map_or(1500, |count| count.parse().unwrap());
-    let folder = tempfile::tempdir().unwrap();
-    let paths: Vec<PathBuf> = (0..3).map(|place| folder.path().join(format!("audit-{place}.log"))).collect();
-    let mut cluster = Cluster::start(folder.path(), None);
-    for (place, path) in paths.iter().enumerate() {
-        cluster.kill(place);
+    let dir = tempfile::tempdir().unwrap();
+    let paths: Vec<PathBuf> = (0..3).map(|index| dir.path().join(format!("audit-{index}.log"))).collect();
+    let mut cluster = Cluster::start(dir.path(), None);
+    for (index, path) in paths.iter().enumerate() {
+        cluster.kill(index);
         let variables = [
             ("ETCD_AUDIT_LOG", path.to_str().unwrap()),
             ("ETCD_AUDIT_LOG_ROTATION_CONFIG_JSON", r#"{"maxsize":9999}"#),
         ];
-        cluster.plans[place]
+        cluster.plans[index]
             .environment
             .extend(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
-        cluster.restart(place);
+        cluster.restart(index);
     }
     let mut clients = Vec::new();
-    for place in 0..3 {
-        cluster.put(place, "ready", "").await;
-        clients.push(cluster.client(place).await.unwrap());
+    for index in 0..3 {
+        cluster.put(index, "ready", "").await;
+        clients.push(cluster.client(index).await.unwrap());
     }
     let (sent, transfers) = (Cell::new(0), Cell::new(0));
     let write = async |worker: usize| {
@@ -232,8 +241,8 @@ async fn each_revision_is_in_exactly_one_members_log() {
                     call::<pb::LeaseGrantResponse>(client, GRANT, &pb::LeaseGrantRequest { id: 0, ttl: 1 }).await;
                 (request.key, request.lease) = (format!("leased{n}").into(), lease.map_or(0, |lease| lease.id));
             }
-            let patience = Duration::from_millis(if n % 2 == 0 { n % 5 } else { 60_000 });
-            let _ = tokio::time::timeout(patience, send(client, "", PUT, &request)).await;
+            let timeout = Duration::from_millis(if n % 2 == 0 { n % 5 } else { 60_000 });
+            let _ = tokio::time::timeout(timeout, send(client, "", PUT, &request)).await;
         }
     };
     let transfer = async {
@@ -252,14 +261,14 @@ async fn each_revision_is_in_exactly_one_members_log() {
     }
     let expired = async || {
         let leases: pb::LeaseLeasesResponse =
-            cluster.ask(0, "/etcdserverpb.Lease/LeaseLeases", &pb::LeaseLeasesRequest {}).await;
-        so(leases.leases.is_empty(), "leases are left")
+            cluster.call(0, "/etcdserverpb.Lease/LeaseLeases", &pb::LeaseLeasesRequest {}).await;
+        ensure(leases.leases.is_empty(), "leases are left")
     };
     until(expired, String::new).await;
     cluster.put(0, "last", "").await;
     let newest = cluster.status(0).await.header.unwrap().revision;
     let complete = async || {
-        let lines: Vec<Value> = paths.iter().flat_map(|path| read(path)).collect();
+        let lines: Vec<Value> = paths.iter().flat_map(|path| read_records(path)).collect();
         let mut revisions: Vec<i64> = lines
             .iter()
             .filter_map(|line| line["revision"].as_i64().filter(|n| *n > 0))
@@ -297,10 +306,10 @@ async fn put_many(member: &Member, count: u64) {
 }
 
 /// Waits until no record is queued, and returns the counters of written and dropped records.
-async fn settled(member: &Member) -> [u64; 2] {
+async fn wait_for_counters(member: &Member) -> [u64; 2] {
     let count = |name: &str| metric(&member.endpoint, &format!("quorate_audit_{name}")).unwrap();
     until(
-        async || so(count("queued_records") == 0, "records are queued"),
+        async || ensure(count("queued_records") == 0, "records are queued"),
         || member.log_text(),
     )
     .await;
@@ -309,7 +318,7 @@ async fn settled(member: &Member) -> [u64; 2] {
 }
 
 /// Returns the number of put records, and the number of drops that the file reports.
-fn accounted(lines: &[Value]) -> [u64; 2] {
+fn count_records(lines: &[Value]) -> [u64; 2] {
     let puts = lines.iter().filter(|line| line["op"] == "Put").count() as u64;
     [puts, lines.iter().filter_map(|line| line["dropped"].as_u64()).sum()]
 }
@@ -317,10 +326,10 @@ fn accounted(lines: &[Value]) -> [u64; 2] {
 #[tokio::test]
 async fn an_unread_pipe_fails_no_write_and_counts_every_drop() {
     const WRITES: u64 = 5000;
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("pipe");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("pipe");
     assert!(std::process::Command::new("mkfifo").arg(&path).status().unwrap().success());
-    let member = audited(Plan::new(folder.path()), &path, &[]).start();
+    let member = with_audit_log(Plan::new(dir.path()), &path, &[]).start();
     put_many(&member, WRITES).await;
     let pipe = std::io::BufReader::new(std::fs::File::open(&path).unwrap());
     let reader = std::thread::spawn(|| {
@@ -328,11 +337,11 @@ async fn an_unread_pipe_fails_no_write_and_counts_every_drop() {
             .map(|line| serde_json::from_str(&line.unwrap()).unwrap())
             .collect::<Vec<_>>()
     });
-    let [written, dropped] = settled(&member).await;
+    let [written, dropped] = wait_for_counters(&member).await;
     member.terminate();
     assert!(dropped > 0 && written + dropped == WRITES);
     let lines = reader.join().unwrap();
-    assert_eq!(accounted(&lines), [written, dropped]);
+    assert_eq!(count_records(&lines), [written, dropped]);
     assert_eq!(
         [&lines[0]["op"], &lines[0]["level"], &lines[lines.len() - 1]["op"]],
         ["Start", "writes", "Stop"]
@@ -341,12 +350,15 @@ async fn an_unread_pipe_fails_no_write_and_counts_every_drop() {
 
 #[tokio::test]
 async fn a_removed_file_is_created_again() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("audit.log");
-    let member = audited(Plan::new(folder.path()), &path, &[]).start();
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("audit.log");
+    let member = with_audit_log(Plan::new(dir.path()), &path, &[]).start();
     for total in [100, 200] {
         put_many(&member, 100).await;
-        assert_eq!((settled(&member).await, accounted(&read(&path))), ([total, 0], [100, 0]));
+        assert_eq!(
+            (wait_for_counters(&member).await, count_records(&read_records(&path))),
+            ([total, 0], [100, 0])
+        );
         std::fs::remove_file(&path).unwrap();
     }
 }
@@ -354,16 +366,16 @@ async fn a_removed_file_is_created_again() {
 #[tokio::test]
 #[ignore = "needs permission to mount"]
 async fn needs_mount_a_full_audit_disk_fails_no_write_and_tears_no_line() {
-    let folder = tempfile::tempdir().unwrap();
-    let mount = crate::disk::Mount::new(folder.path().join("disk"), "2m");
+    let dir = tempfile::tempdir().unwrap();
+    let mount = crate::disk::Mount::new(dir.path().join("disk"), "2m");
     let (path, ballast) = (mount.0.join("audit.log"), mount.0.join("ballast"));
     std::fs::write(&ballast, vec![1; 1 << 20]).unwrap();
-    let member = audited(Plan::new(folder.path()), &path, &[]).start();
+    let member = with_audit_log(Plan::new(dir.path()), &path, &[]).start();
     put_many(&member, 1000).await;
-    let [written, dropped] = settled(&member).await;
+    let [written, dropped] = wait_for_counters(&member).await;
     assert!(dropped > 0 && written + dropped == 1000);
     std::fs::remove_file(ballast).unwrap();
     put_many(&member, 100).await;
     member.terminate();
-    assert_eq!(accounted(&read(&path)), [written + 100, dropped]);
+    assert_eq!(count_records(&read_records(&path)), [written + 100, dropped]);
 }

@@ -61,18 +61,18 @@ impl Authority {
 
     /// The flags for mTLS on a member's client and peer listeners, with the certificate `name` and this CA.
     pub fn flags_of(&self, name: &str) -> Vec<(&'static str, String)> {
-        let (authority, certificate, key) = (
+        let (ca_file, certificate, key) = (
             self.path("ca.pem"),
             self.path(&format!("{name}.pem")),
             self.path(&format!("{name}.key")),
         );
         vec![
             ("client-cert-auth", "true".to_owned()),
-            ("trusted-ca-file", authority.clone()),
+            ("trusted-ca-file", ca_file.clone()),
             ("cert-file", certificate.clone()),
             ("key-file", key.clone()),
             ("peer-client-cert-auth", "true".to_owned()),
-            ("peer-trusted-ca-file", authority),
+            ("peer-trusted-ca-file", ca_file),
             ("peer-cert-file", certificate),
             ("peer-key-file", key),
         ]

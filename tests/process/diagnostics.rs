@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::cluster::{Cluster, MEMBER_LIST, PUT};
 use crate::harness::{Plan, connect, free_port, http};
-use crate::wait::{so, until};
+use crate::wait::{ensure, until};
 use crate::{auth, tls};
 
 const REPORT: &str = "/quorate.v1.Diagnostics/Report";
@@ -26,10 +26,10 @@ fn put(key: &str, bytes: usize, lease: i64) -> pb::PutRequest {
 
 #[tokio::test]
 async fn only_root_sees_key_names_and_users() {
-    let folder = tempfile::tempdir().unwrap();
-    let member = Plan::new(folder.path()).start();
+    let dir = tempfile::tempdir().unwrap();
+    let member = Plan::new(dir.path()).start();
     let client = connect(&member.endpoint).await.unwrap();
-    auth::set_up(&client).await;
+    auth::enable_auth(&client).await;
     let token = auth::login(&client).await;
     let call = async |path, token: &str, request: Vec<u8>| {
         let mut metadata = Metadata::new();
@@ -54,7 +54,7 @@ async fn only_root_sees_key_names_and_users() {
     let sampled = async || {
         let writes = async {
             loop {
-                auth::ask(&client, "KV/Put", &request, Some(&token)).await;
+                auth::call_json(&client, "KV/Put", &request, Some(&token)).await;
             }
         };
         let sample = tokio::select! {
@@ -89,9 +89,9 @@ async fn only_root_sees_key_names_and_users() {
 
 #[tokio::test]
 async fn a_member_that_starts_without_a_quorum_reports_at_its_metrics_url() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut plan, metrics) = (Plan::new(folder.path()), format!("127.0.0.1:{}", free_port()));
-    let authority = tls::authority();
+    let dir = tempfile::tempdir().unwrap();
+    let (mut plan, metrics) = (Plan::new(dir.path()), format!("127.0.0.1:{}", free_port()));
+    let ca = tls::test_ca();
     plan.extra = vec![
         format!(
             "--initial-cluster=default=http://127.0.0.1:{},absent=http://127.0.0.1:{}",
@@ -99,18 +99,18 @@ async fn a_member_that_starts_without_a_quorum_reports_at_its_metrics_url() {
             free_port()
         ),
         format!("--listen-metrics-urls=http://{metrics}"),
-        format!("--cert-file={}", authority.path("server.pem")),
-        format!("--key-file={}", authority.path("server.key")),
+        format!("--cert-file={}", ca.path("server.pem")),
+        format!("--key-file={}", ca.path("server.key")),
     ];
     let member = plan.spawn();
     let has = async |path: &str, text: &str| {
-        let page = async || {
-            so(
-                http(&metrics, &format!("GET {path} HTTP/1.1")).is_some_and(|page| page.contains(text)),
+        let matches = async || {
+            ensure(
+                http(&metrics, &format!("GET {path} HTTP/1.1")).is_some_and(|matches| matches.contains(text)),
                 text,
             )
         };
-        until(page, || member.log_text()).await;
+        until(matches, || member.log_text()).await;
     };
     has("/diagnostics", "refused").await;
     has("/diagnostics", r#""leader":"""#).await;
@@ -119,13 +119,14 @@ async fn a_member_that_starts_without_a_quorum_reports_at_its_metrics_url() {
 
 #[tokio::test]
 async fn a_changed_peer_url_shows_while_the_old_streams_are_open() {
-    let folder = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(folder.path(), None);
-    let list: pb::MemberListResponse = cluster.ask(0, MEMBER_LIST, &pb::MemberListRequest { linearizable: true }).await;
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(dir.path(), None);
+    let list: pb::MemberListResponse =
+        cluster.call(0, MEMBER_LIST, &pb::MemberListRequest { linearizable: true }).await;
     let id = list.members.iter().find(|member| member.name == "m2").unwrap().id;
     let has_link = async |is_wanted: fn(&Link) -> bool| {
-        let report: ReportResponse = cluster.ask(0, REPORT, &ReportRequest {}).await;
-        so(
+        let report: ReportResponse = cluster.call(0, REPORT, &ReportRequest {}).await;
+        ensure(
             report.links.iter().any(|link| link.to == format!("{id:x}") && is_wanted(link)),
             "no such link",
         )
@@ -139,29 +140,29 @@ async fn a_changed_peer_url_shows_while_the_old_streams_are_open() {
         id,
         peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_port())],
     };
-    let _: pb::MemberUpdateResponse = cluster.ask(0, "/etcdserverpb.Cluster/MemberUpdate", &update).await;
+    let _: pb::MemberUpdateResponse = cluster.call(0, "/etcdserverpb.Cluster/MemberUpdate", &update).await;
     until(async || has_link(|link| link.error.contains("refused")).await, || cluster.log(0)).await;
 }
 
 #[tokio::test]
 async fn sizes_are_exact_after_a_lease_expiry_a_compaction_a_snapshot_and_a_restart() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mut cluster =
-        Cluster::start_with(folder.path(), None, &[("snapshot-count", "10"), ("snapshot-catchup-entries", "5")]);
-    let _: pb::PutResponse = cluster.ask(0, PUT, &put("/a/0", 96, 0)).await;
+        Cluster::start_with(dir.path(), None, &[("snapshot-count", "10"), ("snapshot-catchup-entries", "5")]);
+    let _: pb::PutResponse = cluster.call(0, PUT, &put("/a/0", 96, 0)).await;
     cluster.kill(2);
     for n in 0..50 {
-        let _: pb::PutResponse = cluster.ask(0, PUT, &put(&format!("/a/{}", n % 5), 96, 0)).await;
+        let _: pb::PutResponse = cluster.call(0, PUT, &put(&format!("/a/{}", n % 5), 96, 0)).await;
     }
     let compact = pb::CompactionRequest {
         revision: cluster.status(0).await.header.unwrap().revision - 1,
         physical: true,
     };
-    let _: pb::CompactionResponse = cluster.ask(0, "/etcdserverpb.KV/Compact", &compact).await;
+    let _: pb::CompactionResponse = cluster.call(0, "/etcdserverpb.KV/Compact", &compact).await;
     let lease: pb::LeaseGrantResponse = cluster
-        .ask(0, "/etcdserverpb.Lease/LeaseGrant", &pb::LeaseGrantRequest { ttl: 5, id: 0 })
+        .call(0, "/etcdserverpb.Lease/LeaseGrant", &pb::LeaseGrantRequest { ttl: 5, id: 0 })
         .await;
-    let _: pb::PutResponse = cluster.ask(0, PUT, &put("/b/0", 16, lease.id)).await;
+    let _: pb::PutResponse = cluster.call(0, PUT, &put("/b/0", 16, lease.id)).await;
     cluster.restart(2);
     let row = |name: &str, keys, live_bytes, history_bytes| SpaceRow {
         name: name.to_owned(),
@@ -171,20 +172,20 @@ async fn sizes_are_exact_after_a_lease_expiry_a_compaction_a_snapshot_and_a_rest
         quota_permille: None,
     };
     let expected = [row("/a/", 5, 500, 100), row("/b/", 0, 0, 24)];
-    for place in [0, 2, 1] {
-        if place == 1 {
+    for index in [0, 2, 1] {
+        if index == 1 {
             cluster.kill(1);
             cluster.restart(1);
         }
         let matches = async || {
-            let space: SpaceResponse = cluster.ask(place, SPACE, &SpaceRequest::default()).await;
+            let space: SpaceResponse = cluster.call(index, SPACE, &SpaceRequest::default()).await;
             if space.rows == expected {
                 Ok(())
             } else {
                 Err(format!("{space:?}"))
             }
         };
-        until(matches, || cluster.log(place)).await;
+        until(matches, || cluster.log(index)).await;
     }
     assert!(cluster.log(2).contains("applied snapshot"));
 }

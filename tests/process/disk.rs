@@ -30,13 +30,13 @@ async fn get(client: &Client, key: &str) -> Option<Bytes> {
         key: Bytes::copy_from_slice(key.as_bytes()),
         ..Default::default()
     };
-    let answer: pb::RangeResponse = call(client, RANGE, &request).await.expect("a read");
-    answer.kvs.into_iter().next().map(|kv| kv.value)
+    let response: pb::RangeResponse = call(client, RANGE, &request).await.expect("a read");
+    response.kvs.into_iter().next().map(|kv| kv.value)
 }
 
 /// Returns a plan whose failpoints are set over HTTP, and the address of that endpoint.
-pub fn with_failpoints(folder: &Path) -> (Plan, String) {
-    let mut plan = Plan::new(folder);
+pub fn with_failpoints(dir: &Path) -> (Plan, String) {
+    let mut plan = Plan::new(dir);
     let address = format!("127.0.0.1:{}", free_port());
     plan.environment = vec![("GOFAIL_HTTP".into(), address.clone())];
     (plan, address)
@@ -46,15 +46,15 @@ pub fn with_failpoints(folder: &Path) -> (Plan, String) {
 #[tokio::test]
 async fn a_slow_sync_delays_writes_and_no_reads() {
     const SLOW: Duration = Duration::from_millis(1500);
-    let folder = tempfile::tempdir().expect("a folder");
-    let (plan, pages) = with_failpoints(folder.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let (plan, failpoints) = with_failpoints(dir.path());
     let member = plan.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     call::<pb::PutResponse>(&client, PUT, &put("k", b"before".to_vec()))
         .await
         .expect("a put");
-    gofail(&pages, "PUT", "/walBeforeSync", "sleep(1500)");
-    let begun = Instant::now();
+    gofail(&failpoints, "PUT", "/walBeforeSync", "sleep(1500)");
+    let started = Instant::now();
     let writer = {
         let client = client.clone();
         tokio::spawn(async move { call::<pb::PutResponse>(&client, PUT, &put("k", b"after".to_vec())).await })
@@ -63,15 +63,15 @@ async fn a_slow_sync_delays_writes_and_no_reads() {
     while !writer.is_finished() {
         let seen = get(&client, "k").await;
         reads += 1;
-        if begun.elapsed() < SLOW {
+        if started.elapsed() < SLOW {
             assert_eq!(seen.as_deref(), Some(&b"before"[..]), "visible before it was durable");
             early += 1;
         }
     }
-    writer.await.expect("the writer ends").expect("late, and acknowledged");
-    assert!(begun.elapsed() >= SLOW, "acknowledged before it was durable");
-    assert!(early > 10, "{early} of {reads} reads were answered while the sync went on");
-    gofail(&pages, "DELETE", "/walBeforeSync", "");
+    writer.await.expect("the writer does not panic").expect("late, and acknowledged");
+    assert!(started.elapsed() >= SLOW, "acknowledged before it was durable");
+    assert!(early > 10, "{early} of {reads} reads completed during the sync");
+    gofail(&failpoints, "DELETE", "/walBeforeSync", "");
     assert_eq!(get(&client, "k").await.as_deref(), Some(&b"after"[..]));
     assert!(member.log_text().contains("\"slow fdatasync\""), "{}", member.log_text());
     assert!(member.terminate().success());
@@ -80,39 +80,39 @@ async fn a_slow_sync_delays_writes_and_no_reads() {
 /// A stalled database commit blocks writers before memory fills, and rejects writes once many are waiting. No
 /// acknowledged write is lost.
 #[tokio::test]
-async fn a_slow_commit_slows_the_writers_down() {
-    const WAVE: usize = 500;
-    const MOST: usize = 40_000;
-    let folder = tempfile::tempdir().expect("a folder");
-    let (plan, pages) = with_failpoints(folder.path());
+async fn a_slow_commit_applies_backpressure() {
+    const PUTS_PER_ROUND: usize = 500;
+    const MAX_PUTS: usize = 40_000;
+    let dir = tempfile::tempdir().expect("a directory");
+    let (plan, failpoints) = with_failpoints(dir.path());
     // The request timeout derives from the election timeout. This one is so long that no request times out.
     let member = plan.with(&["--backend-batch-limit=100", "--election-timeout=50000"]).start();
     let client = connect(&member.endpoint).await.expect("a connection");
-    gofail(&pages, "PUT", "/beforeCommit", "sleep(1500)");
+    gofail(&failpoints, "PUT", "/beforeCommit", "sleep(1500)");
     let mut puts = tokio::task::JoinSet::new();
-    let (mut sent, mut kept, mut refused) = (0, 0, Vec::new());
+    let (mut sent, mut acknowledged, mut refused) = (0, 0, Vec::new());
     while refused.is_empty() {
-        assert!(sent < MOST, "{sent} puts and none was refused");
-        for n in sent..sent + WAVE {
+        assert!(sent < MAX_PUTS, "{sent} puts and none was refused");
+        for n in sent..sent + PUTS_PER_ROUND {
             let client = client.clone();
             puts.spawn(
                 async move { call::<pb::PutResponse>(&client, PUT, &put(&format!("k{n}"), b"v".to_vec())).await },
             );
         }
-        sent += WAVE;
+        sent += PUTS_PER_ROUND;
         // Reads must not wait for the commit.
         get(&client, "k0").await;
-        while let Some(answer) = puts.try_join_next() {
-            match answer.expect("a put ends") {
-                Ok(_) => kept += 1,
+        while let Some(response) = puts.try_join_next() {
+            match response.expect("the task does not panic") {
+                Ok(_) => acknowledged += 1,
                 Err(status) => refused.push(status),
             }
         }
     }
-    gofail(&pages, "DELETE", "/beforeCommit", "");
-    while let Some(answer) = puts.join_next().await {
-        match answer.expect("a put ends") {
-            Ok(_) => kept += 1,
+    gofail(&failpoints, "DELETE", "/beforeCommit", "");
+    while let Some(response) = puts.join_next().await {
+        match response.expect("the task does not panic") {
+            Ok(_) => acknowledged += 1,
             Err(status) => refused.push(status),
         }
     }
@@ -127,14 +127,14 @@ async fn a_slow_commit_slows_the_writers_down() {
         ..Default::default()
     };
     let found: pb::RangeResponse = call(&client, RANGE, &all).await.expect("a read");
-    assert_eq!(found.count, kept, "{} of {sent} were refused", refused.len());
+    assert_eq!(found.count, acknowledged, "{} of {sent} were refused", refused.len());
     assert!(member.terminate().success());
 }
 
 /// Puts up to `max_puts` keys, stopping at the first error. Returns the acknowledged keys.
-async fn put_until_the_end(client: &Client, bytes: usize, at_most: usize) -> Vec<String> {
+async fn put_until_error(client: &Client, bytes: usize, max_puts: usize) -> Vec<String> {
     let mut acknowledged = Vec::new();
-    for n in 0..at_most {
+    for n in 0..max_puts {
         let key = format!("k{n}");
         if call::<pb::PutResponse>(client, PUT, &put(&key, vec![n as u8; bytes]))
             .await
@@ -147,7 +147,7 @@ async fn put_until_the_end(client: &Client, bytes: usize, at_most: usize) -> Vec
     acknowledged
 }
 
-async fn check_all(client: &Client, acknowledged: &[String], bytes: usize) {
+async fn assert_acknowledged_keys(client: &Client, acknowledged: &[String], bytes: usize) {
     for (n, key) in acknowledged.iter().enumerate() {
         let value = get(client, key)
             .await
@@ -162,9 +162,9 @@ async fn check_all(client: &Client, acknowledged: &[String], bytes: usize) {
 /// After a failed sync, the contents of the disk are unknown. The process logs a fatal error and exits, and no
 /// acknowledged write is lost.
 #[tokio::test]
-async fn a_failed_sync_ends_the_process() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut plan = Plan::new(folder.path());
+async fn a_failed_sync_is_fatal() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut plan = Plan::new(dir.path());
     // Startup uses some of the 60 successful syncs, so the failure hits one of the puts.
     plan.environment = vec![(
         "GOFAIL_FAILPOINTS".into(),
@@ -172,11 +172,14 @@ async fn a_failed_sync_ends_the_process() {
     )];
     let mut member = plan.start();
     let client = connect(&member.endpoint).await.expect("a connection");
-    let acknowledged = put_until_the_end(&client, 100, 200).await;
+    let acknowledged = put_until_error(&client, 100, 200).await;
     let status = member.ended(Duration::from_secs(30));
     assert_eq!(status.code(), Some(1));
     let log = member.log_text();
-    let fatal = log.lines().find(|line| line.contains("\"level\":\"fatal\"")).expect("a last word");
+    let fatal = log
+        .lines()
+        .find(|line| line.contains("\"level\":\"fatal\""))
+        .expect("a fatal log line");
     assert!(
         fatal.contains("failed to sync the write-ahead log") && fatal.contains("input/output error"),
         "{fatal}"
@@ -185,19 +188,19 @@ async fn a_failed_sync_ends_the_process() {
     plan.environment.clear();
     let member = plan.start();
     let client = connect(&member.endpoint).await.expect("a connection");
-    check_all(&client, &acknowledged, 100).await;
+    assert_acknowledged_keys(&client, &acknowledged, 100).await;
     assert!(member.terminate().success());
 }
 
 /// A panic in any thread aborts the whole process.
 #[tokio::test]
-async fn a_panic_ends_the_process() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let (mut plan, pages) = with_failpoints(folder.path());
+async fn a_panic_aborts_the_process() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (mut plan, failpoints) = with_failpoints(dir.path());
     let mut member = plan.start();
     let client = connect(&member.endpoint).await.expect("a connection");
-    let acknowledged = put_until_the_end(&client, 100, 20).await;
-    gofail(&pages, "PUT", "/walBeforeSync", "panic");
+    let acknowledged = put_until_error(&client, 100, 20).await;
+    gofail(&failpoints, "PUT", "/walBeforeSync", "panic");
     assert!(call::<pb::PutResponse>(&client, PUT, &put("k20", vec![20; 100])).await.is_err());
     let status = member.ended(Duration::from_secs(30));
     assert_eq!(status.signal(), Some(6), "{status}");
@@ -209,7 +212,7 @@ async fn a_panic_ends_the_process() {
     plan.environment.clear();
     let member = plan.start();
     let client = connect(&member.endpoint).await.expect("a connection");
-    check_all(&client, &acknowledged, 100).await;
+    assert_acknowledged_keys(&client, &acknowledged, 100).await;
     assert!(member.terminate().success());
 }
 
@@ -218,7 +221,7 @@ pub struct Mount(pub PathBuf);
 
 impl Mount {
     pub fn new(path: PathBuf, size: &str) -> Mount {
-        std::fs::create_dir_all(&path).expect("a folder");
+        std::fs::create_dir_all(&path).expect("a directory");
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"]).arg(&path);
         assert!(mount.status().expect("mount runs").success(), "this test needs permission to mount");
@@ -238,28 +241,31 @@ impl Drop for Mount {
 #[ignore = "needs permission to mount"]
 async fn needs_mount_a_full_file_system_loses_nothing() {
     const VALUE: usize = 500_000;
-    let folder = tempfile::tempdir().expect("a folder");
-    let mount = Mount::new(folder.path().join("disk"), "300m");
+    let dir = tempfile::tempdir().expect("a directory");
+    let mount = Mount::new(dir.path().join("disk"), "300m");
     let ballast = mount.0.join("ballast");
     std::fs::write(&ballast, vec![1; 190 << 20]).expect("ballast");
-    let mut plan = Plan::new(folder.path());
+    let mut plan = Plan::new(dir.path());
     plan.data = mount.0.join("data");
     // Keeps the log off the full file system, so that the fatal error can be written.
-    plan.log = folder.path().join("member.log");
+    plan.log = dir.path().join("member.log");
     let mut member = plan.start();
     let client = connect(&member.endpoint).await.expect("a connection");
-    let acknowledged = put_until_the_end(&client, VALUE, 400).await;
+    let acknowledged = put_until_error(&client, VALUE, 400).await;
     let status = member.ended(Duration::from_secs(30));
     assert_eq!(status.code(), Some(1));
     assert!(acknowledged.len() > 20, "only {} puts before the disk was full", acknowledged.len());
     let log = member.log_text();
-    let fatal = log.lines().find(|line| line.contains("\"level\":\"fatal\"")).expect("a last word");
+    let fatal = log
+        .lines()
+        .find(|line| line.contains("\"level\":\"fatal\""))
+        .expect("a fatal log line");
     assert!(fatal.contains("No space left on device"), "{fatal}");
     // Frees enough space for the next WAL segment or for database growth, whichever is needed first.
     std::fs::remove_file(&ballast).expect("ballast");
     let member = plan.start();
     let client = connect(&member.endpoint).await.expect("a connection");
-    check_all(&client, &acknowledged, VALUE).await;
+    assert_acknowledged_keys(&client, &acknowledged, VALUE).await;
     call::<pb::PutResponse>(&client, PUT, &put("again", vec![1]))
         .await
         .expect("there is space again");
@@ -277,8 +283,8 @@ struct ThinDisk(PathBuf);
 
 impl ThinDisk {
     /// Allocates the file system's metadata and journal blocks up front, so that only data writes fail.
-    fn new(folder: &Path) -> ThinDisk {
-        let disk = ThinDisk(folder.to_owned());
+    fn new(dir: &Path) -> ThinDisk {
+        let disk = ThinDisk(dir.to_owned());
         let made = disk.run(
             "mkdir host disk; mount -t tmpfs -o size=300m none host; truncate -s 250M host/image
              mkfs.ext4 -q -m 0 -b 4096 -J size=4 -E lazy_itable_init=0,lazy_journal_init=0 host/image; mount -o loop \
@@ -305,7 +311,7 @@ host/image disk
     }
 
     /// Remounts the disk, which discards the page cache as a power failure would.
-    fn mount_again(&self) {
+    fn remount(&self) {
         self.run("umount overlay || true; umount disk; mount -o loop host/image disk")
             .expect("mounts again");
     }
@@ -322,31 +328,31 @@ impl Drop for ThinDisk {
 /// failure removes it.
 #[tokio::test]
 #[ignore = "needs a loop device"]
-async fn needs_loop_what_was_acknowledged_after_a_failed_sync_outlives_the_machine() {
+async fn needs_loop_writes_after_a_failed_sync_survive_a_power_failure() {
     // The batch interval decides whether the WAL or the database hits the full disk first.
     for (interval, bytes, mount) in [("20s", 900_000, "disk"), ("1ms", 90_000, "disk"), ("20s", 900_000, "overlay")] {
-        let folder = tempfile::tempdir().expect("a folder");
-        let disk = ThinDisk::new(folder.path());
-        let mut plan = Plan::new(folder.path()).with(&[&format!("--backend-batch-interval={interval}")]);
-        plan.data = folder.path().join(mount).join("data");
+        let dir = tempfile::tempdir().expect("a directory");
+        let disk = ThinDisk::new(dir.path());
+        let mut plan = Plan::new(dir.path()).with(&[&format!("--backend-batch-interval={interval}")]);
+        plan.data = dir.path().join(mount).join("data");
         if mount == "overlay" {
             disk.mount_overlay();
         }
-        plan.log = folder.path().join("member.log");
+        plan.log = dir.path().join("member.log");
         let mut member = plan.start();
         let client = connect(&member.endpoint).await.expect("a connection");
-        let mut acknowledged = put_until_the_end(&client, bytes, 3).await;
+        let mut acknowledged = put_until_error(&client, bytes, 3).await;
         disk.run("dd if=/dev/zero of=host/full bs=4k 2>/dev/null || true")
             .expect("fills the host");
         // Rewrites the same keys and continues. These acknowledgements are not checked, because a loop device reports
         // success for a write that its backing file took only in part.
-        put_until_the_end(&client, bytes, 1000).await;
+        put_until_error(&client, bytes, 1000).await;
         assert_eq!(member.ended(Duration::from_secs(30)).code(), Some(1));
         disk.run("rm host/full").expect("makes room");
 
         let member = plan.start();
         let client = connect(&member.endpoint).await.expect("a connection");
-        check_all(&client, &acknowledged, bytes).await;
+        assert_acknowledged_keys(&client, &acknowledged, bytes).await;
         for n in acknowledged.len()..acknowledged.len() + 20 {
             let key = format!("k{n}");
             call::<pb::PutResponse>(&client, PUT, &put(&key, vec![n as u8; bytes]))
@@ -355,28 +361,28 @@ async fn needs_loop_what_was_acknowledged_after_a_failed_sync_outlives_the_machi
             acknowledged.push(key);
         }
         member.kill();
-        disk.mount_again();
+        disk.remount();
         if mount == "overlay" {
             disk.mount_overlay();
         }
         let member = plan.start();
         let client = connect(&member.endpoint).await.expect("a connection");
-        check_all(&client, &acknowledged, bytes).await;
+        assert_acknowledged_keys(&client, &acknowledged, bytes).await;
         assert!(member.terminate().success());
     }
 }
 
 /// The directory may have been created in advance, with access for the group or others.
 #[test]
-fn a_data_directory_that_others_may_enter_is_told_of() {
-    for (mode, told) in [(None, false), (Some(0o700), false), (Some(0o755), true), (Some(0o710), true)] {
-        let folder = tempfile::tempdir().expect("a folder");
-        let plan = Plan::new(folder.path());
+fn loose_data_directory_permissions_are_logged() {
+    for (mode, is_logged) in [(None, false), (Some(0o700), false), (Some(0o755), true), (Some(0o710), true)] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let plan = Plan::new(dir.path());
         if let Some(mode) = mode {
-            std::fs::create_dir(&plan.data).expect("a folder");
+            std::fs::create_dir(&plan.data).expect("a directory");
             std::fs::set_permissions(&plan.data, Permissions::from_mode(mode)).expect("its permissions");
         }
         let log = plan.start().log_text();
-        assert_eq!(log.contains("check file permission"), told, "mode {mode:?}: {log}");
+        assert_eq!(log.contains("check file permission"), is_logged, "mode {mode:?}: {log}");
     }
 }

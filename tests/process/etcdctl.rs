@@ -23,7 +23,7 @@ use serde_json::Value;
 
 const AS_ETCDCTL: &str = "QUORATE_TEST_AS_ETCDCTL";
 /// Steps with a truncated transaction. etcd reports only "EOF"; Quorate also says which line is missing.
-const BROKEN_OFF: &[&str] = &["basic.13", "basic.14", "basic.15", "basic.16", "interactive.11"];
+const TRUNCATED_TXN_STEPS: &[&str] = &["basic.13", "basic.14", "basic.15", "basic.16", "interactive.11"];
 
 fn main() {
     if std::env::var_os(AS_ETCDCTL).is_some() {
@@ -35,41 +35,41 @@ fn main() {
     if arguments.first().is_some_and(is_filtered_out) {
         return println!("tools: filtered out");
     }
-    let packed = include_bytes!("../data/golden/etcdctl.jsonl.gz");
+    let compressed = include_bytes!("../data/golden/etcdctl.jsonl.gz");
     let mut text = String::new();
-    flate2::read::GzDecoder::new(&packed[..]).read_to_string(&mut text).unwrap();
-    let folder = tempfile::tempdir().unwrap();
+    flate2::read::GzDecoder::new(&compressed[..]).read_to_string(&mut text).unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mut running: Option<(Member, String, String)> = None;
-    let (mut played, mut different) = (0, Vec::new());
+    let (mut replayed, mut mismatches) = (0, Vec::new());
     for (number, line) in text.lines().enumerate() {
         let step: Value = serde_json::from_str(line).unwrap();
         if let Some(port) = step["port"].as_u64() {
-            let place = folder.path().join(number.to_string());
-            std::fs::create_dir(&place).unwrap();
-            let member = start(&place, port, &step["flags"]);
+            let step_dir = dir.path().join(number.to_string());
+            std::fs::create_dir(&step_dir).unwrap();
+            let member = start(&step_dir, port, &step["flags"]);
             let ours = member.endpoint.clone();
             running = Some((member, format!("127.0.0.1:{port}"), ours));
             continue;
         }
-        let (_, recorded, ours) = running.as_ref().expect("the recording begins with a member");
+        let (_, recorded, ours) = running.as_ref().expect("the golden file begins with a member");
         let wanted = serde_json::from_str(&line.replace(recorded, ours)).unwrap();
-        played += 1;
-        different.extend(differences(&wanted, folder.path()));
+        replayed += 1;
+        mismatches.extend(differences(&wanted, dir.path()));
     }
-    let (member, ..) = running.as_ref().expect("the recording begins with a member");
-    takes_a_password_from_a_pipe_that_stays_open(member);
-    says_that_it_gave_up_a_lock(member);
+    let (member, ..) = running.as_ref().expect("the golden file begins with a member");
+    reads_a_password_from_a_pipe_that_stays_open(member);
+    an_interrupt_fails_a_lock_waiter_but_not_the_holder(member);
     reports_a_lost_lock_and_runs_no_command_without_one(member);
     explains_a_mistyped_operator(member);
-    names_a_permission_as_it_was_given(member);
-    keys_alone_come_with_their_lease(member);
+    prints_a_permission_range_as_typed(member);
+    keys_only_ranges_include_the_lease(member);
     imports_missing_keys_and_overwrites_only_when_asked();
     replaces_a_member();
     diagnose::check();
     quota::check();
     renews_at_the_next_endpoint_when_a_member_is_paused();
-    println!("{played} steps played, {} differences", different.len());
-    assert!(different.is_empty(), "{}", different.join("\n"));
+    println!("{replayed} steps played, {} differences", mismatches.len());
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
 /// Spawns `etcdctl` against `member`, with piped stdin, stdout and stderr.
@@ -103,8 +103,8 @@ fn reports_a_lost_lock_and_runs_no_command_without_one(member: &Member) {
 
 /// Two separate members with the same lease ID and different TTLs show which one renews.
 fn renews_at_the_next_endpoint_when_a_member_is_paused() {
-    let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-    let [first, second] = folders.each_ref().map(|folder| Plan::new(folder.path()).start());
+    let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let [first, second] = dirs.each_ref().map(|dir| Plan::new(dir.path()).start());
     for (member, ttl) in [(&second, 600), (&first, 9)] {
         harness::http_post(&member.endpoint, "/v3/lease/grant", &format!(r#"{{"ID":7,"TTL":{ttl}}}"#)).unwrap();
     }
@@ -131,7 +131,7 @@ fn explains_a_mistyped_operator(member: &Member) {
     );
 }
 
-fn takes_a_password_from_a_pipe_that_stays_open(member: &Member) {
+fn reads_a_password_from_a_pipe_that_stays_open(member: &Member) {
     let mut child = begin(member, &["user", "add", "piped", "--interactive=false"]);
     let mut stdin = child.stdin.take().unwrap();
     stdin.write_all(b"secret\r").unwrap();
@@ -141,7 +141,7 @@ fn takes_a_password_from_a_pipe_that_stays_open(member: &Member) {
 }
 
 /// The locks of client libraries read a key's lease, without its value, to find its owner.
-fn keys_alone_come_with_their_lease(member: &Member) {
+fn keys_only_ranges_include_the_lease(member: &Member) {
     let run = |arguments: &[&str]| {
         let output = begin(member, arguments).wait_with_output().unwrap();
         assert!(output.status.success(), "{output:?}");
@@ -154,28 +154,28 @@ fn keys_alone_come_with_their_lease(member: &Member) {
     run(&["put", "leased/1", "value"]);
     run(&["put", "leased/2", "value", "--lease", hex]);
     let lease = |pair: &Value| pair["lease"].as_i64().or_else(|| pair["lease"].as_str()?.parse().ok());
-    let answer: Value =
+    let response: Value =
         serde_json::from_str(&run(&["get", "--prefix", "leased/", "--keys-only", "-w", "json"])).unwrap();
     assert_eq!(
-        answer["kvs"].as_array().unwrap().iter().map(lease).collect::<Vec<_>>(),
+        response["kvs"].as_array().unwrap().iter().map(lease).collect::<Vec<_>>(),
         [None, Some(id)],
-        "{answer}"
+        "{response}"
     );
     let range = r#"{"key":"bGVhc2VkLzI=","keys_only":true}"#;
     let txn = format!(r#"{{"success":[{{"request_range":{range}}}]}}"#);
     for (path, body) in [("/v3/kv/range", range), ("/v3/kv/txn", &txn)] {
-        let answer = harness::http_post(&member.endpoint, path, body).unwrap();
+        let response = harness::http_post(&member.endpoint, path, body).unwrap();
         assert!(
-            answer.contains(&format!(r#""lease":"{id}""#)) && !answer.contains(r#""value""#),
-            "{answer}"
+            response.contains(&format!(r#""lease":"{id}""#)) && !response.contains(r#""value""#),
+            "{response}"
         );
     }
 }
 
 fn imports_missing_keys_and_overwrites_only_when_asked() {
-    let folder = tempfile::tempdir().unwrap();
-    let [backup, file] = ["backup", "before.db"].map(|name| folder.path().join(name).display().to_string());
-    let member = Plan::new(folder.path())
+    let dir = tempfile::tempdir().unwrap();
+    let [backup, file] = ["backup", "before.db"].map(|name| dir.path().join(name).display().to_string());
+    let member = Plan::new(dir.path())
         .with(&["--max-txn-ops=4", &format!("--backup-to=file://{backup}")])
         .start();
     let run = |arguments: &[&str]| {
@@ -234,25 +234,30 @@ fn imports_missing_keys_and_overwrites_only_when_asked() {
 
 /// When `member replace` is interrupted after a step, running the same command again resumes it.
 fn replaces_a_member() {
-    let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-    let old = Plan::new(folders[0].path()).start();
-    let mut plan = Plan::new(folders[1].path());
+    let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let old = Plan::new(dirs[0].path()).start();
+    let mut plan = Plan::new(dirs[1].path());
     let (peer, client) = (
         format!("http://127.0.0.1:{}", plan.peer_port),
         format!("http://127.0.0.1:{}", plan.client_port),
     );
-    let words = ["member", "replace", "default", "--peer-urls", &peer];
-    let planned = begin(&old, &[&words[..], &["--dry-run"]].concat()).wait_with_output().unwrap();
+    let replace_arguments = ["member", "replace", "default", "--peer-urls", &peer];
+    let planned = begin(&old, &[&replace_arguments[..], &["--dry-run"]].concat())
+        .wait_with_output()
+        .unwrap();
     assert!(
         String::from_utf8_lossy(&planned.stdout).contains("1. add default as a learner"),
         "{planned:?}"
     );
     let listed = begin(&old, &["member", "list"]).wait_with_output().unwrap();
     assert_eq!(listed.stdout.lines().count(), 1, "a dry run adds no member");
-    let mut waiting = begin(&old, &words);
+    let mut waiting = begin(&old, &replace_arguments);
     let lines = BufReader::new(waiting.stdout.take().unwrap()).lines().map(Result::unwrap);
     let setting = |line: &str| Some(line.strip_prefix("ETCD_INITIAL_CLUSTER=")?.trim_matches('"').to_owned());
-    let initial = lines.into_iter().find_map(|line| setting(&line)).expect("what to start");
+    let initial = lines
+        .into_iter()
+        .find_map(|line| setting(&line))
+        .expect("the settings of the new member");
     waiting.kill().unwrap();
     waiting.wait().unwrap();
     plan.arguments = Some(vec![
@@ -275,12 +280,12 @@ fn replaces_a_member() {
     let learner = listed.lines().find(|line| line.contains(&peer)).expect("it was added");
     // Does the second step by hand, as if the command had been interrupted after it.
     run(&old, &["member", "promote", learner.split(',').next().unwrap()]);
-    assert!(run(&old, &words).starts_with("Removed default ("));
-    assert!(run(&new, &words).contains("nothing is left to do"));
+    assert!(run(&old, &replace_arguments).starts_with("Removed default ("));
+    assert!(run(&new, &replace_arguments).contains("nothing is left to do"));
     assert_eq!(run(&new, &["member", "list"]).lines().count(), 1);
 }
 
-fn says_that_it_gave_up_a_lock(member: &Member) {
+fn an_interrupt_fails_a_lock_waiter_but_not_the_holder(member: &Member) {
     let first_line = |child: &mut Child| {
         let mut line = String::new();
         BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
@@ -310,12 +315,12 @@ fn says_that_it_gave_up_a_lock(member: &Member) {
 }
 
 /// The range of all keys starts at a zero byte on the wire. The output must not show that byte.
-fn names_a_permission_as_it_was_given(member: &Member) {
-    let said =
+fn prints_a_permission_range_as_typed(member: &Member) {
+    let stdout_of =
         |arguments: &[&str]| String::from_utf8(begin(member, arguments).wait_with_output().unwrap().stdout).unwrap();
-    said(&["role", "add", "everything"]);
-    said(&["role", "grant-permission", "everything", "--from-key", "read", ""]);
-    let revoked = said(&["role", "revoke-permission", "everything", "--from-key", ""]);
+    stdout_of(&["role", "add", "everything"]);
+    stdout_of(&["role", "grant-permission", "everything", "--from-key", "read", ""]);
+    let revoked = stdout_of(&["role", "revoke-permission", "everything", "--from-key", ""]);
     assert!(
         revoked.starts_with("Permission of range [") && !revoked.contains('\0'),
         "{revoked:?}"
@@ -324,17 +329,17 @@ fn names_a_permission_as_it_was_given(member: &Member) {
 }
 
 /// Starts a member with the same IDs as the recorded one. IDs derive from the advertised URLs, not the listen URLs.
-fn start(place: &std::path::Path, port: u64, flags: &Value) -> Member {
-    let mut plan = Plan::new(place);
-    let known = format!("http://127.0.0.1:{}", port + 1);
+fn start(step_dir: &std::path::Path, port: u64, flags: &Value) -> Member {
+    let mut plan = Plan::new(step_dir);
+    let peer_url = format!("http://127.0.0.1:{}", port + 1);
     let mut arguments = vec![
         "--name=m0".to_owned(),
         format!("--data-dir={}", plan.data.display()),
         format!("--listen-client-urls=http://127.0.0.1:{}", plan.client_port),
         format!("--advertise-client-urls=http://127.0.0.1:{port}"),
         format!("--listen-peer-urls=http://127.0.0.1:{}", plan.peer_port),
-        format!("--initial-advertise-peer-urls={known}"),
-        format!("--initial-cluster=m0={known}"),
+        format!("--initial-advertise-peer-urls={peer_url}"),
+        format!("--initial-cluster=m0={peer_url}"),
         "--initial-cluster-token=golden".to_owned(),
         "--unsafe-no-fsync".to_owned(),
     ];
@@ -344,9 +349,9 @@ fn start(place: &std::path::Path, port: u64, flags: &Value) -> Member {
 }
 
 /// Runs one step, and returns how its exit status and output differ from the golden file.
-fn differences(step: &Value, folder: &std::path::Path) -> Vec<String> {
+fn differences(step: &Value, dir: &std::path::Path) -> Vec<String> {
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.env_clear().env(AS_ETCDCTL, "1").current_dir(folder);
+    command.env_clear().env(AS_ETCDCTL, "1").current_dir(dir);
     command.args(step["argv"].as_array().unwrap()[1..].iter().map(argument));
     let variables = step["env"].as_object().into_iter().flatten();
     command.envs(variables.map(|(name, value)| (name, value.as_str().unwrap())));
@@ -356,11 +361,11 @@ fn differences(step: &Value, folder: &std::path::Path) -> Vec<String> {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    let input = bytes(step, "stdin").unwrap_or_default();
+    let input = recorded_bytes(step, "stdin").unwrap_or_default();
     let mut stdin = child.stdin.take().unwrap();
-    let feeding = std::thread::spawn(move || drop(stdin.write_all(&input)));
+    let stdin_writer = std::thread::spawn(move || drop(stdin.write_all(&input)));
     let output = child.wait_with_output().unwrap();
-    feeding.join().unwrap();
+    stdin_writer.join().unwrap();
     let id = format!("{} {}", step["id"], step["argv"]);
     let mut found = Vec::new();
     let status = output.status.code().map(i64::from);
@@ -368,10 +373,11 @@ fn differences(step: &Value, folder: &std::path::Path) -> Vec<String> {
         found.push(format!("{id}: status {status:?}, wanted {}", step["rc"]));
     }
     for (name, got) in [("stdout", output.stdout), ("stderr", output.stderr)] {
-        let Some(wanted) = bytes(step, name) else { continue };
-        let (got, wanted) = (normal(&got), normal(&wanted));
-        let says_more = name == "stderr" && BROKEN_OFF.contains(&step["id"].as_str().unwrap_or_default());
-        let is_right = match says_more {
+        let Some(wanted) = recorded_bytes(step, name) else { continue };
+        let (got, wanted) = (normalize(&got), normalize(&wanted));
+        let is_truncated_txn =
+            name == "stderr" && TRUNCATED_TXN_STEPS.contains(&step["id"].as_str().unwrap_or_default());
+        let is_right = match is_truncated_txn {
             true => got.starts_with(b"Error: EOF: an empty line must follow"),
             false => got == wanted,
         };
@@ -385,32 +391,32 @@ fn differences(step: &Value, folder: &std::path::Path) -> Vec<String> {
 
 fn argument(value: &Value) -> OsString {
     match value.as_str() {
-        Some(text) => OsString::from_vec(grown(text)),
+        Some(text) => OsString::from_vec(expand_repeats(text)),
         None => OsString::from_vec(base64_decode(value["b64"].as_str().unwrap()).unwrap()),
     }
 }
 
 /// Returns a recorded stream. Data that is not text is stored in `NAME_b64`.
-fn bytes(step: &Value, name: &str) -> Option<Vec<u8>> {
-    let packed = step[format!("{name}_b64")].as_str();
-    packed
+fn recorded_bytes(step: &Value, name: &str) -> Option<Vec<u8>> {
+    let encoded = step[format!("{name}_b64")].as_str();
+    encoded
         .map(|text| base64_decode(text).unwrap())
-        .or_else(|| step[name].as_str().map(grown))
+        .or_else(|| step[name].as_str().map(expand_repeats))
 }
 
 /// Expands the golden file's run-length notation: `%x*1000%` is 1000 times `x`.
-fn grown(text: &str) -> Vec<u8> {
-    let whole = || {
+fn expand_repeats(text: &str) -> Vec<u8> {
+    let expand = || {
         let (before, rest) = text.split_once('%')?;
         let (count, after) = rest.get(2..)?.split_once('%')?;
         let letters = rest.get(..1)?.repeat(rest[1..].strip_prefix('*').and(count.parse().ok())?);
-        Some([before.as_bytes(), letters.as_bytes(), &grown(after)].concat())
+        Some([before.as_bytes(), letters.as_bytes(), &expand_repeats(after)].concat())
     };
-    whole().unwrap_or_else(|| text.as_bytes().to_vec())
+    expand().unwrap_or_else(|| text.as_bytes().to_vec())
 }
 
 /// Removes what may differ from etcd's output: times and addresses in log lines, and the wording of help texts.
-fn normal(bytes: &[u8]) -> Vec<u8> {
+fn normalize(bytes: &[u8]) -> Vec<u8> {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return bytes.to_vec();
     };

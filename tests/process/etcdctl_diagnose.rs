@@ -22,9 +22,9 @@ pub fn json(member: &Member, arguments: &[&str]) -> Value {
 }
 
 pub fn check() {
-    let folder = tempfile::tempdir().unwrap();
-    let member = Plan::new(folder.path()).with(&["--discovery-password=planted-flag"]).start();
-    let file = |name: &str| folder.path().join(name).display().to_string();
+    let dir = tempfile::tempdir().unwrap();
+    let member = Plan::new(dir.path()).with(&["--discovery-password=planted-flag"]).start();
+    let file = |name: &str| dir.path().join(name).display().to_string();
     run(&member, &["put", "/\x1b[2J/key", "planted-value"]);
     a_bundle_gives_the_same_verdict_and_has_no_secrets(&member, &file("bundle"));
     a_bundle_of_format_1_opens(&member, &file("old"));
@@ -53,8 +53,8 @@ fn a_bundle_gives_the_same_verdict_and_has_no_secrets(member: &Member, bundle: &
 }
 
 fn a_bundle_of_format_1_opens(member: &Member, path: &str) {
-    let mut packed = flate2::read::GzDecoder::new(&include_bytes!("../data/doctor-bundle-1.json.gz")[..]);
-    std::io::copy(&mut packed, &mut std::fs::File::create(path).unwrap()).unwrap();
+    let mut compressed = flate2::read::GzDecoder::new(&include_bytes!("../data/doctor-bundle-1.json.gz")[..]);
+    std::io::copy(&mut compressed, &mut std::fs::File::create(path).unwrap()).unwrap();
     let finding = &json(member, &["doctor", "--from", path])["findings"][0];
     assert_eq!([&finding["id"], &finding["member"]], ["process-stall", "etcd-2"]);
 }

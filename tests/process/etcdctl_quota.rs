@@ -7,8 +7,8 @@ use super::diagnose::{json, run};
 use super::harness::{Member, Plan};
 
 pub fn check() {
-    let folder = tempfile::tempdir().unwrap();
-    let member = Plan::new(folder.path()).start();
+    let dir = tempfile::tempdir().unwrap();
+    let member = Plan::new(dir.path()).start();
     let text = |line: &str| run(&member, &line.split(' ').collect::<Vec<_>>());
     for (line, status) in [
         ("quota set /a/", 128),
@@ -63,15 +63,15 @@ pub fn check() {
     }
     assert_eq!(text("get /quorate/ --prefix").1, "");
 
-    the_quota_key_stops_no_import_and_no_mirror(folder.path(), &member);
+    the_quota_key_blocks_neither_import_nor_mirroring(dir.path(), &member);
 
     text("put /quorate/quotas {\"version\":2}");
     assert!(text("quota set /a/ --keys=1").1.contains("format version 2 is not supported"));
 }
 
-fn the_quota_key_stops_no_import_and_no_mirror(folder: &std::path::Path, source: &Member) {
+fn the_quota_key_blocks_neither_import_nor_mirroring(dir: &std::path::Path, source: &Member) {
     let text = |member: &Member, line: &str| run(member, &line.split(' ').collect::<Vec<_>>());
-    let file = folder.join("snapshot").display().to_string();
+    let file = dir.join("snapshot").display().to_string();
     for line in [
         "put /z/1 a",
         "put /z/2 b",
@@ -97,7 +97,7 @@ fn the_quota_key_stops_no_import_and_no_mirror(folder: &std::path::Path, source:
     text(&standby, "quota set /own/ --keys=1");
     text(source, "quota set /z/ --keys=9");
     text(source, "put /last x");
-    until("the mirror goes on", || !text(&standby, "get /last").1.is_empty());
+    until("the mirror continues", || !text(&standby, "get /last").1.is_empty());
     mirror.kill().unwrap();
     assert!(
         String::from_utf8(mirror.wait_with_output().unwrap().stderr)
@@ -107,9 +107,9 @@ fn the_quota_key_stops_no_import_and_no_mirror(folder: &std::path::Path, source:
     assert!(text(&standby, "quota list").1.contains("/own/"));
 }
 
-fn until(what: &str, is_so: impl Fn() -> bool) {
-    let begun = std::time::Instant::now();
-    while !is_so() {
-        assert!(begun.elapsed().as_secs() < 60, "{what}");
+fn until(what: &str, condition: impl Fn() -> bool) {
+    let started = std::time::Instant::now();
+    while !condition() {
+        assert!(started.elapsed().as_secs() < 60, "{what}");
     }
 }

@@ -4,18 +4,18 @@ use api::pb::etcdserverpb as pb;
 
 use crate::cluster::{Cluster, PUT, RANGE};
 use crate::harness::http;
-use crate::wait::{logged, so, until};
+use crate::wait::{ensure, until, wait_for_log};
 
 /// Long enough that the frozen leader is killed before a follower's election timer fires.
-const TIMEOUT: (&str, &str) = ("election-timeout", "3000");
+const LONG_ELECTION_TIMEOUT: (&str, &str) = ("election-timeout", "3000");
 /// More than a follower otherwise sends, so that its byte counter shows when the put has been forwarded.
 const VALUE_BYTES: u64 = 100_000;
 
 /// The sum of the series that begin with this text.
-fn metric(cluster: &Cluster, place: usize, series: &str) -> Option<u64> {
-    let page = http(&format!("127.0.0.1:{}", cluster.plans[place].client_port), "GET /metrics HTTP/1.1")?;
+fn metric(cluster: &Cluster, index: usize, series: &str) -> Option<u64> {
+    let body = http(&format!("127.0.0.1:{}", cluster.plans[index].client_port), "GET /metrics HTTP/1.1")?;
     let value = |line: &str| Some(line.strip_prefix(series)?.rsplit_once(' ')?.1.parse::<f64>().ok()? as u64);
-    Some(page.lines().filter_map(value).sum())
+    Some(body.lines().filter_map(value).sum())
 }
 
 /// Sends one put to a follower of a frozen leader, and kills the leader while the put waits.
@@ -24,7 +24,7 @@ async fn put_through_failover(cluster: &mut Cluster) -> (usize, Result<pb::PutRe
     let follower = (leader + 1) % 3;
     cluster.put(follower, "ready", "").await;
     cluster.freeze(leader);
-    let process = cluster.members[leader].take().expect("it runs");
+    let process = cluster.members[leader].take().expect("the member is running");
     let request = pb::PutRequest {
         key: "key".into(),
         value: vec![0; VALUE_BYTES as usize].into(),
@@ -32,38 +32,43 @@ async fn put_through_failover(cluster: &mut Cluster) -> (usize, Result<pb::PutRe
     };
     let kill = async {
         let is_sent = || metric(cluster, follower, "etcd_network_peer_sent_bytes_total") > Some(VALUE_BYTES);
-        until(async || so(is_sent(), "the put has not been forwarded"), || cluster.log(follower)).await;
+        until(
+            async || ensure(is_sent(), "the put has not been forwarded"),
+            || cluster.log(follower),
+        )
+        .await;
         process.kill();
     };
-    (follower, tokio::join!(cluster.try_ask(follower, PUT, &request), kill).0)
+    (follower, tokio::join!(cluster.try_call(follower, PUT, &request), kill).0)
 }
 
 #[tokio::test]
 async fn a_write_that_was_lost_with_its_leader_is_applied_once() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start_with(folder.path(), None, &[TIMEOUT]);
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start_with(dir.path(), None, &[LONG_ELECTION_TIMEOUT]);
     let (follower, result) = put_through_failover(&mut cluster).await;
     result.unwrap();
     let request = pb::RangeRequest {
         key: "key".into(),
         ..pb::RangeRequest::default()
     };
-    let found: pb::RangeResponse = cluster.ask(follower, RANGE, &request).await;
+    let found: pb::RangeResponse = cluster.call(follower, RANGE, &request).await;
     assert_eq!(found.kvs[0].version, 1);
     assert_eq!(metric(&cluster, follower, "quorate_write_retries_total"), Some(1));
     let elections = r#"quorate_elections_total{cause="leader-disconnected"}"#;
     let counted = cluster
         .running()
         .into_iter()
-        .find(|place| metric(&cluster, *place, elections) == Some(1));
+        .find(|index| metric(&cluster, *index, elections) == Some(1));
     let member = cluster.members[counted.expect("a member counts the election")].as_ref().unwrap();
-    logged(member, r#""cause":"leader-disconnected""#, 1).await;
+    wait_for_log(member, r#""cause":"leader-disconnected""#, 1).await;
 }
 
 #[tokio::test]
-async fn without_the_feature_gate_it_fails_as_in_etcd() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start_with(folder.path(), None, &[TIMEOUT, ("feature-gates", "FastFailover=false")]);
+async fn a_lost_write_times_out_without_fast_failover() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster =
+        Cluster::start_with(dir.path(), None, &[LONG_ELECTION_TIMEOUT, ("feature-gates", "FastFailover=false")]);
     let (follower, result) = put_through_failover(&mut cluster).await;
     assert!(result.unwrap_err().contains("request timed out"));
     assert_eq!(cluster.get(follower, "key", false).await, None);

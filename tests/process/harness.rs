@@ -41,16 +41,16 @@ pub struct Plan {
 }
 
 impl Plan {
-    pub fn new(folder: &Path) -> Plan {
+    pub fn new(dir: &Path) -> Plan {
         Plan {
-            data: folder.join("data"),
+            data: dir.join("data"),
             client_port: free_port(),
             peer_port: free_port(),
             client_scheme: "http",
             extra: Vec::new(),
             environment: Vec::new(),
             arguments: None,
-            log: folder.join("data.log"),
+            log: dir.join("data.log"),
             shell: None,
         }
     }
@@ -110,13 +110,13 @@ impl Plan {
     /// Starts the process, and waits until `/health` succeeds.
     pub fn start(&self) -> Member {
         let mut member = self.spawn();
-        let begun = Instant::now();
+        let started = Instant::now();
         while !healthy(&member.endpoint) {
-            if let Some(status) = member.child.try_wait().expect("the child can be asked") {
-                panic!("etcd ended with {status} before it served:\n{}", member.log_text());
+            if let Some(status) = member.child.try_wait().expect("the child's status is readable") {
+                panic!("etcd exited with {status} before it served:\n{}", member.log_text());
             }
             assert!(
-                begun.elapsed() < Duration::from_secs(60),
+                started.elapsed() < Duration::from_secs(60),
                 "etcd did not serve within a minute:\n{}",
                 member.log_text()
             );
@@ -148,8 +148,8 @@ impl Member {
                 .flatten()
                 .flatten()
         };
-        let begun = Instant::now();
-        while tasks().any(is_writing) && begun.elapsed() < Duration::from_secs(5) {
+        let started = Instant::now();
+        while tasks().any(is_writing) && started.elapsed() < Duration::from_secs(5) {
             std::thread::sleep(Duration::from_millis(1));
         }
     }
@@ -162,7 +162,7 @@ impl Member {
     /// Sends SIGKILL, and waits for the exit.
     pub fn kill(mut self) {
         self.child.kill().expect("the child can be killed");
-        self.child.wait().expect("the child ends");
+        self.child.wait().expect("the child exits");
     }
 
     /// Sends SIGTERM, and waits for the exit.
@@ -172,22 +172,22 @@ impl Member {
             .arg(self.pid().to_string())
             .status()
             .expect("kill runs");
-        self.child.wait().expect("the child ends")
+        self.child.wait().expect("the child exits")
     }
 
     /// Whether the process is still running.
     pub fn runs(&mut self) -> bool {
-        self.child.try_wait().expect("the child can be asked").is_none()
+        self.child.try_wait().expect("the child's status is readable").is_none()
     }
 
     /// Waits for the process to exit without being signalled. Panics after `timeout`.
-    pub fn ended(&mut self, limit: Duration) -> std::process::ExitStatus {
-        let begun = Instant::now();
+    pub fn ended(&mut self, timeout: Duration) -> std::process::ExitStatus {
+        let started = Instant::now();
         loop {
-            if let Some(status) = self.child.try_wait().expect("the child can be asked") {
+            if let Some(status) = self.child.try_wait().expect("the child's status is readable") {
                 return status;
             }
-            assert!(begun.elapsed() < limit, "etcd still runs:\n{}", self.log_text());
+            assert!(started.elapsed() < timeout, "etcd still runs:\n{}", self.log_text());
             std::thread::sleep(Duration::from_millis(10));
         }
     }
@@ -214,17 +214,17 @@ pub fn exchange(endpoint: &str, head: &str, body: &str) -> Option<String> {
     stream
         .write_all(format!("{head}\r\nHost: localhost\r\nConnection: close\r\n\r\n{body}").as_bytes())
         .ok()?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).ok()?;
-    Some(String::from_utf8_lossy(&answer).into_owned())
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).ok()?;
+    Some(String::from_utf8_lossy(&response).into_owned())
 }
 
 /// Sends a request to a member's gofail endpoint, which must accept it.
 pub fn gofail(address: &str, method: &str, path: &str, terms: &str) {
     let length = terms.len();
-    let answer = exchange(address, &format!("{method} {path} HTTP/1.1\r\nContent-Length: {length}"), terms)
-        .expect("gofail answers");
-    assert!(answer.starts_with("HTTP/1.1 20"), "{answer}");
+    let response = exchange(address, &format!("{method} {path} HTTP/1.1\r\nContent-Length: {length}"), terms)
+        .expect("gofail responds");
+    assert!(response.starts_with("HTTP/1.1 20"), "{response}");
 }
 
 /// Sends a POST, and returns the raw response.
@@ -234,7 +234,7 @@ pub fn http_post(endpoint: &str, path: &str, body: &str) -> Option<String> {
 
 /// Whether a member serves and has a leader.
 pub fn healthy(endpoint: &str) -> bool {
-    http(endpoint, "GET /health HTTP/1.1").is_some_and(|answer| answer.contains("\"health\":\"true\""))
+    http(endpoint, "GET /health HTTP/1.1").is_some_and(|response| response.contains("\"health\":\"true\""))
 }
 
 /// Opens a plaintext gRPC connection.
@@ -262,9 +262,9 @@ pub async fn call<A: Message + Default>(
     path: &'static str,
     request: &impl Message,
 ) -> Result<A, Status> {
-    let answer = client
+    let response = client
         .unary(path, &Metadata::new(), None, Encoded::message(request))
         .await
         .map_err(|error| error.status)?;
-    Ok(A::decode(answer).expect("the answer decodes"))
+    Ok(A::decode(response).expect("the response decodes"))
 }

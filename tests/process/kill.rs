@@ -29,14 +29,14 @@ struct Write {
 
 /// The writes of all writers.
 #[derive(Default)]
-struct Book {
+struct WriteLog {
     /// Keyed by the revision in the response.
     acknowledged: HashMap<i64, Write>,
     /// Sent without a response. Each may have been applied once or not at all.
     in_flight: Vec<Write>,
 }
 
-async fn write(endpoint: &str, writer: usize, numbers: &AtomicU64, book: &Mutex<Book>, stop: &AtomicBool) {
+async fn write(endpoint: &str, writer: usize, numbers: &AtomicU64, write_log: &Mutex<WriteLog>, stop: &AtomicBool) {
     let Ok(client) = connect(endpoint).await else { return };
     while !stop.load(Ordering::Relaxed) {
         let number = numbers.fetch_add(1, Ordering::Relaxed);
@@ -57,7 +57,7 @@ async fn write(endpoint: &str, writer: usize, numbers: &AtomicU64, book: &Mutex<
                 }),
             ];
             let success = ops.map(|op| pb::RequestOp { request: Some(op) }).to_vec();
-            let answer = call::<pb::TxnResponse>(
+            let response = call::<pb::TxnResponse>(
                 &client,
                 "/etcdserverpb.KV/Txn",
                 &pb::TxnRequest {
@@ -66,7 +66,7 @@ async fn write(endpoint: &str, writer: usize, numbers: &AtomicU64, book: &Mutex<
                 },
             )
             .await;
-            answer
+            response
                 .map(|a| {
                     (
                         a.header,
@@ -85,7 +85,7 @@ async fn write(endpoint: &str, writer: usize, numbers: &AtomicU64, book: &Mutex<
                 key: key.clone(),
                 value: Some(value.clone()),
             };
-            let answer = call::<pb::PutResponse>(
+            let response = call::<pb::PutResponse>(
                 &client,
                 "/etcdserverpb.KV/Put",
                 &pb::PutRequest {
@@ -95,17 +95,17 @@ async fn write(endpoint: &str, writer: usize, numbers: &AtomicU64, book: &Mutex<
                 },
             )
             .await;
-            answer.map(|a| (a.header, put.clone())).map_err(|_| put)
+            response.map(|a| (a.header, put.clone())).map_err(|_| put)
         };
-        let mut book = book.lock().expect("no writer panics");
+        let mut write_log = write_log.lock().expect("no writer panics");
         match result {
             Ok((header, write)) => {
-                let revision = header.expect("an answer has a header").revision;
-                let before = book.acknowledged.insert(revision, write);
-                assert!(before.is_none(), "two writes were told the revision {revision}");
+                let revision = header.expect("a response has a header").revision;
+                let before = write_log.acknowledged.insert(revision, write);
+                assert!(before.is_none(), "two writes were acknowledged with revision {revision}");
             }
             Err(write) => {
-                book.in_flight.push(write);
+                write_log.in_flight.push(write);
                 return; // the member has been killed
             }
         }
@@ -115,7 +115,7 @@ async fn write(endpoint: &str, writer: usize, numbers: &AtomicU64, book: &Mutex<
 /// Returns all events from revision 1 through `until`.
 async fn history(endpoint: &str, until: i64) -> Vec<Event> {
     let client = connect(endpoint).await.expect("the member accepts connections");
-    let (requests, mut answers) = client
+    let (requests, mut responses) = client
         .stream("/etcdserverpb.Watch/Watch", &Metadata::new(), None)
         .expect("a watch stream");
     let create = pb::WatchCreateRequest {
@@ -130,14 +130,14 @@ async fn history(endpoint: &str, until: i64) -> Vec<Event> {
     requests.send(Encoded::message(&request)).await.expect("the stream is open");
     let mut events: Vec<Event> = Vec::new();
     while events.last().and_then(|e| e.kv.as_ref()).map_or(1, |kv| kv.mod_revision) < until {
-        let message = answers
+        let message = responses
             .message()
             .await
-            .expect("the stream goes on")
+            .expect("no stream error")
             .expect("the stream does not end");
-        let answer = pb::WatchResponse::decode(message).expect("a watch response");
-        assert!(!answer.canceled, "{}", answer.cancel_reason);
-        events.extend(answer.events);
+        let response = pb::WatchResponse::decode(message).expect("a watch response");
+        assert!(!response.canceled, "{}", response.cancel_reason);
+        events.extend(response.events);
     }
     events
 }
@@ -170,7 +170,7 @@ fn hash(events: &[Event]) -> u32 {
 }
 
 /// Compares the member's history with the recorded writes, and returns its revision.
-async fn check(member: &Member, book: &Mutex<Book>, least_revision: i64) -> i64 {
+async fn check(member: &Member, write_log: &Mutex<WriteLog>, min_revision: i64) -> i64 {
     let client = connect(&member.endpoint).await.expect("the member accepts connections");
     let now: pb::RangeResponse = call(
         &client,
@@ -183,20 +183,20 @@ async fn check(member: &Member, book: &Mutex<Book>, least_revision: i64) -> i64 
     .await
     .expect("a read");
     let head = now.header.expect("a header").revision;
-    assert!(head >= least_revision, "the revision went back from {least_revision} to {head}");
+    assert!(head >= min_revision, "the revision went back from {min_revision} to {head}");
     let events = history(&member.endpoint, head).await;
-    compare(&events, &book.lock().expect("no writer panics"));
-    let answer: pb::HashKvResponse =
+    compare(&events, &write_log.lock().expect("no writer panics"));
+    let response: pb::HashKvResponse =
         call(&client, "/etcdserverpb.Maintenance/HashKV", &pb::HashKvRequest { revision: head })
             .await
             .expect("HashKV");
-    assert_eq!(answer.hash, hash(&events), "HashKV is not that of the acknowledged history");
+    assert_eq!(response.hash, hash(&events), "HashKV is not that of the acknowledged history");
     head
 }
 
 /// Asserts that every acknowledged write is at its revision, and that every other put was in flight.
-fn compare(events: &[Event], book: &Book) {
-    let mut unanswered: HashSet<&Write> = book.in_flight.iter().collect();
+fn compare(events: &[Event], write_log: &WriteLog) {
+    let mut unanswered: HashSet<&Write> = write_log.in_flight.iter().collect();
     let (mut last, mut found) = (1, 0);
     for event in events {
         let kv = event.kv.as_ref().expect("an event has a key");
@@ -213,7 +213,7 @@ fn compare(events: &[Event], book: &Book) {
             key: kv.key.clone(),
             value: Some(kv.value.clone()),
         };
-        match book.acknowledged.get(&kv.mod_revision) {
+        match write_log.acknowledged.get(&kv.mod_revision) {
             Some(known) => {
                 assert_eq!(
                     *known, write,
@@ -224,44 +224,44 @@ fn compare(events: &[Event], book: &Book) {
             }
             None => assert!(
                 unanswered.remove(&write),
-                "revision {} holds a write that nobody waits for: {write:?}",
+                "revision {} holds a write that was not in flight: {write:?}",
                 kv.mod_revision
             ),
         }
     }
-    let lost: Vec<_> = book.acknowledged.keys().filter(|revision| **revision > last).collect();
+    let lost: Vec<_> = write_log.acknowledged.keys().filter(|revision| **revision > last).collect();
     assert!(
-        lost.is_empty() && found == book.acknowledged.len(),
+        lost.is_empty() && found == write_log.acknowledged.len(),
         "{} acknowledged writes, {found} found, lost: {lost:?}",
-        book.acknowledged.len()
+        write_log.acknowledged.len()
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_acknowledged_write_survives() {
     let kills: u64 = std::env::var("QUORATE_KILLS").ok().and_then(|n| n.parse().ok()).unwrap_or(8);
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     // Frequent snapshots, so that kills also interrupt snapshots and purges.
-    let plan = Plan::new(folder.path()).with(&["--snapshot-count=500"]);
-    let (book, numbers) = (Arc::new(Mutex::new(Book::default())), Arc::new(AtomicU64::new(1)));
+    let plan = Plan::new(dir.path()).with(&["--snapshot-count=500"]);
+    let (write_log, numbers) = (Arc::new(Mutex::new(WriteLog::default())), Arc::new(AtomicU64::new(1)));
     let seed = std::env::var("QUORATE_SEED")
         .ok()
         .and_then(|n| n.parse().ok())
         .unwrap_or_else(|| world::os::SplitMix::from_os().next_u64());
     println!("QUORATE_SEED={seed}");
-    let mut chance = world::os::SplitMix(seed);
+    let mut rng = world::os::SplitMix(seed);
     let mut head = 1;
     let mut member = plan.start();
     for round in 0..kills {
         let stop = Arc::new(AtomicBool::new(false));
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
-                let (endpoint, numbers, book, stop) =
-                    (member.endpoint.clone(), numbers.clone(), book.clone(), stop.clone());
-                tokio::spawn(async move { write(&endpoint, writer, &numbers, &book, &stop).await })
+                let (endpoint, numbers, write_log, stop) =
+                    (member.endpoint.clone(), numbers.clone(), write_log.clone(), stop.clone());
+                tokio::spawn(async move { write(&endpoint, writer, &numbers, &write_log, &stop).await })
             })
             .collect();
-        tokio::time::sleep(Duration::from_micros(1000 + chance.next_u64() % 150_000)).await;
+        tokio::time::sleep(Duration::from_micros(1000 + rng.next_u64() % 150_000)).await;
         member.kill();
         stop.store(true, Ordering::Relaxed);
         for writer in writers {
@@ -270,10 +270,10 @@ async fn every_acknowledged_write_survives() {
         member = plan.start();
         // Reading the whole history each time would make 200 rounds quadratic.
         if round % 10 == 9 || round + 1 == kills {
-            head = check(&member, &book, head).await;
+            head = check(&member, &write_log, head).await;
         }
     }
-    let acknowledged = book.lock().expect("no writer panics").acknowledged.len();
+    let acknowledged = write_log.lock().expect("no writer panics").acknowledged.len();
     println!("{kills} kills, {acknowledged} acknowledged writes, none lost");
     assert!(acknowledged as u64 > kills, "hardly anything was written between the kills");
     assert!(member.terminate().success());

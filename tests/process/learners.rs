@@ -11,19 +11,19 @@ async fn add_learner(cluster: &Cluster) -> Result<pb::MemberAddResponse, String>
         peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_port())],
         is_learner: true,
     };
-    cluster.try_ask(0, MEMBER_ADD, &request).await
+    cluster.try_call(0, MEMBER_ADD, &request).await
 }
 
-fn restart_with(cluster: &mut Cluster, place: usize, flag: &str) {
-    drop(cluster.members[place].take());
-    cluster.plans[place].arguments.as_mut().unwrap().push(flag.to_owned());
-    cluster.restart(place);
+fn restart_with(cluster: &mut Cluster, index: usize, flag: &str) {
+    drop(cluster.members[index].take());
+    cluster.plans[index].arguments.as_mut().unwrap().push(flag.to_owned());
+    cluster.restart(index);
 }
 
 #[tokio::test]
 async fn a_learner_is_added_everywhere_or_nowhere() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start_with(folder.path(), None, &[("max-learners", "3")]);
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start_with(dir.path(), None, &[("max-learners", "3")]);
     cluster.leader().await;
     restart_with(&mut cluster, 0, "--strict-reconfig-check=false");
     restart_with(&mut cluster, 1, "--max-learners=1");
@@ -36,24 +36,25 @@ async fn a_learner_is_added_everywhere_or_nowhere() {
     restart_with(&mut cluster, 0, "--assume-equal-max-learners");
     add_learner(&cluster).await.unwrap();
     cluster.restart(2);
-    for place in 0..3 {
-        let list: pb::MemberListResponse =
-            cluster.ask(place, MEMBER_LIST, &pb::MemberListRequest { linearizable: true }).await;
+    for index in 0..3 {
+        let list: pb::MemberListResponse = cluster
+            .call(index, MEMBER_LIST, &pb::MemberListRequest { linearizable: true })
+            .await;
         assert_eq!(list.members.len(), 6);
     }
 }
 
 /// Older etcd members take `isLearner` from the Raft entry of the update.
 #[tokio::test]
-async fn the_update_of_a_learner_says_that_it_is_one() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), None);
+async fn a_member_update_entry_keeps_the_learner_flag() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), None);
     let added = crate::wait::until(async || add_learner(&cluster).await, String::new).await;
     let request = pb::MemberUpdateRequest {
         id: added.member.unwrap().id,
         peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_port())],
     };
-    let _: pb::MemberUpdateResponse = cluster.ask(0, "/etcdserverpb.Cluster/MemberUpdate", &request).await;
+    let _: pb::MemberUpdateResponse = cluster.call(0, "/etcdserverpb.Cluster/MemberUpdate", &request).await;
     cluster.members[0].take().unwrap().terminate();
     let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::default());
     let read = wal::read(&disk, &cluster.plans[0].data.join("member/wal"), &Default::default()).unwrap();

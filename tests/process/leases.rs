@@ -25,8 +25,8 @@ fn raft_bytes_sent(plan: &Plan) -> f64 {
 #[tokio::test]
 async fn renewals_of_one_stream_share_confirmations_and_fail_as_unavailable() {
     const RENEWALS: i64 = 5000;
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), None);
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), None);
     let leader = cluster.leader().await;
     let at_leader = client(&cluster.plans[leader]);
     at_leader.lease_grant(&pb::LeaseGrantRequest { id: 1, ttl: 600 }).await.unwrap();
@@ -51,9 +51,9 @@ async fn renewals_of_one_stream_share_confirmations_and_fail_as_unavailable() {
 }
 
 #[tokio::test]
-async fn every_kind_of_stream_logs_in_again() {
-    let folder = tempfile::tempdir().unwrap();
-    let plan = Plan::new(folder.path()).with(&["--bcrypt-cost=4"]);
+async fn every_kind_of_stream_reauthenticates() {
+    let dir = tempfile::tempdir().unwrap();
+    let plan = Plan::new(dir.path()).with(&["--bcrypt-cost=4"]);
     let (_member, client) = (plan.start(), client(&plan));
     client.lease_grant(&pb::LeaseGrantRequest { id: 1, ttl: 600 }).await.unwrap();
     client

@@ -20,16 +20,16 @@ fn put(key: String, value: Vec<u8>) -> pb::PutRequest {
 }
 
 #[test]
-fn says_its_version() {
+fn prints_its_version() {
     let output = std::process::Command::new(ETCD).arg("--version").output().expect("etcd runs");
     assert!(output.status.success());
     assert!(String::from_utf8_lossy(&output.stdout).starts_with("etcd Version: 3.7.4\n"));
 }
 
 #[tokio::test]
-async fn comes_back_with_everything() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let plan = Plan::new(folder.path());
+async fn a_restart_preserves_all_data() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let plan = Plan::new(dir.path());
     let mut hashes = Vec::new();
     for round in 0..3 {
         let member = plan.start();
@@ -65,9 +65,9 @@ async fn comes_back_with_everything() {
 /// While a long WAL is replayed, the member's own proposals must wait rather than be rejected. A rejected one is
 /// retried only after its timeout, which delays startup.
 #[tokio::test]
-async fn starts_behind_a_long_log_without_refusing_itself() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let plan = Plan::new(folder.path()).with(&["--snapshot-count=100000", "--unsafe-no-fsync"]);
+async fn replaying_a_long_wal_rejects_no_internal_proposal() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let plan = Plan::new(dir.path()).with(&["--snapshot-count=100000", "--unsafe-no-fsync"]);
     let member = plan.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     let mut writers = tokio::task::JoinSet::new();
@@ -89,25 +89,25 @@ async fn starts_behind_a_long_log_without_refusing_itself() {
     let metrics = http(&member.endpoint, "GET /metrics HTTP/1.1").expect("metrics");
     assert!(
         metrics.contains("\netcd_server_proposals_failed_total 0\n"),
-        "an own proposal was refused at the start"
+        "an internal proposal was rejected during startup"
     );
     assert!(member.terminate().success());
 }
 
 #[test]
-fn tells_systemd_when_it_is_ready() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path().join("notify");
+fn notifies_systemd_when_ready() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("notify");
     let socket = UnixDatagram::bind(&path).expect("a socket");
-    socket.set_read_timeout(Some(Duration::from_secs(60))).expect("a time-out");
-    let mut plan = Plan::new(folder.path());
+    socket.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout");
+    let mut plan = Plan::new(dir.path());
     plan.shell = Some(format!("export NOTIFY_SOCKET='{}'", path.display()));
     let member = plan.spawn();
     let mut message = [0; 256];
     let len = socket.recv(&mut message).expect("a message comes");
     assert_eq!(&message[..len], b"READY=1\n");
     assert!(
-        http(&member.endpoint, "GET /readyz HTTP/1.1").is_some_and(|answer| answer.starts_with("HTTP/1.1 200")),
+        http(&member.endpoint, "GET /readyz HTTP/1.1").is_some_and(|response| response.starts_with("HTTP/1.1 200")),
         "ready, but not serving"
     );
     drop(member);
@@ -116,9 +116,9 @@ fn tells_systemd_when_it_is_ready() {
 /// When the database or the WAL cannot grow, the process exits without acknowledging the write. It restarts with all
 /// acknowledged writes.
 #[tokio::test]
-async fn a_full_disk_ends_the_process_and_loses_nothing() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut plan = Plan::new(folder.path());
+async fn a_full_disk_is_fatal_and_loses_nothing() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut plan = Plan::new(dir.path());
     // Limits files to 80 MB (160 MB if the shell counts in KiB): enough for a WAL segment, but not for all the puts.
     plan.shell = Some("trap '' XFSZ; ulimit -f 160000".into());
     let mut member = plan.start();
@@ -143,9 +143,9 @@ async fn a_full_disk_ends_the_process_and_loses_nothing() {
             key: Bytes::copy_from_slice(key.as_bytes()),
             ..Default::default()
         };
-        let answer: pb::RangeResponse = call(&client, RANGE, &request).await.expect("a read");
-        assert_eq!(answer.kvs.len(), 1, "{key} was acknowledged and is lost");
-        assert!(answer.kvs[0].value.iter().all(|b| b == byte), "{key} holds something else");
+        let response: pb::RangeResponse = call(&client, RANGE, &request).await.expect("a read");
+        assert_eq!(response.kvs.len(), 1, "{key} was acknowledged and is lost");
+        assert!(response.kvs[0].value.iter().all(|b| b == byte), "{key} holds something else");
     }
     call::<pb::PutResponse>(&client, PUT, &put("again".into(), vec![1]))
         .await
@@ -157,16 +157,16 @@ async fn a_full_disk_ends_the_process_and_loses_nothing() {
 /// file.
 #[tokio::test]
 async fn a_defragmentation_waits_for_the_compaction() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut plan = Plan::new(folder.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut plan = Plan::new(dir.path());
     plan.environment = vec![("GOFAIL_FAILPOINTS".into(), "compactBeforeCommitBatch=sleep(300)".into())];
     let member = plan.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     let mut revision = 0;
     for _ in 0..20 {
         let request = put("k".to_owned(), vec![1; 500_000]);
-        let answer: pb::PutResponse = call(&client, PUT, &request).await.expect("a put");
-        revision = answer.header.expect("a header").revision;
+        let response: pb::PutResponse = call(&client, PUT, &request).await.expect("a put");
+        revision = response.header.expect("a header").revision;
     }
     let compact = pb::CompactionRequest { revision, physical: false };
     let _: pb::CompactionResponse = call(&client, "/etcdserverpb.KV/Compact", &compact).await.expect("compacted");
@@ -180,10 +180,10 @@ async fn a_defragmentation_waits_for_the_compaction() {
 /// A single member serves linearizable reads without the WAL, but cannot write while its disk hangs. So `/health` must
 /// wait for the WAL, unless the check is serializable.
 #[tokio::test]
-async fn a_log_that_hangs_is_no_health() {
-    let folder = tempfile::tempdir().expect("a folder");
+async fn the_health_check_waits_for_a_stalled_wal() {
+    let dir = tempfile::tempdir().expect("a directory");
     let failpoints = format!("127.0.0.1:{}", free_port());
-    let mut plan = Plan::new(folder.path());
+    let mut plan = Plan::new(dir.path());
     plan.environment = vec![("GOFAIL_HTTP".into(), failpoints.clone())];
     let member = plan.start();
     let client = connect(&member.endpoint).await.expect("a connection");
@@ -199,27 +199,27 @@ async fn a_log_that_hangs_is_no_health() {
     let held =
         tokio::spawn(async move { call::<pb::PutResponse>(&client, PUT, &put("held".to_owned(), Vec::new())).await });
     while !http(&failpoints, "GET /raftBeforeSave/count HTTP/1.1")
-        .is_some_and(|answer| answer.trim_end().ends_with('1'))
+        .is_some_and(|response| response.trim_end().ends_with('1'))
     {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    let stale = http(&member.endpoint, "GET /health?serializable=true HTTP/1.1").expect("an answer");
-    assert!(stale.contains("\"health\":\"true\""), "{stale}");
-    assert!(http(&member.endpoint, "GET /health HTTP/1.1").is_some_and(|answer| answer.contains("true")));
-    assert!(syncs() > before, "healthy before the log had moved");
-    held.await.expect("it runs").expect("a put");
+    let serializable = http(&member.endpoint, "GET /health?serializable=true HTTP/1.1").expect("a response");
+    assert!(serializable.contains("\"health\":\"true\""), "{serializable}");
+    assert!(http(&member.endpoint, "GET /health HTTP/1.1").is_some_and(|response| response.contains("true")));
+    assert!(syncs() > before, "healthy before the WAL was synced");
+    held.await.expect("the task does not panic").expect("a put");
 }
 
 /// It logs the PID of the lock's holder, and exits cleanly on SIGTERM.
 #[test]
-fn a_second_process_on_the_same_data() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let first = Plan::new(folder.path()).start();
-    let second = Plan::new(folder.path()).spawn();
+fn a_second_process_waits_for_the_database_lock() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let first = Plan::new(dir.path()).start();
+    let second = Plan::new(dir.path()).spawn();
     let holder = format!("process {} (etcd)", first.pid());
-    let begun = Instant::now();
+    let started = Instant::now();
     while !second.log_text().contains(&holder) {
-        assert!(begun.elapsed() < Duration::from_secs(60), "{}", second.log_text());
+        assert!(started.elapsed() < Duration::from_secs(60), "{}", second.log_text());
         std::thread::sleep(Duration::from_millis(20));
     }
     assert!(second.terminate().success());

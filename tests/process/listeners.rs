@@ -15,12 +15,12 @@ use crate::harness::{Plan, call, connect, connect_over, free_port, http, http_po
 use crate::wait::until;
 
 #[tokio::test]
-async fn sockets_are_files_and_http_has_its_own_port() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let authority = Authority::new();
-    authority.issue("server", &["localhost"], ServerAuth, 1);
-    let socket = |name: &str| folder.path().join(name).display().to_string();
-    let mut plan = Plan::new(folder.path());
+async fn unix_sockets_and_a_separate_http_port_serve_requests() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let ca = Authority::new();
+    ca.issue("server", &["localhost"], ServerAuth, 1);
+    let socket = |name: &str| dir.path().join(name).display().to_string();
+    let mut plan = Plan::new(dir.path());
     let grpc = free_port();
     let peer = format!("http://127.0.0.1:{}", plan.peer_port);
     plan.arguments = Some(vec![
@@ -35,8 +35,8 @@ async fn sockets_are_files_and_http_has_its_own_port() {
         format!("--listen-peer-urls=unix://{}", socket("peer")),
         format!("--initial-advertise-peer-urls={peer}"),
         format!("--initial-cluster=default={peer}"),
-        format!("--cert-file={}", authority.path("server.pem")),
-        format!("--key-file={}", authority.path("server.key")),
+        format!("--cert-file={}", ca.path("server.pem")),
+        format!("--key-file={}", ca.path("server.key")),
     ]);
     let member = plan.start();
 
@@ -46,9 +46,9 @@ async fn sockets_are_files_and_http_has_its_own_port() {
     };
     let path = "/etcdserverpb.KV/Put";
     let plain = connect_over("localhost", UnixStream::connect(socket("plain")).await.expect("a socket"));
-    let _: pb::PutResponse = call(&plain, path, &put).await.expect("a put over a file");
+    let _: pb::PutResponse = call(&plain, path, &put).await.expect("a put over a Unix socket");
 
-    let mut config = authority.client(None);
+    let mut config = ca.client(None);
     config.alpn_protocols = vec![b"h2".to_vec()];
     let name = ServerName::try_from("localhost").expect("a name");
     let stream = UnixStream::connect(socket("tls")).await.expect("a socket");
@@ -56,20 +56,23 @@ async fn sockets_are_files_and_http_has_its_own_port() {
         .connect(name, stream)
         .await;
     let secure = connect_over("localhost", stream.expect("a handshake"));
-    let _: pb::PutResponse = call(&secure, path, &put).await.expect("a put over a file with TLS");
+    let _: pb::PutResponse = call(&secure, path, &put).await.expect("a put over a Unix socket with TLS");
 
     let mut peers = UnixStream::connect(socket("peer")).await.expect("a socket");
     let request = b"GET /version HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
     peers.write_all(request).await.expect("a request");
-    let mut answer = String::new();
-    peers.read_to_string(&mut answer).await.expect("an answer");
-    assert!(answer.starts_with("HTTP/1.1 200") && answer.contains("etcdserver"), "{answer}");
+    let mut response = String::new();
+    peers.read_to_string(&mut response).await.expect("a response");
+    assert!(
+        response.starts_with("HTTP/1.1 200") && response.contains("etcdserver"),
+        "{response}"
+    );
 
     // The gRPC port serves no HTTP, and the HTTP port no gRPC.
     let grpc = format!("127.0.0.1:{grpc}");
     let client = connect(&grpc).await.expect("a connection");
     let _: pb::PutResponse = call(&client, path, &put).await.expect("a put");
-    assert!(http(&grpc, "GET /health HTTP/1.1").is_none_or(|answer| answer.is_empty()));
+    assert!(http(&grpc, "GET /health HTTP/1.1").is_none_or(|response| response.is_empty()));
     let client = connect(&member.endpoint).await.expect("a connection");
     assert!(call::<pb::PutResponse>(&client, path, &put).await.is_err());
     assert!(member.terminate().success());
@@ -81,15 +84,15 @@ async fn sockets_are_files_and_http_has_its_own_port() {
 /// Scripts shut down their sending side after the request (`nc -N`). A call that could block forever is then cancelled
 /// with an error, because the client may be gone.
 #[test]
-fn who_has_said_all_is_answered() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let member = Plan::new(folder.path()).start();
+fn half_closed_connections_get_a_response() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let member = Plan::new(dir.path()).start();
     let post = |path: &str, body: &str| {
         let length = body.len();
         format!("POST /v3/{path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n{body}")
     };
     let put = format!(r#"{{"key":"aw==","value":"{}"}}"#, "QUJD".repeat(100_000));
-    let cut = "POST /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n{";
+    let truncated = "POST /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n{";
     for (request, status, part) in [
         ("GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n".to_owned(), 200, "true"),
         ("GET /metrics HTTP/1.0\r\n\r\n".to_owned(), 200, "etcd_server_has_leader 1"),
@@ -97,68 +100,72 @@ fn who_has_said_all_is_answered() {
         (post("kv/range", r#"{"key":"aw=="}"#), 200, "\"count\":\"1\""),
         (post("lease/grant", r#"{"TTL":"600","ID":"7"}"#), 200, "600"),
         (post("lease/grant", r#"{"TTL":"600","ID":"8"}"#), 200, "600"),
-        (cut.to_owned(), 400, "unexpected EOF"),
+        (truncated.to_owned(), 400, "unexpected EOF"),
     ] {
-        let answer = said_all(&member.endpoint, &request);
-        assert!(answer[8..].starts_with(&format!(" {status} ")) && answer.contains(part), "{answer}");
+        let response = send_and_half_close(&member.endpoint, &request);
+        assert!(
+            response[8..].starts_with(&format!(" {status} ")) && response.contains(part),
+            "{response}"
+        );
     }
     let canceled = r#"{"code":1,"message":"context canceled"}"#;
-    let watched = said_all(&member.endpoint, &post("watch", r#"{"create_request":{"key":"aw=="}}"#));
+    let watched = send_and_half_close(&member.endpoint, &post("watch", r#"{"create_request":{"key":"aw=="}}"#));
     assert!(watched.contains(canceled), "{watched}");
     let lock = |lease| format!(r#"{{"name":"bQ==","lease":"{lease}"}}"#);
-    let locked = http_post(&member.endpoint, "/v3/lock/lock", &lock(7)).expect("an answer");
+    let locked = http_post(&member.endpoint, "/v3/lock/lock", &lock(7)).expect("a response");
     assert!(locked.contains("bS83"), "{locked}");
-    let waiting = said_all(&member.endpoint, &post("lock/lock", &lock(8)));
+    let waiting = send_and_half_close(&member.endpoint, &post("lock/lock", &lock(8)));
     assert!(waiting.starts_with("HTTP/1.1 499 ") && waiting.contains(canceled), "{waiting}");
     assert!(member.terminate().success());
 }
 
 /// Sends `request`, shuts down the sending side, and reads until EOF.
-fn said_all(endpoint: &str, request: &str) -> String {
+fn send_and_half_close(endpoint: &str, request: &str) -> String {
     let mut client = TcpStream::connect(endpoint).expect("a connection");
     client.write_all(request.as_bytes()).expect("a request");
-    client.shutdown(std::net::Shutdown::Write).expect("an end");
-    let mut answer = String::new();
-    client.read_to_string(&mut answer).expect("an answer");
-    answer
+    client.shutdown(std::net::Shutdown::Write).expect("a half-close");
+    let mut response = String::new();
+    client.read_to_string(&mut response).expect("a response");
+    response
 }
 
 /// Connections that have sent nothing yet are kept while slots are free, and are closed first when none is.
 #[test]
-fn the_silent_make_room() {
-    const PLACES: usize = 30;
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut plan = Plan::new(folder.path());
-    plan.shell = Some(format!("ulimit -n {}", server::host::RESERVED_FILES as usize + PLACES));
+fn silent_connections_are_evicted_at_the_limit() {
+    const SLOTS: usize = 30;
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut plan = Plan::new(dir.path());
+    plan.shell = Some(format!("ulimit -n {}", server::host::RESERVED_FILES as usize + SLOTS));
     let member = plan.start();
     let silent = |count: usize| -> Vec<TcpStream> {
         let connect = |_| TcpStream::connect(&member.endpoint).expect("a connection");
         (0..count).map(connect).collect()
     };
-    let healthy =
-        || http(&member.endpoint, "GET /health HTTP/1.1").is_some_and(|answer| answer.contains("\"health\":\"true\""));
-    let mut early = silent(PLACES / 2);
+    let healthy = || {
+        http(&member.endpoint, "GET /health HTTP/1.1").is_some_and(|response| response.contains("\"health\":\"true\""))
+    };
+    let mut early = silent(SLOTS / 2);
     assert!(healthy());
     early[0]
         .write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n")
         .expect("it was kept");
-    let mut answer = [0; 12];
-    early[0].read_exact(&mut answer).expect("an answer");
-    assert_eq!(&answer, b"HTTP/1.1 200");
+    let mut response = [0; 12];
+    early[0].read_exact(&mut response).expect("a response");
+    assert_eq!(&response, b"HTTP/1.1 200");
 
-    let _late = silent(4 * PLACES);
+    let _late = silent(4 * SLOTS);
     assert!(healthy(), "{}", member.log_text());
-    assert_eq!(early[1].read(&mut answer).expect("an end"), 0);
+    assert_eq!(early[1].read(&mut response).expect("EOF"), 0);
     assert!(!member.log_text().contains("failed to accept"), "{}", member.log_text());
 }
 
 #[test]
 fn probes_are_answered_while_clients_hold_every_connection() {
-    const PLACES: usize = 30;
-    let folder = tempfile::tempdir().expect("a folder");
+    const SLOTS: usize = 30;
+    let dir = tempfile::tempdir().expect("a directory");
     let metrics = format!("127.0.0.1:{}", free_port());
-    let mut plan = Plan::new(folder.path()).with(&[&format!("--listen-metrics-urls=http://{metrics}")]);
-    plan.shell = Some(format!("ulimit -n {}", server::host::RESERVED_FILES as usize + PLACES));
+    let mut plan = Plan::new(dir.path()).with(&[&format!("--listen-metrics-urls=http://{metrics}")]);
+    plan.shell = Some(format!("ulimit -n {}", server::host::RESERVED_FILES as usize + SLOTS));
     let member = plan.start();
     let leak = |endpoint: &str| {
         let mut connection = TcpStream::connect(endpoint).expect("a connection");
@@ -168,7 +175,7 @@ fn probes_are_answered_while_clients_hold_every_connection() {
         connection
     };
     let mut leaked = Vec::new();
-    for endpoint in [&member.endpoint; PLACES].into_iter().chain([&metrics; 3 * PLACES]) {
+    for endpoint in [&member.endpoint; SLOTS].into_iter().chain([&metrics; 3 * SLOTS]) {
         leaked.push(leak(endpoint));
         leaked.last().expect("a connection").read_exact(&mut [0; 12]).expect("a response");
     }
@@ -176,38 +183,39 @@ fn probes_are_answered_while_clients_hold_every_connection() {
 }
 
 #[tokio::test]
-async fn one_port_speaks_both_and_http2_needs_no_grpc() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let authority = Authority::new();
-    authority.issue("server", &["localhost"], ServerAuth, 1);
-    let mut plan = Plan::new(folder.path());
-    let (both, pages) = (format!("127.0.0.1:{}", plan.client_port), format!("127.0.0.1:{}", free_port()));
+async fn one_port_serves_tls_and_plaintext_and_http_ports_reject_grpc() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let ca = Authority::new();
+    ca.issue("server", &["localhost"], ServerAuth, 1);
+    let mut plan = Plan::new(dir.path());
+    let (grpc_address, http_address) =
+        (format!("127.0.0.1:{}", plan.client_port), format!("127.0.0.1:{}", free_port()));
     let peer = format!("http://127.0.0.1:{}", plan.peer_port);
     plan.arguments = Some(vec![
         format!("--data-dir={}", plan.data.display()),
-        format!("--listen-client-urls=http://{both},https://{both}"),
-        format!("--advertise-client-urls=http://{both}"),
-        format!("--listen-client-http-urls=https://{pages},http://{pages}"),
+        format!("--listen-client-urls=http://{grpc_address},https://{grpc_address}"),
+        format!("--advertise-client-urls=http://{grpc_address}"),
+        format!("--listen-client-http-urls=https://{http_address},http://{http_address}"),
         format!("--listen-peer-urls={peer}"),
         format!("--initial-advertise-peer-urls={peer}"),
         format!("--initial-cluster=default={peer}"),
-        format!("--cert-file={}", authority.path("server.pem")),
-        format!("--key-file={}", authority.path("server.key")),
+        format!("--cert-file={}", ca.path("server.pem")),
+        format!("--key-file={}", ca.path("server.key")),
     ]);
     let member = plan.spawn();
-    let look = async || http(&pages, "GET /health HTTP/1.1").ok_or("nobody listens");
-    until(look, || member.log_text()).await;
+    let check = async || http(&http_address, "GET /health HTTP/1.1").ok_or("the port is not open yet");
+    until(check, || member.log_text()).await;
 
     let put = pb::PutRequest {
         key: "k".into(),
         ..Default::default()
     };
     let path = "/etcdserverpb.KV/Put";
-    let _: pb::PutResponse = call(&connect(&both).await.expect("a connection"), path, &put)
+    let _: pb::PutResponse = call(&connect(&grpc_address).await.expect("a connection"), path, &put)
         .await
         .expect("a plain put");
     let secure = async |address: &str| {
-        let mut config = authority.client(None);
+        let mut config = ca.client(None);
         config.alpn_protocols = vec![b"h2".to_vec()];
         let name = ServerName::try_from("localhost").expect("a name");
         let socket = tokio::net::TcpStream::connect(address).await.expect("a connection");
@@ -216,9 +224,9 @@ async fn one_port_speaks_both_and_http2_needs_no_grpc() {
             .await;
         connect_over("localhost", stream.expect("a handshake"))
     };
-    let _: pb::PutResponse = call(&secure(&both).await, path, &put).await.expect("a put over TLS");
+    let _: pb::PutResponse = call(&secure(&grpc_address).await, path, &put).await.expect("a put over TLS");
     // The HTTP port responds with 404, which gRPC maps to Unimplemented, instead of closing the connection.
-    let refused = call::<pb::PutResponse>(&secure(&pages).await, path, &put)
+    let refused = call::<pb::PutResponse>(&secure(&http_address).await, path, &put)
         .await
         .expect_err("no gRPC here");
     assert_eq!(refused.code.0, 12, "{refused}");
@@ -228,9 +236,9 @@ async fn one_port_speaks_both_and_http2_needs_no_grpc() {
 /// Repeated to catch a race between the exit and the deletion. An idle member exits soonest.
 #[test]
 fn an_idle_member_deletes_its_socket_files_before_it_exits() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let sockets = ["client", "peer"].map(|name| folder.path().join(name));
-    let mut plan = Plan::new(folder.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let sockets = ["client", "peer"].map(|name| dir.path().join(name));
+    let mut plan = Plan::new(dir.path());
     let client = format!("http://127.0.0.1:{}", plan.client_port);
     plan.arguments = Some(vec![
         format!("--data-dir={}", plan.data.display()),

@@ -21,7 +21,7 @@ const CAMPAIGN: &str = "/v3electionpb.Election/Campaign";
 const LEADER: &str = "/v3electionpb.Election/Leader";
 const RESIGN: &str = "/v3electionpb.Election/Resign";
 
-async fn leases(client: &Client, ids: &[i64]) {
+async fn grant_leases(client: &Client, ids: &[i64]) {
     for id in ids {
         let grant = pb::LeaseGrantRequest { ttl: 600, id: *id };
         let _: pb::LeaseGrantResponse = call(client, "/etcdserverpb.Lease/LeaseGrant", &grant).await.expect("a lease");
@@ -42,7 +42,7 @@ async fn queue(client: &Client, name: &str) -> Vec<String> {
 }
 
 async fn wait_for_queue(client: &Client, name: &str, wanted: &[&str]) {
-    let look = async || {
+    let check = async || {
         let found = queue(client, name).await;
         if found == wanted {
             Ok(())
@@ -50,10 +50,10 @@ async fn wait_for_queue(client: &Client, name: &str, wanted: &[&str]) {
             Err(format!("below {name}: {found:?}, not {wanted:?}"))
         }
     };
-    until(look, String::new).await;
+    until(check, String::new).await;
 }
 
-fn lock_of(lease: i64) -> LockRequest {
+fn lock_request(lease: i64) -> LockRequest {
     LockRequest {
         name: Bytes::from_static(b"m"),
         lease,
@@ -61,29 +61,32 @@ fn lock_of(lease: i64) -> LockRequest {
 }
 
 #[tokio::test]
-async fn locks_go_round() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let member = Plan::new(folder.path()).start();
+async fn a_lock_passes_to_the_next_live_waiter() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let member = Plan::new(dir.path()).start();
     let client = connect(&member.endpoint).await.expect("a connection");
-    leases(&client, &[0x21, 0x22, 0x23]).await;
-    let held: LockResponse = call(&client, LOCK, &lock_of(0x21)).await.expect("the lock is free");
+    grant_leases(&client, &[0x21, 0x22, 0x23]).await;
+    let held: LockResponse = call(&client, LOCK, &lock_request(0x21)).await.expect("the lock is free");
     assert_eq!(&held.key[..], b"m/21");
     // A waiter that times out must not leave a key, which would block the next one.
     let impatient = client.clone();
     let waiting = tokio::spawn(async move {
         let limit = Some(Duration::from_millis(300));
         impatient
-            .unary(LOCK, &Metadata::new(), limit, Encoded::message(&lock_of(0x22)))
+            .unary(LOCK, &Metadata::new(), limit, Encoded::message(&lock_request(0x22)))
             .await
     });
     wait_for_queue(&client, "m", &["m/21", "m/22"]).await;
     let patient = client.clone();
-    let next = tokio::spawn(async move { call::<LockResponse>(&patient, LOCK, &lock_of(0x23)).await });
-    assert!(waiting.await.expect("the task ends").is_err(), "somebody else has the lock");
+    let next = tokio::spawn(async move { call::<LockResponse>(&patient, LOCK, &lock_request(0x23)).await });
+    assert!(
+        waiting.await.expect("the task does not panic").is_err(),
+        "another client holds the lock"
+    );
     wait_for_queue(&client, "m", &["m/21", "m/23"]).await;
     assert!(!next.is_finished());
     let _: UnlockResponse = call(&client, UNLOCK, &UnlockRequest { key: held.key }).await.expect("an unlock");
-    let held = next.await.expect("the task ends").expect("it is the next one's turn");
+    let held = next.await.expect("the task does not panic").expect("it is the next one's turn");
     assert_eq!(&held.key[..], b"m/23");
     assert_eq!(queue(&client, "m").await, ["m/23"]);
     assert!(member.terminate().success());
@@ -91,31 +94,31 @@ async fn locks_go_round() {
 
 /// The lease is revoked while its owner waits for the lock.
 #[tokio::test]
-async fn a_lease_that_ends_gives_no_lock() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let member = Plan::new(folder.path()).start();
+async fn a_waiter_whose_lease_is_revoked_gets_no_lock() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let member = Plan::new(dir.path()).start();
     let client = connect(&member.endpoint).await.expect("a connection");
-    leases(&client, &[0x21, 0x22]).await;
-    let held: LockResponse = call(&client, LOCK, &lock_of(0x21)).await.expect("the lock is free");
+    grant_leases(&client, &[0x21, 0x22]).await;
+    let held: LockResponse = call(&client, LOCK, &lock_request(0x21)).await.expect("the lock is free");
     let other = client.clone();
-    let waiting = tokio::spawn(async move { call::<LockResponse>(&other, LOCK, &lock_of(0x22)).await });
+    let waiting = tokio::spawn(async move { call::<LockResponse>(&other, LOCK, &lock_request(0x22)).await });
     wait_for_queue(&client, "m", &["m/21", "m/22"]).await;
     let revoke = pb::LeaseRevokeRequest { id: 0x22 };
     let _: pb::LeaseRevokeResponse = call(&client, "/etcdserverpb.Lease/LeaseRevoke", &revoke).await.expect("a revoke");
     let _: UnlockResponse = call(&client, UNLOCK, &UnlockRequest { key: held.key }).await.expect("an unlock");
-    let refused = waiting.await.expect("the task ends").expect_err("its lease has ended");
+    let refused = waiting.await.expect("the task does not panic").expect_err("its lease is revoked");
     assert_eq!(&*refused.message, "mutex: session is expired");
     assert!(member.terminate().success());
 }
 
 #[tokio::test]
-async fn elections_are_observed() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let member = Plan::new(folder.path()).start();
+async fn an_observer_sees_each_elected_leader() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let member = Plan::new(dir.path()).start();
     let client = connect(&member.endpoint).await.expect("a connection");
-    leases(&client, &[0x21, 0x22]).await;
+    grant_leases(&client, &[0x21, 0x22]).await;
     let name = Bytes::from_static(b"e");
-    let (requests, mut answers) = client
+    let (requests, mut responses) = client
         .stream("/v3electionpb.Election/Observe", &Metadata::new(), None)
         .expect("a stream");
     let observe = LeaderRequest { name: name.clone() };
@@ -125,22 +128,24 @@ async fn elections_are_observed() {
         lease,
         value: Bytes::from_static(value.as_bytes()),
     };
-    let first: CampaignResponse = call(&client, CAMPAIGN, &campaign(0x21, "one")).await.expect("nobody leads");
+    let first: CampaignResponse = call(&client, CAMPAIGN, &campaign(0x21, "one"))
+        .await
+        .expect("the first candidate wins");
     let other = client.clone();
     let second = campaign(0x22, "two");
     let second = tokio::spawn(async move { call::<CampaignResponse>(&other, CAMPAIGN, &second).await });
     wait_for_queue(&client, "e", &["e/21", "e/22"]).await;
     let resign = ResignRequest { leader: first.leader };
     let _: ResignResponse = call(&client, RESIGN, &resign).await.expect("the leader resigns");
-    second.await.expect("the task ends").expect("the second leads now");
-    let leader: LeaderResponse = call(&client, LEADER, &observe).await.expect("somebody leads");
+    second.await.expect("the task does not panic").expect("the second leads now");
+    let leader: LeaderResponse = call(&client, LEADER, &observe).await.expect("there is a leader");
     assert_eq!(leader.kv.map(|kv| kv.value), Some(Bytes::from_static(b"two")));
     for value in ["one", "two"] {
-        let told = answers.message().await.expect("goes on").expect("does not end");
-        let told = LeaderResponse::decode(told).expect("a response");
-        assert_eq!(told.kv.map(|kv| kv.value), Some(Bytes::from(value)));
+        let observed = responses.message().await.expect("no stream error").expect("the stream is open");
+        let observed = LeaderResponse::decode(observed).expect("a response");
+        assert_eq!(observed.kv.map(|kv| kv.value), Some(Bytes::from(value)));
     }
     // An open stream would delay the shutdown.
-    drop((requests, answers));
+    drop((requests, responses));
     assert!(member.terminate().success());
 }

@@ -12,10 +12,10 @@ use prost::Message;
 use rcgen::ExtendedKeyUsagePurpose;
 use serde_json::json;
 
-use crate::auth::{ask, login, message, set_up};
+use crate::auth::{call_json, enable_auth, error_message, login};
 use crate::harness::{Member, Plan, call, connect, free_port, http};
 use crate::tls;
-use crate::wait::{LIMIT, logged, so, until};
+use crate::wait::{WAIT_TIMEOUT, ensure, until, wait_for_log};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -24,9 +24,9 @@ const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 
 /// A plan for the subcommand `name`, with one unreachable endpoint and that of `member`.
-fn before(folder: &Path, member: &Member, name: &str, arguments: &[&str]) -> Plan {
-    let mut plan = Plan::new(folder);
-    plan.log = folder.join(format!("{name}.log"));
+fn proxy_plan(dir: &Path, member: &Member, name: &str, arguments: &[&str]) -> Plan {
+    let mut plan = Plan::new(dir);
+    plan.log = dir.join(format!("{name}.log"));
     let mut all = vec![
         name.to_owned(),
         "start".to_owned(),
@@ -52,33 +52,33 @@ async fn get(client: &Client, key: &'static str, serializable: bool) -> Vec<(Byt
         serializable,
         ..Default::default()
     };
-    let answer: pb::RangeResponse = call(client, RANGE, &request).await.expect("a range");
-    answer.kvs.into_iter().map(|pair| (pair.key, pair.value)).collect()
+    let response: pb::RangeResponse = call(client, RANGE, &request).await.expect("a range");
+    response.kvs.into_iter().map(|pair| (pair.key, pair.value)).collect()
 }
 
 /// The value of a metric without labels.
-fn metric(endpoint: &str, page: &str, name: &str) -> Option<f64> {
-    let text = http(endpoint, &format!("GET {page} HTTP/1.1"))?;
+fn metric(endpoint: &str, path: &str, name: &str) -> Option<f64> {
+    let text = http(endpoint, &format!("GET {path} HTTP/1.1"))?;
     text.lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }
 
 #[tokio::test]
-async fn the_gateway_passes_on_and_finds_members_again() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let plan = Plan::new(folder.path());
+async fn the_gateway_forwards_and_reactivates_endpoints() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let plan = Plan::new(dir.path());
     let member = plan.start();
-    let gateway = before(folder.path(), &member, "gateway", &["--retry-delay=50ms"]).start();
+    let gateway = proxy_plan(dir.path(), &member, "gateway", &["--retry-delay=50ms"]).start();
     let client = connect(&gateway.endpoint).await.expect("a connection");
     let _: pb::PutResponse = call(&client, PUT, &put("k", "v")).await.expect("a put");
     assert_eq!(get(&client, "k", false).await, [("k".into(), "v".into())]);
 
     member.kill();
-    assert!(http(&gateway.endpoint, "GET /health HTTP/1.1").is_none_or(|answer| answer.is_empty()));
+    assert!(http(&gateway.endpoint, "GET /health HTTP/1.1").is_none_or(|response| response.is_empty()));
     let _member = plan.start();
     let health = || http(&gateway.endpoint, "GET /health HTTP/1.1").unwrap_or_default();
     until(
-        async || so(health().contains("true"), "the member is not found again"),
+        async || ensure(health().contains("true"), "the member is not found again"),
         || gateway.log_text(),
     )
     .await;
@@ -86,31 +86,31 @@ async fn the_gateway_passes_on_and_finds_members_again() {
 }
 
 /// A watch stream, which may carry several watches.
-struct Watching {
+struct WatchStream {
     sender: MessageSender,
     receiver: MessageReceiver,
 }
 
-impl Watching {
-    fn open(client: &Client) -> Watching {
-        Watching::open_as(client, &Metadata::new())
+impl WatchStream {
+    fn open(client: &Client) -> WatchStream {
+        WatchStream::open_as(client, &Metadata::new())
     }
 
-    fn open_as(client: &Client, metadata: &Metadata) -> Watching {
+    fn open_as(client: &Client, metadata: &Metadata) -> WatchStream {
         let (sender, receiver) = client.stream(WATCH, metadata, None).expect("a stream");
-        Watching { sender, receiver }
+        WatchStream { sender, receiver }
     }
 
-    async fn ask(&mut self, union: RequestUnion) -> pb::WatchResponse {
+    async fn request(&mut self, union: RequestUnion) -> pb::WatchResponse {
         let request = pb::WatchRequest {
             request_union: Some(union),
         };
-        self.sender.send(Encoded::message(&request)).await.expect("the stream takes it");
+        self.sender.send(Encoded::message(&request)).await.expect("the stream is open");
         self.next().await
     }
 
     async fn watch(&mut self, key: &'static str, start_revision: i64) -> pb::WatchResponse {
-        self.ask(RequestUnion::CreateRequest(pb::WatchCreateRequest {
+        self.request(RequestUnion::CreateRequest(pb::WatchCreateRequest {
             key: key.into(),
             start_revision,
             ..Default::default()
@@ -119,26 +119,27 @@ impl Watching {
     }
 
     async fn next(&mut self) -> pb::WatchResponse {
-        let answer = tokio::time::timeout(LIMIT, self.receiver.message())
+        let response = tokio::time::timeout(WAIT_TIMEOUT, self.receiver.message())
             .await
-            .expect("an answer in time");
-        pb::WatchResponse::decode(answer.expect("no failure").expect("no end")).expect("it decodes")
+            .expect("a response before the timeout");
+        pb::WatchResponse::decode(response.expect("no stream error").expect("the stream is open"))
+            .expect("the response decodes")
     }
 
     /// Returns the watch ID and the event values of the next response.
     async fn values(&mut self) -> (i64, Vec<Bytes>) {
-        let answer = self.next().await;
-        let values = answer.events.into_iter().map(|event| event.kv.expect("a pair").value);
-        (answer.watch_id, values.collect())
+        let response = self.next().await;
+        let values = response.events.into_iter().map(|event| event.kv.expect("a pair").value);
+        (response.watch_id, values.collect())
     }
 }
 
 #[tokio::test]
-async fn the_proxy_keeps_answers_and_shares_watches() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let plan = Plan::new(folder.path());
+async fn the_proxy_caches_reads_and_coalesces_watches() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let plan = Plan::new(dir.path());
     let member = plan.start();
-    let proxy = before(folder.path(), &member, "grpc-proxy", &["--enable-pprof"]).start();
+    let proxy = proxy_plan(dir.path(), &member, "grpc-proxy", &["--enable-pprof"]).start();
     let client = connect(&proxy.endpoint).await.expect("a connection");
 
     // Serializable reads are cached until the next write through the proxy.
@@ -154,7 +155,7 @@ async fn the_proxy_keeps_answers_and_shares_watches() {
     assert!(hits.is_some_and(|hits| hits >= 1.0), "{hits:?}");
 
     // Two streams with two watches each share one upstream watch. Another watch starts at a past revision.
-    let mut streams = [Watching::open(&client), Watching::open(&client)];
+    let mut streams = [WatchStream::open(&client), WatchStream::open(&client)];
     for stream in &mut streams {
         for id in 0..2 {
             let created = stream.watch("k", 0).await;
@@ -163,7 +164,7 @@ async fn the_proxy_keeps_answers_and_shares_watches() {
     }
     let watchers = metric(&member.endpoint, "/metrics", "etcd_debugging_mvcc_watcher_total");
     assert_eq!(watchers, Some(1.0));
-    let mut past = Watching::open(&client);
+    let mut past = WatchStream::open(&client);
     past.watch("k", first).await;
     assert_eq!(past.values().await, (0, vec!["1".into(), "2".into(), "3".into()]));
 
@@ -171,9 +172,9 @@ async fn the_proxy_keeps_answers_and_shares_watches() {
     drop((member, plan.start()));
     let _member = plan.start();
     let request = put("k", "4");
-    let begun = Instant::now();
+    let started = Instant::now();
     while call::<pb::PutResponse>(&client, PUT, &request).await.is_err() {
-        assert!(begun.elapsed() < LIMIT, "{}", proxy.log_text());
+        assert!(started.elapsed() < WAIT_TIMEOUT, "{}", proxy.log_text());
     }
     for stream in &mut streams {
         let mut seen = [stream.values().await, stream.values().await];
@@ -181,11 +182,11 @@ async fn the_proxy_keeps_answers_and_shares_watches() {
         assert_eq!(seen, [(0, vec!["4".into()]), (1, vec!["4".into()])]);
     }
     assert_eq!(past.values().await, (0, vec!["4".into()]));
-    let answer = past.ask(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
-    assert_eq!((answer.watch_id, answer.header.expect("a header").revision), (-1, first + 3));
+    let response = past.request(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
+    assert_eq!((response.watch_id, response.header.expect("a header").revision), (-1, first + 3));
     let cancel = RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 1 });
-    let answer = streams[0].ask(cancel).await;
-    assert!(answer.canceled && answer.watch_id == 1, "{answer:?}");
+    let response = streams[0].request(cancel).await;
+    assert!(response.canceled && response.watch_id == 1, "{response:?}");
 
     // A watch from a compacted revision is cancelled, as it would be by the member.
     let compact = pb::CompactionRequest {
@@ -194,28 +195,28 @@ async fn the_proxy_keeps_answers_and_shares_watches() {
     };
     let _: pb::CompactionResponse = call(&client, "/etcdserverpb.KV/Compact", &compact).await.expect("a compaction");
     past.watch("k", first).await;
-    let answer = past.next().await;
-    assert!(answer.canceled && answer.compact_revision == first + 2, "{answer:?}");
+    let response = past.next().await;
+    assert!(response.canceled && response.compact_revision == first + 2, "{response:?}");
 
-    for page in ["/health", "/proxy/health"] {
-        let answer = http(&proxy.endpoint, &format!("GET {page} HTTP/1.1")).expect("an answer");
+    for path in ["/health", "/proxy/health"] {
+        let response = http(&proxy.endpoint, &format!("GET {path} HTTP/1.1")).expect("a response");
         // `/proxy/health` fails, because it checks the default advertised address, where this proxy does not listen.
         assert_eq!(
-            answer.contains("{\"health\":\"true\",\"reason\":\"\"}"),
-            page == "/health",
-            "{page}: {answer}"
+            response.contains("{\"health\":\"true\",\"reason\":\"\"}"),
+            path == "/health",
+            "{path}: {response}"
         );
     }
     assert!(metric(&proxy.endpoint, "/metrics", "etcd_server_has_leader").is_some());
-    let profile = http(&proxy.endpoint, "GET /debug/pprof/heap?debug=1 HTTP/1.1").expect("an answer");
+    let profile = http(&proxy.endpoint, "GET /debug/pprof/heap?debug=1 HTTP/1.1").expect("a response");
     assert!(profile.contains("heap profile"), "{profile}");
 }
 
 #[tokio::test]
-async fn a_namespace_is_all_that_clients_see() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let member = Plan::new(folder.path()).start();
-    let mut plan = before(folder.path(), &member, "grpc-proxy", &["--namespace=ns/"]);
+async fn clients_see_only_their_namespace() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let member = Plan::new(dir.path()).start();
+    let mut plan = proxy_plan(dir.path(), &member, "grpc-proxy", &["--namespace=ns/"]);
     let own = format!("127.0.0.1:{}", plan.client_port);
     plan.arguments
         .as_mut()
@@ -224,12 +225,12 @@ async fn a_namespace_is_all_that_clients_see() {
     let proxy = plan.start();
     let (outside, inside) = (
         connect(&member.endpoint).await.expect("a connection"),
-        connect(&own).await.expect("one"),
+        connect(&own).await.expect("a connection"),
     );
     let _: pb::PutResponse = call(&outside, PUT, &put("other", "x")).await.expect("a put");
 
-    let mut watching = Watching::open(&inside);
-    watching.watch("k", 0).await;
+    let mut watch_stream = WatchStream::open(&inside);
+    watch_stream.watch("k", 0).await;
     let txn = pb::TxnRequest {
         success: vec![pb::RequestOp {
             request: Some(pb::request_op::Request::RequestPut(put("k", "v"))),
@@ -238,7 +239,7 @@ async fn a_namespace_is_all_that_clients_see() {
     };
     let _: pb::TxnResponse = call(&inside, TXN, &txn).await.expect("a transaction");
     assert_eq!(get(&outside, "ns/k", false).await, [("ns/k".into(), "v".into())]);
-    let event = watching.next().await.events.remove(0);
+    let event = watch_stream.next().await.events.remove(0);
     assert_eq!(event.kv.expect("a pair").key, "k");
     let all = pb::RangeRequest {
         key: "\0".into(),
@@ -251,20 +252,20 @@ async fn a_namespace_is_all_that_clients_see() {
     let list: pb::MemberListResponse =
         call(&inside, MEMBER_LIST, &pb::MemberListRequest::default()).await.expect("a list");
     assert_eq!(list.members[0].client_ur_ls, [own.as_str()]);
-    let health = http(&own, "GET /proxy/health HTTP/1.1").expect("an answer");
+    let health = http(&own, "GET /proxy/health HTTP/1.1").expect("a response");
     assert!(health.contains("\"health\":\"true\""), "{health}\n{}", proxy.log_text());
     assert!(proxy.terminate().success());
 }
 
 /// Passwords and tokens pass through the proxy. TLS terminates there, so a client's certificate identifies no user.
 #[tokio::test]
-async fn users_of_a_cluster_behind_certificates() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let authority = tls::authority();
-    authority.issue("nameless", &["nameless.example"], ExtendedKeyUsagePurpose::ClientAuth, 0xcd);
-    let mut plan = tls::asking(folder.path(), &authority);
+async fn the_proxy_forwards_tokens_but_not_certificate_identities() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let ca = tls::test_ca();
+    ca.issue("nameless", &["nameless.example"], ExtendedKeyUsagePurpose::ClientAuth, 0xcd);
+    let mut plan = tls::mtls_plan(dir.path(), &ca);
     plan.extra.push("--bcrypt-cost=4".into());
-    let member = tls::start(&plan, &authority).await;
+    let member = tls::start(&plan, &ca).await;
     let with = |certificate: &str| {
         let mut files = vec![
             "--trusted-ca-file=ca.pem",
@@ -272,15 +273,15 @@ async fn users_of_a_cluster_behind_certificates() {
             "--key-file=server.key",
             "--cacert=ca.pem",
         ];
-        let own = [format!("--cert={certificate}.pem"), format!("--key={certificate}.key")];
-        files.extend(own.iter().map(String::as_str));
+        let put_request = [format!("--cert={certificate}.pem"), format!("--key={certificate}.key")];
+        files.extend(put_request.iter().map(String::as_str));
         let full = files.into_iter().map(|flag| {
             let (flag, file) = flag.split_once('=').expect("two parts");
-            format!("{flag}={}", authority.path(file))
+            format!("{flag}={}", ca.path(file))
         });
         let full: Vec<String> = full.collect();
-        before(
-            folder.path(),
+        proxy_plan(
+            dir.path(),
             &member,
             "grpc-proxy",
             &full.iter().map(String::as_str).collect::<Vec<_>>(),
@@ -288,7 +289,7 @@ async fn users_of_a_cluster_behind_certificates() {
     };
     // With this certificate, the cluster would authenticate every client of the proxy as alice.
     let mut refused = with("alice").spawn();
-    assert!(!refused.ended(LIMIT).success());
+    assert!(!refused.ended(WAIT_TIMEOUT).success());
     assert!(
         refused.log_text().contains("cert has non empty Common Name (alice)"),
         "{}",
@@ -296,71 +297,72 @@ async fn users_of_a_cluster_behind_certificates() {
     );
 
     let proxy = with("nameless").spawn();
-    logged(&proxy, "started gRPC proxy", 1).await;
-    assert!(!tls::put_by_grpc(&proxy.endpoint, authority.client(None)).await);
-    let client = tls::grpc(&proxy.endpoint, authority.client(Some("alice")))
-        .await
-        .expect("a connection");
-    set_up(&client).await;
-    let (key, own) = (
+    wait_for_log(&proxy, "started gRPC proxy", 1).await;
+    assert!(!tls::put_by_grpc(&proxy.endpoint, ca.client(None)).await);
+    let client = tls::grpc(&proxy.endpoint, ca.client(Some("alice"))).await.expect("a connection");
+    enable_auth(&client).await;
+    let (key, put_request) = (
         json!({"key": "YTE=", "serializable": true}),
         json!({"key": "YTE=", "value": "YQ=="}),
     );
-    assert_eq!(message(&ask(&client, "KV/Put", &own, None).await), "etcdserver: permission denied");
+    assert_eq!(
+        error_message(&call_json(&client, "KV/Put", &put_request, None).await),
+        "etcdserver: permission denied"
+    );
     let token = login(&client).await;
     let root = Some(token.as_str());
-    assert!(ask(&client, "KV/Put", &own, root).await["header"].is_object());
+    assert!(call_json(&client, "KV/Put", &put_request, root).await["header"].is_object());
     // A response that is cached for root is not served to other users.
     for _ in 0..2 {
-        assert_eq!(ask(&client, "KV/Range", &key, root).await["kvs"][0]["value"], "YQ==");
+        assert_eq!(call_json(&client, "KV/Range", &key, root).await["kvs"][0]["value"], "YQ==");
     }
     assert_eq!(
-        message(&ask(&client, "KV/Range", &key, None).await),
+        error_message(&call_json(&client, "KV/Range", &key, None).await),
         "etcdserver: permission denied"
     );
 
     let mut metadata = Metadata::new();
     metadata.push("token", token.clone());
-    let mut watching = [Watching::open_as(&client, &metadata), Watching::open(&client)];
-    assert!(!watching[0].watch("a1", 0).await.canceled);
-    let refused = watching[1].watch("a1", 0).await;
+    let mut watch_streams = [WatchStream::open_as(&client, &metadata), WatchStream::open(&client)];
+    assert!(!watch_streams[0].watch("a1", 0).await.canceled);
+    let refused = watch_streams[1].watch("a1", 0).await;
     assert!(refused.canceled, "{refused:?}");
     assert_eq!(refused.cancel_reason, "etcdserver: permission denied");
-    assert!(ask(&client, "KV/Put", &own, root).await["header"].is_object());
-    assert_eq!(watching[0].values().await, (0, vec!["a".into()]));
+    assert!(call_json(&client, "KV/Put", &put_request, root).await["header"].is_object());
+    assert_eq!(watch_streams[0].values().await, (0, vec!["a".into()]));
 
     // A lock under a lease that is kept alive.
-    let granted = ask(&client, "Lease/LeaseGrant", &json!({"ID": "7", "TTL": "600"}), root).await;
+    let granted = call_json(&client, "Lease/LeaseGrant", &json!({"ID": "7", "TTL": "600"}), root).await;
     assert_eq!(granted["ID"], "7", "{granted}");
-    let (beats, mut answers) = client
+    let (keep_alives, mut responses) = client
         .stream("/etcdserverpb.Lease/LeaseKeepAlive", &metadata, None)
         .expect("a stream");
-    beats
+    keep_alives
         .send(Encoded::message(&pb::LeaseKeepAliveRequest { id: 7 }))
         .await
-        .expect("it is sent");
-    let answer = answers.message().await.expect("no failure").expect("no end");
-    assert_eq!(pb::LeaseKeepAliveResponse::decode(answer).expect("it decodes").ttl, 600);
+        .expect("the request is sent");
+    let response = responses.message().await.expect("no stream error").expect("the stream is open");
+    assert_eq!(pb::LeaseKeepAliveResponse::decode(response).expect("the response decodes").ttl, 600);
     let lock = api::pb::v3lockpb::LockRequest {
         name: "a".into(),
         lease: 7,
     };
     let held = client.unary("/v3lockpb.Lock/Lock", &metadata, None, Encoded::message(&lock)).await;
     let held = api::pb::v3lockpb::LockResponse::decode(held.map_err(|error| error.status).expect("the lock is free"))
-        .expect("it decodes");
+        .expect("the response decodes");
     assert_eq!(held.key, "a/7");
 }
 
 /// With a leasing prefix, a proxy serves linearizable reads from its cache until a write through another proxy revokes
 /// its ownership of the key.
 #[tokio::test]
-async fn owned_keys_are_read_here_and_given_up_to_writers() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let member = Plan::new(folder.path()).start();
-    let proxy = || before(folder.path(), &member, "grpc-proxy", &["--experimental-leasing-prefix=owners/"]).start();
+async fn leased_keys_are_read_locally_until_another_proxy_writes() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let member = Plan::new(dir.path()).start();
+    let proxy = || proxy_plan(dir.path(), &member, "grpc-proxy", &["--experimental-leasing-prefix=owners/"]).start();
     let (first, second) = (proxy(), proxy());
     let connected = async |endpoint: &str| connect(endpoint).await.expect("a connection");
-    let (past, a, b) = (
+    let (direct, a, b) = (
         connected(&member.endpoint).await,
         connected(&first.endpoint).await,
         connected(&second.endpoint).await,
@@ -374,14 +376,14 @@ async fn owned_keys_are_read_here_and_given_up_to_writers() {
     };
     // Writes that bypass the proxies reveal when a read is served from the cache.
     for key in ["k", "l", "m"] {
-        let begun = Instant::now();
+        let started = Instant::now();
         for number in 0.. {
             let number = number.to_string();
-            write(&past, key, &number).await;
+            write(&direct, key, &number).await;
             if get(&a, key, false).await[0].1 != number {
                 break;
             }
-            assert!(begun.elapsed() < LIMIT, "{}", first.log_text());
+            assert!(started.elapsed() < WAIT_TIMEOUT, "{}", first.log_text());
         }
     }
     write(&b, "k", "b").await;
@@ -402,11 +404,11 @@ async fn owned_keys_are_read_here_and_given_up_to_writers() {
         }],
         ..Default::default()
     };
-    let answer: pb::TxnResponse = call(&b, TXN, &txn).await.expect("a transaction");
-    let Some(pb::response_op::Response::ResponseDeleteRange(deleted)) = &answer.responses[0].response else {
-        panic!("{answer:?}")
+    let response: pb::TxnResponse = call(&b, TXN, &txn).await.expect("a transaction");
+    let Some(pb::response_op::Response::ResponseDeleteRange(deleted)) = &response.responses[0].response else {
+        panic!("{response:?}")
     };
-    assert_eq!((answer.succeeded, deleted.deleted), (true, 3));
+    assert_eq!((response.succeeded, deleted.deleted), (true, 3));
     for key in ["k", "l", "m"] {
         assert!(get(&a, key, false).await.is_empty(), "{key}");
     }

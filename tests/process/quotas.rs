@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, PUT};
 use crate::harness::{Plan, connect, http_post};
-use crate::requests::{DELETE, GRANT, REVOKE, TXN, delete, metric, otherwise, put, send};
-use crate::wait::logged;
+use crate::requests::{DELETE, GRANT, REVOKE, TXN, delete, metric, put, send, txn_with_false_compare};
+use crate::wait::wait_for_log;
 use crate::{auth, tls};
 
 const KEY: &str = "/quorate/quotas";
@@ -22,15 +22,15 @@ fn settings(quotas: Value) -> pb::PutRequest {
 }
 
 #[tokio::test]
-async fn every_way_in_is_limited_and_deletes_make_room() {
-    let folder = tempfile::tempdir().unwrap();
-    let member = Plan::new(folder.path()).start();
+async fn every_write_path_is_limited_and_deletes_free_quota() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = Plan::new(dir.path()).start();
     let client = connect(&member.endpoint).await.unwrap();
     send(&client, "", PUT, &put("/a/1", "")).await.unwrap();
     let quotas = json!([{"prefix": "/a/", "keys": 1}, {"prefix": "/w/", "bytes": 1, "warn": true}]);
     send(&client, "", PUT, &settings(quotas)).await.unwrap();
 
-    let nested = otherwise(Vec::new(), vec![Op::RequestPut(put("/a/2", ""))]);
+    let nested = txn_with_false_compare(Vec::new(), vec![Op::RequestPut(put("/a/2", ""))]);
     let lock = v3lockpb::LockRequest {
         name: "/a".into(),
         lease: 0,
@@ -41,7 +41,13 @@ async fn every_way_in_is_limited_and_deletes_make_room() {
     };
     for result in [
         send(&client, "", PUT, &put("/a/2", "")).await,
-        send(&client, "", TXN, &otherwise(Vec::new(), vec![Op::RequestTxn(nested.into())])).await,
+        send(
+            &client,
+            "",
+            TXN,
+            &txn_with_false_compare(Vec::new(), vec![Op::RequestTxn(nested.into())]),
+        )
+        .await,
         send(&client, "", "/v3lockpb.Lock/Lock", &lock).await,
         send(&client, "", "/v3electionpb.Election/Campaign", &campaign).await,
     ] {
@@ -66,7 +72,7 @@ async fn every_way_in_is_limited_and_deletes_make_room() {
         assert_eq!(metric(&member.endpoint, series), Some(value), "{series}");
     }
     assert_eq!(
-        auth::ask(&client, "Maintenance/Alarm", &json!({}), None).await["alarms"],
+        auth::call_json(&client, "Maintenance/Alarm", &json!({}), None).await["alarms"],
         Value::Null
     );
     send(&client, "", DELETE, &delete("/a/1", "")).await.unwrap();
@@ -76,22 +82,22 @@ async fn every_way_in_is_limited_and_deletes_make_room() {
     assert_eq!(invalid.unwrap_err().code, Code::INVALID_ARGUMENT);
     send(&client, "", PUT, &put(KEY, r#"{"version":2}"#)).await.unwrap();
     send(&client, "", PUT, &put("/a/3", "")).await.unwrap();
-    logged(&member, "the prefix quotas are unreadable", 1).await;
+    wait_for_log(&member, "the prefix quotas are unreadable", 1).await;
     assert_eq!(metric(&member.endpoint, "quorate_prefix_quotas_unreadable"), Some(1));
     assert_eq!(metric(&member.endpoint, r#"quorate_prefix_quota_limit_keys{prefix="/a/"}"#), None);
 }
 
 #[tokio::test]
 async fn only_root_changes_the_quotas() {
-    let folder = tempfile::tempdir().unwrap();
-    let authority = tls::authority();
-    let member = tls::start(&tls::asking(folder.path(), &authority).with(&["--bcrypt-cost=4"]), &authority).await;
-    let alice = tls::grpc(&member.endpoint, authority.client(Some("alice"))).await.unwrap();
-    auth::set_up(&alice).await;
+    let dir = tempfile::tempdir().unwrap();
+    let ca = tls::test_ca();
+    let member = tls::start(&tls::mtls_plan(dir.path(), &ca).with(&["--bcrypt-cost=4"]), &ca).await;
+    let alice = tls::grpc(&member.endpoint, ca.client(Some("alice"))).await.unwrap();
+    auth::enable_auth(&alice).await;
     let root = auth::login(&alice).await;
     // From / to 0.
     let everything = json!({"name": "writer", "perm": {"permType": "READWRITE", "key": "Lw==", "range_end": "MA=="}});
-    auth::ask(&alice, "Auth/RoleGrantPermission", &everything, Some(&root)).await;
+    auth::call_json(&alice, "Auth/RoleGrantPermission", &everything, Some(&root)).await;
     send(&alice, "", DELETE, &delete("/", "0")).await.expect("there are no quotas yet");
 
     send(&alice, &root, GRANT, &pb::LeaseGrantRequest { id: 7, ttl: 600 })
@@ -102,11 +108,12 @@ async fn only_root_changes_the_quotas() {
         ..settings(json!([{"prefix": "secret", "bytes": 1}]))
     };
     send(&alice, &root, PUT, &leased).await.unwrap();
-    let nested = Op::RequestTxn(otherwise(Vec::new(), vec![Op::RequestDeleteRange(delete(KEY, ""))]).into());
+    let nested =
+        Op::RequestTxn(txn_with_false_compare(Vec::new(), vec![Op::RequestDeleteRange(delete(KEY, ""))]).into());
     for result in [
         send(&alice, "", PUT, &put(KEY, "")).await,
         send(&alice, "", DELETE, &delete("/", "0")).await,
-        send(&alice, "", TXN, &otherwise(Vec::new(), vec![nested])).await,
+        send(&alice, "", TXN, &txn_with_false_compare(Vec::new(), vec![nested])).await,
         send(&alice, "", REVOKE, &pb::LeaseRevokeRequest { id: 7 }).await,
         send(&alice, "", QUOTAS, &QuotasRequest::default()).await,
         // She learns nothing about a quota on keys that she may not write.
@@ -125,14 +132,14 @@ async fn only_root_changes_the_quotas() {
 #[tokio::test]
 async fn a_flood_fills_a_quota_that_outlives_restarts_and_snapshots() {
     const LIMIT: u64 = 2_000_000;
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let flags = [("snapshot-count", "10"), ("snapshot-catchup-entries", "5")];
-    let mut cluster = Cluster::start_with(folder.path(), None, &flags);
+    let mut cluster = Cluster::start_with(dir.path(), None, &flags);
     cluster.put(0, "first", "").await;
     cluster.kill(2);
-    let _: pb::PutResponse = cluster.ask(0, PUT, &settings(json!([{"prefix": "/a/", "bytes": LIMIT}]))).await;
-    let usage = async |cluster: &Cluster, place| {
-        let found: QuotasResponse = cluster.ask(place, QUOTAS, &QuotasRequest { linearizable: true }).await;
+    let _: pb::PutResponse = cluster.call(0, PUT, &settings(json!([{"prefix": "/a/", "bytes": LIMIT}]))).await;
+    let usage = async |cluster: &Cluster, index| {
+        let found: QuotasResponse = cluster.call(index, QUOTAS, &QuotasRequest { linearizable: true }).await;
         found.quotas[0].bytes
     };
     assert_eq!(usage(&cluster, 1).await, 0);
@@ -150,10 +157,10 @@ async fn a_flood_fills_a_quota_that_outlives_restarts_and_snapshots() {
     cluster.restart(2);
     cluster.kill(1);
     cluster.restart(1);
-    for place in [2, 1] {
-        assert_eq!(usage(&cluster, place).await, used);
+    for index in [2, 1] {
+        assert_eq!(usage(&cluster, index).await, used);
         let error = cluster
-            .try_ask::<pb::PutResponse>(place, PUT, &put("/a/more", ""))
+            .try_call::<pb::PutResponse>(index, PUT, &put("/a/more", ""))
             .await
             .unwrap_err();
         assert!(error.contains("is limited to 2.0 MB (2000000 bytes)"), "{error}");

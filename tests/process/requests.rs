@@ -31,7 +31,7 @@ pub fn delete(key: &str, range_end: &str) -> pb::DeleteRangeRequest {
 }
 
 /// A transaction whose comparison is false, so that it runs `failure`.
-pub fn otherwise(success: Vec<Op>, failure: Vec<Op>) -> pb::TxnRequest {
+pub fn txn_with_false_compare(success: Vec<Op>, failure: Vec<Op>) -> pb::TxnRequest {
     let ops = |ops: Vec<Op>| ops.into_iter().map(|op| pb::RequestOp { request: Some(op) }).collect();
     pb::TxnRequest {
         compare: vec![pb::Compare {
@@ -58,7 +58,7 @@ pub async fn send(client: &Client, token: &str, path: &'static str, request: &im
 
 /// The value of a series, named with its labels.
 pub fn metric(endpoint: &str, series: &str) -> Option<u64> {
-    let page = http(endpoint, "GET /metrics HTTP/1.0")?;
-    let value = page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '))?;
+    let body = http(endpoint, "GET /metrics HTTP/1.0")?;
+    let value = body.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '))?;
     value.parse::<f64>().ok().map(|value| value as u64)
 }

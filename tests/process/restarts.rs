@@ -3,16 +3,16 @@
 use crate::cluster::Cluster;
 use crate::harness::Plan;
 
-const WARM: &str = "the last shutdown was clean";
+const CLEAN_SHUTDOWN_MESSAGE: &str = "the last shutdown was clean";
 
 #[test]
 fn only_a_clean_stop_with_real_syncs_keeps_the_page_cache() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let start = |flags: &[&str]| {
-        let plan = Plan::new(folder.path()).with(flags);
+        let plan = Plan::new(dir.path()).with(flags);
         let _ = std::fs::remove_file(&plan.log);
         let member = plan.start();
-        let is_warm = member.log_text().contains(WARM);
+        let is_warm = member.log_text().contains(CLEAN_SHUTDOWN_MESSAGE);
         (member, is_warm)
     };
     assert!(start(&[]).0.terminate().success());
@@ -26,8 +26,8 @@ fn only_a_clean_stop_with_real_syncs_keeps_the_page_cache() {
 
 #[tokio::test]
 async fn a_follower_catches_up_from_the_wal_unless_that_is_gone() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut cluster = Cluster::start(folder.path(), None);
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut cluster = Cluster::start(dir.path(), None);
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
     for is_wal_lost in [false, true] {
@@ -41,7 +41,7 @@ async fn a_follower_catches_up_from_the_wal_unless_that_is_gone() {
             std::fs::remove_file(wal.join("0000000000000000-0000000000000000.wal")).expect("the only segment");
         }
         cluster.restart(follower);
-        cluster.agree().await;
+        cluster.wait_for_convergence().await;
         assert_eq!(cluster.log(follower).contains("applying snapshot"), is_wal_lost);
     }
 }

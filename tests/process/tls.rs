@@ -13,36 +13,36 @@ use tokio_rustls::client::TlsStream;
 
 use crate::authority::Authority;
 use crate::harness::{Member, Plan, call, connect_over};
-use crate::wait::logged;
+use crate::wait::wait_for_log;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 
 /// A CA that has issued the certificates `server` and `alice`.
-pub fn authority() -> Authority {
-    let authority = Authority::new();
-    authority.issue("server", &["localhost", "127.0.0.1"], ServerAuth, 1);
-    authority.issue("alice", &["alice.example"], ClientAuth, 0xab);
-    authority
+pub fn test_ca() -> Authority {
+    let ca = Authority::new();
+    ca.issue("server", &["localhost", "127.0.0.1"], ServerAuth, 1);
+    ca.issue("alice", &["alice.example"], ClientAuth, 0xab);
+    ca
 }
 
 /// A plan that serves clients over HTTPS with the `server` certificate.
-fn plan(folder: &std::path::Path, authority: &Authority) -> Plan {
-    let mut plan = Plan::new(folder);
+fn https_plan(dir: &std::path::Path, ca: &Authority) -> Plan {
+    let mut plan = Plan::new(dir);
     plan.client_scheme = "https";
-    let file = |flag: &str, name: &str| format!("--{flag}={}", authority.path(name));
+    let file = |flag: &str, name: &str| format!("--{flag}={}", ca.path(name));
     plan.extra = vec![file("cert-file", "server.pem"), file("key-file", "server.key")];
     plan
 }
 
 /// A plan that also requires client certificates.
-pub fn asking(folder: &std::path::Path, authority: &Authority) -> Plan {
-    let mut plan = plan(folder, authority);
-    plan.extra.push(format!("--trusted-ca-file={}", authority.path("ca.pem")));
+pub fn mtls_plan(dir: &std::path::Path, ca: &Authority) -> Plan {
+    let mut plan = https_plan(dir, ca);
+    plan.extra.push(format!("--trusted-ca-file={}", ca.path("ca.pem")));
     plan.extra.push("--client-cert-auth".into());
     plan
 }
 
-pub async fn shake(
+pub async fn handshake(
     endpoint: &str,
     mut config: ClientConfig,
     protocol: &str,
@@ -54,7 +54,7 @@ pub async fn shake(
 }
 
 pub async fn grpc(endpoint: &str, config: ClientConfig) -> std::io::Result<Client> {
-    Ok(connect_over(endpoint, shake(endpoint, config, "h2").await?))
+    Ok(connect_over(endpoint, handshake(endpoint, config, "h2").await?))
 }
 
 async fn put(client: &Client) -> Result<pb::PutResponse, http2::Status> {
@@ -77,27 +77,27 @@ pub async fn put_by_grpc(endpoint: &str, config: ClientConfig) -> bool {
 
 /// Writes through the JSON gateway. Returns the raw response, or `None` if the connection or the call is rejected.
 async fn put_by_gateway(endpoint: &str, config: ClientConfig) -> Option<String> {
-    post(endpoint, config).await.filter(|answer| answer.starts_with("HTTP/1.1 200"))
+    post(endpoint, config).await.filter(|response| response.starts_with("HTTP/1.1 200"))
 }
 
 /// Like [`put_by_gateway`], but returns the response whatever its status.
 pub async fn post(endpoint: &str, config: ClientConfig) -> Option<String> {
-    let mut stream = shake(endpoint, config, "http/1.1").await.ok()?;
+    let mut stream = handshake(endpoint, config, "http/1.1").await.ok()?;
     let body = r#"{"key":"Zm9v","value":"YmFy"}"#;
     let request = format!(
         "POST /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
     stream.write_all(request.as_bytes()).await.ok()?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).await.ok()?;
-    Some(String::from_utf8_lossy(&answer).into_owned())
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await.ok()?;
+    Some(String::from_utf8_lossy(&response).into_owned())
 }
 
 /// Waits for the `count`-th log line about a rejected connection, and returns it.
-async fn rejection(member: &Member, count: usize) -> String {
+async fn wait_for_rejection(member: &Member, count: usize) -> String {
     let text = "rejected connection on client endpoint";
-    logged(member, text, count).await;
+    wait_for_log(member, text, count).await;
     let log = member.log_text();
     log.lines()
         .filter(|line| line.contains(text))
@@ -107,11 +107,11 @@ async fn rejection(member: &Member, count: usize) -> String {
 }
 
 /// Starts a member, and checks that alice can write the key `k`.
-pub async fn start(plan: &Plan, authority: &Authority) -> Member {
+pub async fn start(plan: &Plan, ca: &Authority) -> Member {
     let member = plan.spawn();
-    logged(&member, "serving client traffic", 1).await;
+    wait_for_log(&member, "serving client traffic", 1).await;
     assert!(
-        put_by_grpc(&member.endpoint, authority.client(Some("alice"))).await,
+        put_by_grpc(&member.endpoint, ca.client(Some("alice"))).await,
         "{}",
         member.log_text()
     );
@@ -119,79 +119,79 @@ pub async fn start(plan: &Plan, authority: &Authority) -> Member {
 }
 
 #[tokio::test]
-async fn only_the_right_certificate_gets_in() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let (authority, other) = (authority(), authority());
-    let member = start(&asking(folder.path(), &authority), &authority).await;
-    let answer = put_by_gateway(&member.endpoint, authority.client(Some("alice")))
+async fn only_trusted_client_certificates_are_accepted() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (ca, other) = (test_ca(), test_ca());
+    let member = start(&mtls_plan(dir.path(), &ca), &ca).await;
+    let response = put_by_gateway(&member.endpoint, ca.client(Some("alice")))
         .await
-        .expect("an answer");
-    assert!(answer.contains("\"revision\":\"3\""), "{answer}");
+        .expect("a response");
+    assert!(response.contains("\"revision\":\"3\""), "{response}");
     // First no certificate, then one from an untrusted CA.
-    let stranger = other.client_that_trusts(&authority.path("ca.pem"), Some("alice"));
-    for (count, config) in [(1, authority.client(None)), (2, stranger)] {
+    let untrusted = other.client_that_trusts(&ca.path("ca.pem"), Some("alice"));
+    for (count, config) in [(1, ca.client(None)), (2, untrusted)] {
         assert!(!put_by_grpc(&member.endpoint, config.clone()).await, "{count}");
-        let line = rejection(&member, 2 * count - 1).await;
+        let line = wait_for_rejection(&member, 2 * count - 1).await;
         assert!(
             line.contains("\"level\":\"warn\"") && line.contains("\"remote-addr\":\"127.0.0.1:"),
             "{line}"
         );
         assert!(put_by_gateway(&member.endpoint, config).await.is_none(), "{count}");
-        rejection(&member, 2 * count).await;
+        wait_for_rejection(&member, 2 * count).await;
     }
     // Plaintext is rejected too.
     let plain = crate::harness::http(&member.endpoint, "GET /health HTTP/1.1").unwrap_or_default();
     assert!(!plain.contains("HTTP/1.1 200"), "{plain}");
-    assert!(put_by_grpc(&member.endpoint, authority.client(Some("alice"))).await);
+    assert!(put_by_grpc(&member.endpoint, ca.client(Some("alice"))).await);
     assert!(member.terminate().success());
 }
 
 #[tokio::test]
-async fn files_are_read_again() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let authority = authority();
-    let mut plan = asking(folder.path(), &authority);
-    authority.revoke("revoked.pem", 0xaa);
-    plan.extra.push(format!("--client-crl-file={}", authority.path("revoked.pem")));
+async fn certificates_and_crls_are_reloaded_without_a_restart() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let ca = test_ca();
+    let mut plan = mtls_plan(dir.path(), &ca);
+    ca.revoke("revoked.pem", 0xaa);
+    plan.extra.push(format!("--client-crl-file={}", ca.path("revoked.pem")));
     plan.extra.push("--client-cert-allowed-hostname=alice.example".into());
-    authority.issue("bob", &["bob.example"], ClientAuth, 0xac);
-    let member = start(&plan, &authority).await;
+    ca.issue("bob", &["bob.example"], ClientAuth, 0xac);
+    let member = start(&plan, &ca).await;
     assert!(
-        !put_by_grpc(&member.endpoint, authority.client(Some("bob"))).await,
+        !put_by_grpc(&member.endpoint, ca.client(Some("bob"))).await,
         "bob's name is not allowed"
     );
-    rejection(&member, 1).await;
-    let shown = |stream: &TlsStream<tokio::net::TcpStream>| {
+    wait_for_rejection(&member, 1).await;
+    let presented = |stream: &TlsStream<tokio::net::TcpStream>| {
         stream.get_ref().1.peer_certificates().expect("a certificate")[0]
             .clone()
             .into_owned()
     };
-    let first = shake(&member.endpoint, authority.client(Some("alice")), "h2").await.expect("alice");
-    authority.issue("server", &["127.0.0.1"], ServerAuth, 2);
-    let second = shake(&member.endpoint, authority.client(Some("alice")), "h2").await.expect("alice");
-    assert_ne!(shown(&first), shown(&second), "the new certificate is shown");
-    authority.revoke("revoked.pem", 0xab);
+    let first = handshake(&member.endpoint, ca.client(Some("alice")), "h2").await.expect("alice");
+    ca.issue("server", &["127.0.0.1"], ServerAuth, 2);
+    let second = handshake(&member.endpoint, ca.client(Some("alice")), "h2").await.expect("alice");
+    assert_ne!(presented(&first), presented(&second), "the new certificate is presented");
+    ca.revoke("revoked.pem", 0xab);
     assert!(
-        !put_by_grpc(&member.endpoint, authority.client(Some("alice"))).await,
+        !put_by_grpc(&member.endpoint, ca.client(Some("alice"))).await,
         "alice's certificate is revoked"
     );
-    let line = rejection(&member, 2).await;
+    let line = wait_for_rejection(&member, 2).await;
     assert!(line.contains("certificate serial ab revoked"), "{line}");
     assert!(member.terminate().success());
 }
 
 #[tokio::test]
-async fn a_certificate_of_its_own() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let authority = Authority::new();
-    let mut plan = Plan::new(folder.path()).with(&["--auto-tls"]);
+async fn auto_tls_serves_a_self_signed_certificate() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let ca = Authority::new();
+    let mut plan = Plan::new(dir.path()).with(&["--auto-tls"]);
     plan.client_scheme = "https";
     let file = plan.data.join("fixtures/client/cert.pem").to_string_lossy().into_owned();
     for round in 0..2 {
         let member = plan.spawn();
         // Each start appends to the log.
-        logged(&member, "serving client traffic", round + 1).await;
-        let config = authority.client_that_trusts(&file, None);
+        wait_for_log(&member, "serving client traffic", round + 1).await;
+        let config = ca.client_that_trusts(&file, None);
         assert!(put_by_grpc(&member.endpoint, config.clone()).await, "round {round}");
         assert!(put_by_gateway(&member.endpoint, config).await.is_some(), "round {round}");
         assert!(member.terminate().success());

@@ -64,10 +64,10 @@ fn codegen(check: bool) -> anyhow::Result<()> {
     }
     if check {
         for entry in std::fs::read_dir(&out)? {
-            let made = entry?.path();
-            let kept = target.join(made.file_name().context("no file name")?);
-            if std::fs::read(&made)? != std::fs::read(&kept).unwrap_or_default() {
-                bail!("{} is not what proto/ gives: run `cargo xtask codegen`", kept.display());
+            let generated = entry?.path();
+            let committed = target.join(generated.file_name().context("no file name")?);
+            if std::fs::read(&generated)? != std::fs::read(&committed).unwrap_or_default() {
+                bail!("{} is not what proto/ gives: run `cargo xtask codegen`", committed.display());
             }
         }
         std::fs::remove_dir_all(&out)?;

@@ -4,6 +4,7 @@
 //! are [`bytes::Bytes`], so that decoding a request copies nothing.
 
 pub mod canonical;
+mod deprecated;
 pub mod error;
 pub mod ids;
 pub mod limits;

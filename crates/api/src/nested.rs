@@ -15,14 +15,16 @@ use crate::limits::MESSAGE_LEVELS;
 use crate::wire::take_field;
 use crate::{Code, Status};
 
+pub use crate::deprecated::nested::*;
+
 /// The stack that one level may use before the next check.
-const ROOM: usize = 256 * 1024;
+const STACK_RED_ZONE: usize = 256 * 1024;
 /// The size of the new stack segment, allocated when less than the red zone remains.
-const MORE: usize = 4 * 1024 * 1024;
+const STACK_SEGMENT_BYTES: usize = 4 * 1024 * 1024;
 
 /// Runs `f` with enough stack for one nesting level of any operation on messages.
-pub fn with_room<R>(go: impl FnOnce() -> R) -> R {
-    stacker::maybe_grow(ROOM, MORE, go)
+pub fn with_enough_stack<R>(f: impl FnOnce() -> R) -> R {
+    stacker::maybe_grow(STACK_RED_ZONE, STACK_SEGMENT_BYTES, f)
 }
 
 /// A message nested in one of its own type.
@@ -36,14 +38,14 @@ pub struct Nested<M: Default> {
 
 impl<M: Default> Nested<M> {
     /// Calls `f` on the message, growing the stack if needed.
-    pub fn enter<'a, R>(&'a self, go: impl FnOnce(&'a M) -> R) -> R {
-        with_room(|| go(&self.inner))
+    pub fn enter<'a, R>(&'a self, f: impl FnOnce(&'a M) -> R) -> R {
+        with_enough_stack(|| f(&self.inner))
     }
 
     /// As [`Nested::enter`], but mutable. Invalidates the cached length.
-    pub fn enter_mut<'a, R>(&'a mut self, go: impl FnOnce(&'a mut M) -> R) -> R {
+    pub fn enter_mut<'a, R>(&'a mut self, f: impl FnOnce(&'a mut M) -> R) -> R {
         *self.len.get_mut() = 0;
-        with_room(|| go(&mut self.inner))
+        with_enough_stack(|| f(&mut self.inner))
     }
 
     pub fn into_inner(mut self) -> M {
@@ -63,7 +65,7 @@ impl<M: Default> From<M> for Nested<M> {
 impl<M: Default> Drop for Nested<M> {
     fn drop(&mut self) {
         let inner = std::mem::take(&mut self.inner);
-        with_room(|| drop(inner));
+        with_enough_stack(|| drop(inner));
     }
 }
 
@@ -141,15 +143,15 @@ fn is_too_deep(txn: &[u8]) -> bool {
     }
     // In the Raft log, the enclosing request takes one more level. etcd's API does not allow for that, and its members
     // then crash.
-    let most = MESSAGE_LEVELS - 1;
+    let max_depth = MESSAGE_LEVELS - 1;
     // Each level takes at least two bytes: a tag and a length.
-    if txn.len() / 2 < most {
+    if txn.len() / 2 < max_depth {
         return false;
     }
-    let mut open = vec![(Message::Txn, txn)];
-    while let Some((message, rest)) = open.last_mut() {
+    let mut stack = vec![(Message::Txn, txn)];
+    while let Some((message, rest)) = stack.last_mut() {
         if rest.is_empty() {
-            open.pop();
+            stack.pop();
             continue;
         }
         let message = *message;
@@ -161,10 +163,10 @@ fn is_too_deep(txn: &[u8]) -> bool {
             _ => continue,
         };
         let Some(value) = field.bytes else { continue };
-        if open.len() == most {
+        if stack.len() == max_depth {
             return true;
         }
-        open.extend(inner.map(|inner| (inner, value)));
+        stack.extend(inner.map(|inner| (inner, value)));
     }
     false
 }
@@ -175,7 +177,7 @@ mod tests {
     use crate::pb::etcdserverpb::request_op::Request;
     use crate::pb::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 
-    fn around(request: Request) -> TxnRequest {
+    fn txn_with(request: Request) -> TxnRequest {
         TxnRequest {
             success: vec![RequestOp { request: Some(request) }],
             ..TxnRequest::default()
@@ -184,8 +186,8 @@ mod tests {
 
     /// A put inside `levels` transactions.
     fn nested(levels: usize) -> TxnRequest {
-        (1..levels).fold(around(Request::RequestPut(PutRequest::default())), |txn, _| {
-            around(Request::RequestTxn(txn.into()))
+        (1..levels).fold(txn_with(Request::RequestPut(PutRequest::default())), |txn, _| {
+            txn_with(Request::RequestTxn(txn.into()))
         })
     }
 
@@ -199,14 +201,14 @@ mod tests {
             let read = TxnRequest::decode(&bytes[..]).unwrap();
             assert!(read == txn.clone());
             assert!(format!("{read:?}").len() > 4_999);
-            let deeper = around(Request::RequestTxn(txn.into()));
+            let deeper = txn_with(Request::RequestTxn(txn.into()));
             assert!(check_depth(&deeper.encode_to_vec()).is_err());
         });
         done.unwrap().join().unwrap();
     }
 
     #[test]
-    fn a_change_below_changes_the_length() {
+    fn mutation_invalidates_the_cached_length() {
         let mut txn = nested(3);
         let before = txn.encode_to_vec();
         let Some(Request::RequestTxn(inner)) = &mut txn.success[0].request else {
@@ -224,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn width_is_no_depth() {
+    fn wide_transactions_are_not_too_deep() {
         let mut wide = nested(10);
         wide.success = vec![wide.success[0].clone(); 10_000];
         assert!(!is_too_deep(&wide.encode_to_vec()));

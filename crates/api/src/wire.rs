@@ -40,13 +40,13 @@ pub fn take_field<'a>(message: &mut &'a [u8]) -> Option<Field<'a>> {
 }
 
 fn skip_group(tag: u32, message: &mut &[u8]) -> Option<()> {
-    let mut open = vec![tag];
-    while let Some(innermost) = open.last() {
+    let mut stack = vec![tag];
+    while let Some(innermost) = stack.last() {
         let (tag, wire_type) = decode_key(message).ok()?;
         match wire_type {
-            WireType::StartGroup if open.len() > MESSAGE_LEVELS => return None,
-            WireType::StartGroup => open.push(tag),
-            WireType::EndGroup if tag == *innermost => drop(open.pop()),
+            WireType::StartGroup if stack.len() > MESSAGE_LEVELS => return None,
+            WireType::StartGroup => stack.push(tag),
+            WireType::EndGroup if tag == *innermost => drop(stack.pop()),
             other => skip_field(other, tag, message, DecodeContext::default()).ok()?,
         }
     }
@@ -59,9 +59,9 @@ fn skip_group(tag: u32, message: &mut &[u8]) -> Option<()> {
 /// protobuf-go would reject the message too.
 pub fn decode<M: Message + Name + Default>(message: Bytes) -> Result<M, DecodeError> {
     M::decode(message.clone()).or_else(|error| {
-        let mut plain = message.to_vec();
-        hide_unknown(&M::full_name(), &mut plain).ok_or(error)?;
-        M::decode(Bytes::from(plain))
+        let mut sanitized = message.to_vec();
+        hide_unknown(&M::full_name(), &mut sanitized).ok_or(error)?;
+        M::decode(Bytes::from(sanitized))
     })
 }
 
@@ -81,30 +81,30 @@ static FIELDS: LazyLock<HashMap<String, Vec<FieldDescriptorProto>>> = LazyLock::
 
 /// Overwrites unknown and mistyped fields with padding that prost skips. Returns `None` if the message is malformed.
 fn hide_unknown(name: &str, message: &mut [u8]) -> Option<()> {
-    let mut open = vec![(FIELDS.get(name)?, 0..message.len())];
-    while let Some((fields, mut left)) = open.pop() {
-        while !left.is_empty() {
-            let mut rest = &message[left.clone()];
+    let mut stack = vec![(FIELDS.get(name)?, 0..message.len())];
+    while let Some((fields, mut remaining)) = stack.pop() {
+        while !remaining.is_empty() {
+            let mut rest = &message[remaining.clone()];
             let field = take_field(&mut rest)?;
             let value = field.bytes.map_or(0, <[u8]>::len);
-            let whole = left.start..left.end - rest.len();
-            left.start = whole.end;
+            let span = remaining.start..remaining.end - rest.len();
+            remaining.start = span.end;
             let known = fields.iter().find(|known| known.number() as u32 == field.tag);
-            match known.filter(|known| travels_as(known, field.wire_type)) {
+            match known.filter(|known| accepts_wire_type(known, field.wire_type)) {
                 Some(known) if known.r#type() == Type::Message => {
                     let inner = FIELDS.get(known.type_name().trim_start_matches('.'))?;
-                    open.push((inner, whole.end - value..whole.end));
+                    stack.push((inner, span.end - value..span.end));
                 }
                 Some(_) => {}
-                None => hide(&mut message[whole]),
+                None => hide(&mut message[span]),
             }
         }
     }
     Some(())
 }
 
-fn travels_as(field: &FieldDescriptorProto, wire_type: WireType) -> bool {
-    let own = match field.r#type() {
+fn accepts_wire_type(field: &FieldDescriptorProto, wire_type: WireType) -> bool {
+    let expected = match field.r#type() {
         Type::String | Type::Bytes | Type::Message => return wire_type == WireType::LengthDelimited,
         Type::Fixed64 | Type::Sfixed64 | Type::Double => WireType::SixtyFourBit,
         Type::Fixed32 | Type::Sfixed32 | Type::Float => WireType::ThirtyTwoBit,
@@ -112,7 +112,7 @@ fn travels_as(field: &FieldDescriptorProto, wire_type: WireType) -> bool {
         _ => WireType::Varint,
     };
     // Repeated scalars may be packed.
-    wire_type == own || wire_type == WireType::LengthDelimited && field.label() == Label::Repeated
+    wire_type == expected || wire_type == WireType::LengthDelimited && field.label() == Label::Repeated
 }
 
 /// A field number that no message uses, which a test checks.
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_field_is_passed_over() {
+    fn unknown_and_mistyped_fields_are_skipped() {
         let unknown = [
             groups(5_000),
             // Wrong wire types: key and value as varint fields of two and three bytes, the lease as a string and as
@@ -180,20 +180,20 @@ mod tests {
         }
     }
 
-    fn length(of: usize) -> Vec<u8> {
+    fn length(len: usize) -> Vec<u8> {
         let mut out = Vec::new();
-        prost::encoding::encode_varint(of as u64, &mut out);
+        prost::encoding::encode_varint(len as u64, &mut out);
         out
     }
 
     #[test]
-    fn what_is_malformed_stays_so() {
+    fn malformed_messages_are_rejected() {
         let too_deep = groups(MESSAGE_LEVELS + 2);
         for bad in [&[0x0a, 5, b'k'][..], &[9 << 3 | 3, 8 << 3 | 4], &[0], &too_deep] {
             assert!(decode::<RangeRequest>(Bytes::copy_from_slice(bad)).is_err(), "{bad:?}");
         }
-        let no_text = [vec![9 << 3 | 3, 9 << 3 | 4], vec![0x0a, 1, 0xff]].concat();
-        assert!(decode::<AuthUserDeleteRequest>(no_text.into()).is_err(), "names are UTF-8");
+        let invalid_utf8 = [vec![9 << 3 | 3, 9 << 3 | 4], vec![0x0a, 1, 0xff]].concat();
+        assert!(decode::<AuthUserDeleteRequest>(invalid_utf8.into()).is_err(), "names are UTF-8");
     }
 
     #[test]

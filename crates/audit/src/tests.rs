@@ -127,7 +127,7 @@ fn a_long_record_takes_several_short_lines_and_names_nested_comparisons() {
 }
 
 #[test]
-fn a_refusal_is_a_denial_and_shows_no_password() {
+fn auth_failures_are_denials_and_show_no_password() {
     let login = pb::AuthenticateRequest {
         name: "bob:planted".into(),
         password: "planted".into(),
@@ -150,7 +150,7 @@ fn a_refusal_is_a_denial_and_shows_no_password() {
 }
 
 #[test]
-fn the_end_of_the_quota_keys_lease_passes_every_filter() {
+fn expiry_of_the_quota_keys_lease_passes_every_filter() {
     let policy = Policy {
         level: Level::Admin,
         ..policy(&["/a/"], &[])
@@ -197,7 +197,7 @@ fn a_range_is_filtered_out_only_if_none_of_its_keys_is_selected() {
     assert!(policy.selects_identity("bob", "apiserver") && !policy.selects_identity("", "apiserver"));
 }
 
-/// Sequence numbers increase, and each gap is the count of a `Dropped` line. Returns the written and dropped records.
+/// Sequence numbers increase, and each gap is the count of a `Ignored` line. Returns the written and dropped records.
 fn account(lines: &[Value]) -> (u64, u64) {
     let (mut written, mut dropped) = (0, 0);
     for line in lines {

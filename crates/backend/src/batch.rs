@@ -72,7 +72,7 @@ impl Batch {
     /// Adds a record to the `key` bucket. Revisions must increase, within a batch and across batches.
     pub fn put_revision(&mut self, key: RevisionKey, value: Bytes) {
         if let Some(last) = self.puts.last() {
-            assert!(last.key < key, "revisions of a batch do not grow");
+            assert!(last.key < key, "revisions in a batch must increase");
         }
         self.puts.push(RevisionPut { key, value });
     }
@@ -80,8 +80,8 @@ impl Batch {
     /// Deletes records from the `key` bucket, for a compaction. Call it at most once per batch, with sorted keys. A
     /// deleted revision is never put again.
     pub fn delete_revisions(&mut self, keys: Vec<RevisionKey>) {
-        assert!(self.deletes.is_empty(), "one slice of deletes a batch");
-        assert!(keys.is_sorted(), "deletes of a slice in key order");
+        assert!(self.deletes.is_empty(), "a batch takes only one slice of deletes");
+        assert!(keys.is_sorted(), "deletes must be sorted");
         self.deletes = keys;
     }
 

@@ -9,7 +9,7 @@ use bolt::WriteTx;
 use bytes::Bytes;
 use world::fail;
 
-use crate::pending::{Epoch, Prefix};
+use crate::pending::{Epoch, EpochView};
 use crate::{BackendError, Bucket, Shared, Slot, Stage, schema};
 
 /// The page fill factor of the `key` bucket. It is high because new keys are always appended.
@@ -51,14 +51,14 @@ impl Committer {
     /// # Errors
     /// Every error is fatal. The file's content is unknown until it is opened again, so the process must exit.
     pub fn commit(&mut self) -> Result<Committed, BackendError> {
-        self.commit_telling(&mut |_| {})
+        self.commit_with_observer(&mut |_| {})
     }
 
     /// As [`Committer::commit`], and calls `on_stage` as each stage of the transaction begins.
     ///
     /// # Errors
     /// As [`Committer::commit`].
-    pub fn commit_telling(&mut self, at: &mut dyn FnMut(Stage)) -> Result<Committed, BackendError> {
+    pub fn commit_with_observer(&mut self, on_stage: &mut dyn FnMut(Stage)) -> Result<Committed, BackendError> {
         if self.failed {
             return Err(BackendError::Poisoned);
         }
@@ -68,7 +68,7 @@ impl Committer {
             Some(sealed) => {
                 // Cleared only if the commit succeeds.
                 self.failed = true;
-                write(&shared, &sealed, at)?;
+                write(&shared, &sealed, on_stage)?;
                 shared.publish(sealed.end.applied);
                 self.failed = false;
                 self.written.retain(|epoch| Arc::strong_count(epoch) > 1);
@@ -109,7 +109,7 @@ impl Committer {
     }
 }
 
-fn write(shared: &Shared, sealed: &Prefix, at: &mut dyn FnMut(Stage)) -> Result<(), BackendError> {
+fn write(shared: &Shared, sealed: &EpochView, on_stage: &mut dyn FnMut(Stage)) -> Result<(), BackendError> {
     fail::point("beforeStartDBTxn");
     let mut tx = shared.db.begin_write();
     fail::point("afterStartDBTxn");
@@ -119,7 +119,7 @@ fn write(shared: &Shared, sealed: &Prefix, at: &mut dyn FnMut(Stage)) -> Result<
     write_applied(&mut tx, sealed)?;
     fail::point("commitAfterPreCommitHook");
     fail::point("beforeCommit");
-    tx.commit_telling(at)?;
+    tx.commit_with_observer(on_stage)?;
     fail::point("afterCommit");
     Ok(())
 }
@@ -130,7 +130,7 @@ fn bucket_of(tx: &mut WriteTx<'_>, bucket: Bucket) -> Result<bolt::BucketId, Bac
 }
 
 /// Writes the changes to the small buckets, only the newest for each key.
-fn write_small(tx: &mut WriteTx<'_>, sealed: &Prefix) -> Result<(), BackendError> {
+fn write_small(tx: &mut WriteTx<'_>, sealed: &EpochView) -> Result<(), BackendError> {
     let mut newest: BTreeMap<(Bucket, &Bytes), Option<&Bytes>> = BTreeMap::new();
     for op in sealed.small() {
         newest.insert((op.bucket, &op.key), op.value.as_ref());
@@ -152,7 +152,7 @@ fn write_small(tx: &mut WriteTx<'_>, sealed: &Prefix) -> Result<(), BackendError
     Ok(())
 }
 
-fn write_revisions(tx: &mut WriteTx<'_>, sealed: &Prefix) -> Result<(), BackendError> {
+fn write_revisions(tx: &mut WriteTx<'_>, sealed: &EpochView) -> Result<(), BackendError> {
     if sealed.end.puts == 0 && sealed.end.deletes == 0 {
         return Ok(());
     }
@@ -168,7 +168,7 @@ fn write_revisions(tx: &mut WriteTx<'_>, sealed: &Prefix) -> Result<(), BackendE
     Ok(())
 }
 
-fn write_applied(tx: &mut WriteTx<'_>, sealed: &Prefix) -> Result<(), BackendError> {
+fn write_applied(tx: &mut WriteTx<'_>, sealed: &EpochView) -> Result<(), BackendError> {
     let Some((index, term)) = sealed.end.applied else { return Ok(()) };
     let meta = bucket_of(tx, Bucket::Meta)?;
     tx.put(meta, schema::CONSISTENT_INDEX, &index.0.to_be_bytes())?;

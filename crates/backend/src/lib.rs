@@ -19,6 +19,7 @@
 mod batch;
 mod bucket;
 mod commit;
+mod deprecated;
 mod error;
 mod open;
 mod pending;
@@ -42,15 +43,15 @@ pub use error::BackendError;
 pub use open::Options;
 pub use view::{AscendingReader, Entries, KeyReader, ReadView, Value, Visit};
 
-use pending::{Epoch, Prefix};
+use pending::{Epoch, EpochView};
 use view::State;
 use world::recovery::{Way, takes};
 
 /// A commit is due once the pending values reach this size, however few they are.
-const MOST_PENDING_BYTES: usize = 16 << 20;
+const COMMIT_THRESHOLD_BYTES: usize = 16 << 20;
 
 /// The backlog at which [`Backend::is_behind`] becomes true, as a multiple of the commit thresholds.
-const MOST_COMMITS_BEHIND: usize = 8;
+const MAX_COMMITS_BEHIND: usize = 8;
 
 /// A cheap, shared handle to the database. All clones of a handle follow a [`Backend::replace`].
 #[derive(Clone)]
@@ -71,13 +72,13 @@ pub(crate) struct Shared {
     consistent_index: AtomicU64,
     term: AtomicU64,
     committed_index: AtomicU64,
-    pending: Pending,
+    pending: PendingCounts,
     batch_limit: usize,
 }
 
 /// The size of the uncommitted batches.
 #[derive(Default)]
-struct Pending {
+struct PendingCounts {
     operations: AtomicUsize,
     batches: AtomicUsize,
     bytes: AtomicUsize,
@@ -211,23 +212,23 @@ impl Backend {
 
     /// Whether enough is pending to commit without waiting for the interval.
     pub fn should_commit(&self) -> bool {
-        self.pending_reach(1)
+        self.has_backlog_of(1)
     }
 
     /// Whether the caller must let the committer catch up before it appends more. Otherwise a stalled disk would make
     /// memory grow without bound.
     pub fn is_behind(&self) -> bool {
-        self.pending_reach(MOST_COMMITS_BEHIND)
+        self.has_backlog_of(MAX_COMMITS_BEHIND)
     }
 
     /// Whether the pending changes reach `commits` times any threshold for a commit.
-    fn pending_reach(&self, commits: usize) -> bool {
+    fn has_backlog_of(&self, commits: usize) -> bool {
         // Bytes count because a few large values can fill memory. Batches count because entries without changes must
         // not accumulate either.
         let shared = self.slot.load();
         let operations = shared.batch_limit.saturating_mul(commits);
         shared.pending.operations.load(Ordering::Relaxed) >= operations
-            || shared.pending.bytes.load(Ordering::Relaxed) >= MOST_PENDING_BYTES.saturating_mul(commits)
+            || shared.pending.bytes.load(Ordering::Relaxed) >= COMMIT_THRESHOLD_BYTES.saturating_mul(commits)
             || shared.pending.batches.load(Ordering::Relaxed) >= operations.saturating_mul(10)
     }
 }
@@ -254,7 +255,7 @@ impl Shared {
             consistent_index: AtomicU64::new(index.0),
             term: AtomicU64::new(term.0),
             committed_index: AtomicU64::new(index.0),
-            pending: Pending::default(),
+            pending: PendingCounts::default(),
             batch_limit,
         }
     }
@@ -285,13 +286,13 @@ impl Shared {
 
     /// Starts a new epoch, and returns the previous one for the committer to write. Returns `None` if the current epoch
     /// is empty.
-    pub(crate) fn seal(&self) -> Option<Prefix> {
+    pub(crate) fn seal(&self) -> Option<EpochView> {
         let mut appender = self.appender.lock();
         if appender.epoch.batches() == 0 {
             return None;
         }
         let epoch = std::mem::replace(&mut appender.epoch, Arc::new(Epoch::default()));
-        let sealed = Prefix { end: epoch.end(), epoch };
+        let sealed = EpochView { end: epoch.end(), epoch };
         let before = self.state.load();
         assert!(before.sealed.is_none(), "one epoch is written at a time");
         // Still under the lock: no batch may be appended to the new epoch before views can find it.

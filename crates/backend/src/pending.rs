@@ -15,7 +15,7 @@ use crate::{Bucket, RevisionKey};
 
 /// The lengths of an epoch's vectors after one of its batches.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct End {
+pub(crate) struct Watermark {
     pub puts: usize,
     /// Counts slices of deletes, not single deletes.
     pub deletes: usize,
@@ -36,13 +36,13 @@ pub(crate) struct Epoch {
     /// Each slice in key order.
     deletes: boxcar::Vec<Vec<RevisionKey>>,
     small: boxcar::Vec<SmallOp>,
-    ends: boxcar::Vec<End>,
+    ends: boxcar::Vec<Watermark>,
     published: AtomicUsize,
 }
 
 impl Epoch {
     /// Appends a batch and publishes it. The caller must hold the appender's lock.
-    pub fn append(&self, batch: Batch) -> End {
+    pub fn append(&self, batch: Batch) -> Watermark {
         let mut end = self.end();
         end.operations += batch.operations();
         end.bytes += batch.bytes();
@@ -66,10 +66,10 @@ impl Epoch {
     }
 
     /// Where the newest published batch ends.
-    pub fn end(&self) -> End {
+    pub fn end(&self) -> Watermark {
         match self.published.load(Ordering::Acquire) {
-            0 => End::default(),
-            n => *self.ends.get(n - 1).expect("published batches are there"),
+            0 => Watermark::default(),
+            n => *self.ends.get(n - 1).expect("published batches exist"),
         }
     }
 
@@ -81,15 +81,15 @@ impl Epoch {
 
 /// An epoch up to one of its batches.
 #[derive(Clone)]
-pub(crate) struct Prefix {
+pub(crate) struct EpochView {
     pub epoch: Arc<Epoch>,
-    pub end: End,
+    pub end: Watermark,
 }
 
-impl Prefix {
+impl EpochView {
     fn put(&self, at: usize) -> &RevisionPut {
         debug_assert!(at < self.end.puts);
-        self.epoch.puts.get(at).expect("published puts are there")
+        self.epoch.puts.get(at).expect("published puts exist")
     }
 
     /// The puts to the `key` bucket whose key is at least `from`.
@@ -120,7 +120,7 @@ impl Prefix {
 
     /// The slices of deletes from the `key` bucket, oldest first.
     pub fn deletes(&self) -> impl Iterator<Item = &[RevisionKey]> {
-        (0..self.end.deletes).map(|at| self.epoch.deletes.get(at).expect("published deletes are there").as_slice())
+        (0..self.end.deletes).map(|at| self.epoch.deletes.get(at).expect("published deletes exist").as_slice())
     }
 
     /// Whether one of these batches deletes the revision.
@@ -135,7 +135,7 @@ impl Prefix {
 
     /// Changes of the small buckets, oldest first.
     pub fn small(&self) -> impl DoubleEndedIterator<Item = &SmallOp> {
-        (0..self.end.small).map(|at| self.epoch.small.get(at).expect("published changes are there"))
+        (0..self.end.small).map(|at| self.epoch.small.get(at).expect("published changes exist"))
     }
 
     /// The newest change of a key, which is `Some(None)` for a delete. The consistent index and its term are not among

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use api::{RaftIndex, Term};
 use bytes::Bytes;
 
-use crate::pending::{Epoch, Prefix};
+use crate::pending::{Epoch, EpochView};
 use crate::schema;
 use crate::{BackendError, Bucket, RevisionKey};
 
@@ -21,7 +21,7 @@ pub(crate) struct State {
     /// The consistent index and term in `base`.
     pub base_applied: Option<(RaftIndex, Term)>,
     /// The epoch that is being committed.
-    pub sealed: Option<Prefix>,
+    pub sealed: Option<EpochView>,
     pub active: Arc<Epoch>,
 }
 
@@ -30,7 +30,7 @@ pub(crate) struct State {
 #[derive(Clone)]
 pub struct ReadView {
     state: Arc<State>,
-    active: Prefix,
+    active: EpochView,
 }
 
 /// A borrowed value: `Stored` in the memory-mapped file, or `Pending` in an uncommitted batch.
@@ -64,12 +64,12 @@ impl ReadView {
         let end = epoch.end();
         ReadView {
             state,
-            active: Prefix { epoch, end },
+            active: EpochView { epoch, end },
         }
     }
 
     /// The uncommitted epochs, newest first.
-    fn pending(&self) -> impl DoubleEndedIterator<Item = &Prefix> {
+    fn pending(&self) -> impl DoubleEndedIterator<Item = &EpochView> {
         self.state.sealed.iter().chain(std::iter::once(&self.active)).rev()
     }
 
@@ -80,7 +80,7 @@ impl ReadView {
 
     /// The consistent index of this view and its term. `None` in a new database.
     pub fn applied(&self) -> Option<(RaftIndex, Term)> {
-        self.pending().find_map(|p: &Prefix| p.end.applied).or(self.state.base_applied)
+        self.pending().find_map(|p: &EpochView| p.end.applied).or(self.state.base_applied)
     }
 
     /// Gets a value. In the `key` bucket, `key` is an encoded revision of 17 or 18 bytes.
@@ -103,15 +103,15 @@ impl ReadView {
     }
 
     fn find_small(&self, bucket: Bucket, key: &[u8]) -> Option<Option<Bytes>> {
-        for prefix in self.pending() {
-            if let Some((index, term)) = prefix.end.applied.filter(|_| bucket == Bucket::Meta) {
+        for epoch_view in self.pending() {
+            if let Some((index, term)) = epoch_view.end.applied.filter(|_| bucket == Bucket::Meta) {
                 match key {
                     schema::CONSISTENT_INDEX => return Some(Some(schema::encode_u64(index.0))),
                     schema::TERM if term.0 > 0 => return Some(Some(schema::encode_u64(term.0))),
                     _ => {}
                 }
             }
-            if let Some(value) = prefix.find_small(bucket, key) {
+            if let Some(value) = epoch_view.find_small(bucket, key) {
                 return Some(value.cloned());
             }
         }
@@ -148,8 +148,8 @@ impl ReadView {
             if !to.is_empty() && key >= to {
                 return Ok(());
             }
-            let gone = deletes && RevisionKey::parse(key).is_some_and(|k| self.deleted(k));
-            if !gone && visit(key, value).is_break() {
+            let is_deleted = deletes && RevisionKey::parse(key).is_some_and(|k| self.deleted(k));
+            if !is_deleted && visit(key, value).is_break() {
                 return Ok(());
             }
             element = cursor.next()?;
@@ -214,11 +214,11 @@ impl ReadView {
     /// The newest pending change of each key in a small bucket.
     fn overlay(&self, bucket: Bucket) -> BTreeMap<Bytes, Option<Bytes>> {
         let mut overlay = BTreeMap::new();
-        for prefix in self.pending().rev() {
-            for op in prefix.small().filter(|op| op.bucket == bucket) {
+        for epoch_view in self.pending().rev() {
+            for op in epoch_view.small().filter(|op| op.bucket == bucket) {
                 overlay.insert(op.key.clone(), op.value.clone());
             }
-            if let Some((index, term)) = prefix.end.applied.filter(|_| bucket == Bucket::Meta) {
+            if let Some((index, term)) = epoch_view.end.applied.filter(|_| bucket == Bucket::Meta) {
                 let index = schema::encode_u64(index.0);
                 overlay.insert(Bytes::from_static(schema::CONSISTENT_INDEX), Some(index));
                 if term.0 > 0 {
@@ -312,8 +312,8 @@ impl<'v> KeyReader<'v> {
     /// change it.
     fn find_pending(&self, key: RevisionKey) -> Option<Option<Value<'v>>> {
         let view = self.view;
-        for prefix in view.pending() {
-            if let Some(value) = prefix.find(key) {
+        for epoch_view in view.pending() {
+            if let Some(value) = epoch_view.find(key) {
                 return Some((!view.deleted(key)).then_some(Value::Pending(value)));
             }
         }
@@ -335,7 +335,7 @@ impl<'v> KeyReader<'v> {
     /// If the view has uncommitted changes.
     pub fn entries(self) -> Result<Entries<'v>, BackendError> {
         let pending = self.view.pending().any(|p| p.end.operations > 0);
-        assert!(!pending, "reads a database for a start while it is written to");
+        assert!(!pending, "startup scan of a database with uncommitted changes");
         Ok(Entries {
             cursor: self.bucket.cursor(),
             started: false,
@@ -344,7 +344,7 @@ impl<'v> KeyReader<'v> {
 }
 
 /// Within this distance, stepping the cursor forward is cheaper than a seek from the root.
-const NEAR: i64 = 8;
+const MAX_FORWARD_STEPS: i64 = 8;
 
 /// Reads the `key` bucket of one view. It is fastest in ascending order, because it finds a nearby revision from the
 /// previous one.
@@ -360,18 +360,18 @@ impl<'v> AscendingReader<'v> {
         if let Some(found) = self.keys.find_pending(key) {
             return Ok(found);
         }
-        let near = |last: RevisionKey| last < key && key.revision.main - last.revision.main <= NEAR;
+        let near = |last: RevisionKey| last < key && key.revision.main - last.revision.main <= MAX_FORWARD_STEPS;
         key.with_bytes(|bytes| {
             if self.last.is_some_and(near) {
-                for _ in 0..NEAR {
+                for _ in 0..MAX_FORWARD_STEPS {
                     let Some((stored, value)) = self.cursor.next()? else { break };
                     if stored >= bytes {
-                        return Ok(self.answer(bytes, stored, value));
+                        return Ok(self.match_at_cursor(bytes, stored, value));
                     }
                 }
             }
             match self.cursor.seek(bytes)? {
-                Some((stored, value)) => Ok(self.answer(bytes, stored, value)),
+                Some((stored, value)) => Ok(self.match_at_cursor(bytes, stored, value)),
                 None => {
                     self.last = None;
                     Ok(None)
@@ -382,7 +382,7 @@ impl<'v> AscendingReader<'v> {
 
     /// Records the cursor's position, which is the first stored key at or after `key`. Returns the value if the keys
     /// are equal.
-    fn answer(&mut self, key: &[u8], stored: &[u8], value: &'v [u8]) -> Option<Value<'v>> {
+    fn match_at_cursor(&mut self, key: &[u8], stored: &[u8], value: &'v [u8]) -> Option<Value<'v>> {
         self.last = RevisionKey::parse(stored);
         (stored == key).then_some(Value::Stored(value))
     }

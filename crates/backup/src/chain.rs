@@ -32,7 +32,7 @@ impl Chain {
     /// # Errors
     /// Listing the target failed.
     pub fn names(target: &Target) -> io::Result<Vec<ChainName>> {
-        let mut names: Vec<ChainName> = target.folders()?.iter().filter_map(|name| ChainName::parse(name)).collect();
+        let mut names: Vec<ChainName> = target.dirs()?.iter().filter_map(|name| ChainName::parse(name)).collect();
         names.sort_unstable();
         Ok(names)
     }
@@ -69,14 +69,14 @@ impl Chain {
     }
 
     /// The fewest segments that hold the entries after `from`, up to the first gap.
-    pub fn way(&self, from: u64) -> Vec<LogName> {
+    pub fn path(&self, from: u64) -> Vec<LogName> {
         let path = crate::history::cover(&self.logs, from, |log| (log.first, log.last));
         path.into_iter().copied().collect()
     }
 
     /// The last index that replay from the snapshot at `from` reaches.
     pub fn reach(&self, from: u64) -> u64 {
-        self.way(from).last().map_or(from, |log| log.last)
+        self.path(from).last().map_or(from, |log| log.last)
     }
 
     /// Entries after the first snapshot that no segment holds. Members leave no gaps, so objects were lost.
@@ -122,24 +122,24 @@ mod tests {
         Chain::of(name, &items)
     }
 
-    fn way(chain: &Chain, from: u64) -> Vec<(u64, u64)> {
-        chain.way(from).iter().map(|log| (log.first, log.last)).collect()
+    fn path(chain: &Chain, from: u64) -> Vec<(u64, u64)> {
+        chain.path(from).iter().map(|log| (log.first, log.last)).collect()
     }
 
     #[test]
-    fn the_way_takes_as_few_pieces_as_it_can() {
+    fn path_uses_the_fewest_segments() {
         let chain = chain(&[12], &[(10, 15), (10, 20), (16, 18), (18, 30), (21, 25), (31, 31)]);
-        assert_eq!(way(&chain, 12), [(10, 20), (18, 30), (31, 31)]);
-        assert_eq!(way(&chain, 31), []);
+        assert_eq!(path(&chain, 12), [(10, 20), (18, 30), (31, 31)]);
+        assert_eq!(path(&chain, 31), []);
         assert_eq!(chain.reach(12), 31);
         assert_eq!(chain.holes(), []);
     }
 
     #[test]
-    fn nothing_leads_over_a_hole() {
+    fn replay_stops_at_a_gap() {
         let chain = chain(&[12, 40], &[(10, 20), (25, 30), (31, 50)]);
         assert_eq!(chain.holes(), [Hole { first: 21, last: 24 }]);
         assert_eq!((chain.reach(12), chain.reach(40)), (20, 50));
-        assert_eq!(chain.reach(5), 5, "the log begins later");
+        assert_eq!(chain.reach(5), 5, "the first segment starts later");
     }
 }

@@ -29,7 +29,7 @@ impl History {
     /// # Errors
     /// Listing the target failed.
     pub fn list_all(target: &Target) -> io::Result<Vec<History>> {
-        let mut names: Vec<_> = target.folders()?.iter().filter_map(|name| HistoryName::parse(name)).collect();
+        let mut names: Vec<_> = target.dirs()?.iter().filter_map(|name| HistoryName::parse(name)).collect();
         names.sort_unstable();
         names.into_iter().map(|name| History::list(target, name)).collect()
     }

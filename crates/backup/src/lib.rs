@@ -13,23 +13,25 @@
 //! | `name`, `segment_v1`, `chain` | format 1, which members no longer write |
 
 pub mod chain;
+mod deprecated;
 pub mod history;
 pub mod marks;
 pub mod name;
 pub mod object;
-pub mod piece;
 pub mod seal;
 pub mod segment;
+pub mod segment_v1;
 pub mod snapshot;
 pub mod state;
 pub mod target;
 pub mod uploader;
 
+pub use crate::deprecated::root::*;
 pub use chain::Chain;
 pub use history::History;
 pub use name::{ChainName, LogName, Moment, SnapshotName};
 pub use object::HistoryName;
-pub use piece::{Damage, Piece};
 pub use seal::Recipients;
-pub use snapshot::Fault;
+pub use segment_v1::{Damage, SegmentV1};
+pub use snapshot::SnapshotError;
 pub use target::Target;

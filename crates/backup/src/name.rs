@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_as_they_are_written() {
+    fn names_round_trip() {
         let moment = Moment { seconds: 1_797_580_800 };
         let chain = ChainName {
             cluster: 0xcdf8_1819_4e3a_8c32,
@@ -170,7 +170,7 @@ mod tests {
         assert_eq!(moment.rfc3339(), "2026-12-18T08:00:00Z");
         assert_eq!(ChainName::parse(&chain.to_string()), Some(chain));
         assert_eq!(Moment::read_millis("2026-12-18T10:00:00.5+02:00"), Some(moment.millis() + 500));
-        assert_eq!(Moment::read_millis("2026-12-18 08:00"), None, "whose clock?");
+        assert_eq!(Moment::read_millis("2026-12-18 08:00"), None, "a time zone is required");
         let snapshot = SnapshotName {
             index: 255,
             taken: moment,
@@ -185,14 +185,16 @@ mod tests {
         };
         assert_eq!(log.to_string(), "log-0000000000000001-0000000000000010-000000000000000a");
         assert_eq!(LogName::parse(&log.to_string()), Some(log));
-        for odd in [
+        for invalid in [
             "",
             "log-1-2-3",
             "lost+found",
             "log-0000000000000002-0000000000000001-000000000000000a",
         ] {
             assert!(
-                LogName::parse(odd).is_none() && SnapshotName::parse(odd).is_none() && ChainName::parse(odd).is_none()
+                LogName::parse(invalid).is_none()
+                    && SnapshotName::parse(invalid).is_none()
+                    && ChainName::parse(invalid).is_none()
             );
         }
     }

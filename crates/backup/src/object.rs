@@ -136,7 +136,7 @@ pub enum Relation {
 }
 
 impl Relation {
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Relation::Continues => "continues",
             Relation::Restored => "restored",
@@ -167,7 +167,7 @@ impl Link {
 
 impl fmt::Display for Link {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (word, Link { index, tip, clock, .. }) = (self.relation.word(), self);
+        let (word, Link { index, tip, clock, .. }) = (self.relation.as_str(), self);
         write!(out, "parent-{word}-{}-{index:016x}-{tip:016x}-c{clock}", self.parent)
     }
 }
@@ -257,7 +257,7 @@ fn parse_link(parts: &[&str]) -> Option<Link> {
     let relations = [Relation::Continues, Relation::Restored, Relation::Replaces];
     Some(Link {
         parent: HistoryName::parse(&format!("{id}-{begun}"))?,
-        relation: relations.into_iter().find(|relation| relation.word() == *word)?,
+        relation: relations.into_iter().find(|relation| relation.as_str() == *word)?,
         index: hex(index)?,
         tip: hex(tip)?,
         clock: number(clock, "c")?,

@@ -68,13 +68,13 @@ impl Recipients {
     /// Wraps an upload so that its content is encrypted.
     pub(crate) fn seal(&self, to: Box<dyn Upload>) -> io::Result<Box<dyn Upload>> {
         let encryptor = self.encryptor().map_err(io::Error::other)?;
-        Ok(Box::new(Sealing(encryptor.wrap_output(to)?)))
+        Ok(Box::new(EncryptingUpload(encryptor.wrap_output(to)?)))
     }
 }
 
-struct Sealing(StreamWriter<Box<dyn Upload>>);
+struct EncryptingUpload(StreamWriter<Box<dyn Upload>>);
 
-impl Write for Sealing {
+impl Write for EncryptingUpload {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.write(bytes)
     }
@@ -84,7 +84,7 @@ impl Write for Sealing {
     }
 }
 
-impl Upload for Sealing {
+impl Upload for EncryptingUpload {
     fn finish(self: Box<Self>) -> io::Result<()> {
         self.0.finish()?.finish()
     }
@@ -127,16 +127,16 @@ impl Identities {
         let invalid = |error: &dyn std::fmt::Display| denied(format!("--identity={files}: {error}"));
         let file = IdentityFile::from_buffer(&text[..]).map_err(|error| invalid(&error))?;
         let identities = file.into_identities().map_err(|error| invalid(&error))?;
-        let refused = |error: DecryptError| match error {
+        let decrypt_error = |error: DecryptError| match error {
             DecryptError::NoMatchingKeys => denied(format!("{path} can't be decrypted with {files}: {error}")),
             DecryptError::Io(error) => name_error(path, &error),
             error => name_error(path, &io::Error::new(ErrorKind::InvalidData, error.to_string())),
         };
-        let decryptor = Decryptor::new(encrypted).map_err(refused)?;
+        let decryptor = Decryptor::new(encrypted).map_err(decrypt_error)?;
         let reader = decryptor.decrypt(identities.iter().map(|identity| &**identity as &dyn age::Identity));
-        Ok(Box::new(Opened {
+        Ok(Box::new(DecryptingReader {
             path: path.to_owned(),
-            reader: reader.map_err(refused)?,
+            reader: reader.map_err(decrypt_error)?,
         }))
     }
 }
@@ -151,12 +151,12 @@ fn name_error(path: &str, error: &io::Error) -> io::Error {
 }
 
 /// Adds the object's path to read errors.
-struct Opened<R> {
+struct DecryptingReader<R> {
     path: String,
     reader: R,
 }
 
-impl<R: Read> Read for Opened<R> {
+impl<R: Read> Read for DecryptingReader<R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         self.reader.read(out).map_err(|error| name_error(&self.path, &error))
     }
@@ -168,7 +168,7 @@ mod tests {
     use crate::Target;
 
     #[test]
-    fn only_who_has_the_key_reads() {
+    fn reading_requires_the_identity() {
         let temp = tempfile::tempdir().unwrap();
         let key = temp.path().join("key.txt");
         let identity = age::pq::Identity::generate();
@@ -194,9 +194,9 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_public() {
-        for wrong in ["age1", "AGE-SECRET-KEY-1QQQ", ""] {
-            assert!(Recipients::parse(&[wrong.to_owned()]).is_err(), "{wrong}");
+    fn rejects_anything_but_public_keys() {
+        for invalid in ["age1", "AGE-SECRET-KEY-1QQQ", ""] {
+            assert!(Recipients::parse(&[invalid.to_owned()]).is_err(), "{invalid}");
         }
         assert!(Recipients::parse(&[]).unwrap().is_empty());
     }

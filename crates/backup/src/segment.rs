@@ -11,8 +11,8 @@ use sha2::{Digest, Sha256};
 
 use crate::marks::Mark;
 use crate::object::{Point, SegmentFormat, SegmentObject, Summary};
-use crate::piece::{self, damage};
-use crate::{Damage, LogName, Piece};
+use crate::segment_v1::{self, damage};
+use crate::{Damage, LogName, SegmentV1};
 
 const FIRST_LINE: &[u8] = b"quorate log 2\n";
 
@@ -61,7 +61,7 @@ impl Segment {
     /// Returns the name, end and content of the segment whose entries follow `from`.
     pub fn encode(self, from: Point, clock: u64) -> (String, Point, Vec<u8>) {
         let mut body = Vec::new();
-        self.entries.iter().for_each(|entry| piece::encode(entry, &mut body));
+        self.entries.iter().for_each(|entry| segment_v1::encode(entry, &mut body));
         let end = self.entries.iter().fold(from, Point::after);
         let times = || self.marks.iter().filter(|mark| mark.index > from.index).flat_map(Mark::times);
         let summary = Summary {
@@ -90,7 +90,7 @@ impl Segment {
     pub fn decode(object: &SegmentObject, bytes: &[u8]) -> Result<Segment, Damage> {
         let (first, last) = (object.first, object.last);
         if let SegmentFormat::One { digest } = object.format {
-            let Piece { times, entries, .. } = Piece::read(&LogName { first, last, digest }, bytes)?;
+            let SegmentV1 { times, entries, .. } = SegmentV1::read(&LogName { first, last, digest }, bytes)?;
             let marks = times.into_iter().map(|(time, index)| Mark::of_format_1(time, index)).collect();
             return Ok(Segment { marks, entries });
         }
@@ -111,7 +111,7 @@ impl Segment {
             read.map_err(|error| Damage(format!("cannot be decompressed: {error}")))?;
             body = &inflated;
         }
-        let entries = piece::entries(first, last, body)?;
+        let entries = segment_v1::entries(first, last, body)?;
         if object
             .points()
             .is_none_or(|[from, to]| entries.iter().fold(from, Point::after) != to)

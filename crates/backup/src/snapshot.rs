@@ -4,8 +4,10 @@ use std::io::{self, Read, Write};
 
 use sha2::{Digest, Sha256};
 
-use crate::piece::Damage;
+use crate::segment_v1::Damage;
 use crate::target::Upload;
+
+pub use crate::deprecated::snapshot::*;
 
 /// The length of the trailing hash.
 pub const HASH_BYTES: usize = 32;
@@ -16,16 +18,16 @@ const CHUNK: usize = 256 << 10;
 
 /// A failure to read a snapshot.
 #[derive(Debug)]
-pub enum Fault {
+pub enum SnapshotError {
     /// The snapshot is truncated or corrupt.
     Damage(Damage),
     /// Reading the object failed, or the consumer of the image did.
     Io(io::Error),
 }
 
-impl From<io::Error> for Fault {
-    fn from(error: io::Error) -> Fault {
-        Fault::Io(error)
+impl From<io::Error> for SnapshotError {
+    fn from(error: io::Error) -> SnapshotError {
+        SnapshotError::Io(error)
     }
 }
 
@@ -34,7 +36,7 @@ impl From<io::Error> for Fault {
 ///
 /// # Errors
 /// The snapshot is corrupt, or reading or `consume` failed.
-pub fn read(from: &mut dyn Read, take: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> Result<u64, Fault> {
+pub fn read(from: &mut dyn Read, consume: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> Result<u64, SnapshotError> {
     let mut buffer = vec![0; CHUNK + HASH_BYTES];
     let (mut hash, mut image, mut held) = (Sha256::new(), 0, 0);
     loop {
@@ -48,12 +50,12 @@ pub fn read(from: &mut dyn Read, take: &mut dyn FnMut(&[u8]) -> io::Result<()>) 
         // The last bytes may be the hash.
         let ready = held.saturating_sub(HASH_BYTES);
         hash.update(&buffer[..ready]);
-        take(&buffer[..ready])?;
+        consume(&buffer[..ready])?;
         buffer.copy_within(ready..held, 0);
         held -= ready;
         image += ready as u64;
     }
-    let damage = |text: &str| Err(Fault::Damage(Damage(text.to_owned())));
+    let damage = |text: &str| Err(SnapshotError::Damage(Damage(text.to_owned())));
     if held < HASH_BYTES || image == 0 || !image.is_multiple_of(SECTOR) {
         return damage("is cut off");
     }
@@ -97,32 +99,32 @@ mod tests {
     use crate::Target;
 
     #[test]
-    fn damage_is_found_at_the_end() {
+    fn detects_truncation_and_corruption() {
         let temp = tempfile::tempdir().unwrap();
         let target = Target::open(&format!("file://{}", temp.path().display())).unwrap();
         let image: Vec<u8> = (0..CHUNK * 2 + 512).map(|at| (at % 251) as u8).collect();
         let mut writer = Writer::new(target.write("a/snapshot", 0).unwrap());
         image.chunks(100_000).for_each(|chunk| writer.write(chunk).unwrap());
         writer.finish().unwrap();
-        let mut whole = Vec::new();
-        target.read("a/snapshot").unwrap().read_to_end(&mut whole).unwrap();
+        let mut intact = Vec::new();
+        target.read("a/snapshot").unwrap().read_to_end(&mut intact).unwrap();
 
         let read_back = |bytes: &[u8]| {
             let mut taken = Vec::new();
-            let read = read(&mut &bytes[..], &mut |piece| {
-                taken.extend_from_slice(piece);
+            let read = read(&mut &bytes[..], &mut |data| {
+                taken.extend_from_slice(data);
                 Ok(())
             });
             read.map(|len| (len, taken))
         };
-        assert_eq!(read_back(&whole).unwrap(), (image.len() as u64, image));
-        for cut in [0, 31, 32, 600, whole.len() - 512, whole.len() - 1] {
-            assert!(matches!(read_back(&whole[..cut]), Err(Fault::Damage(_))), "cut at {cut}");
+        assert_eq!(read_back(&intact).unwrap(), (image.len() as u64, image));
+        for cut in [0, 31, 32, 600, intact.len() - 512, intact.len() - 1] {
+            assert!(matches!(read_back(&intact[..cut]), Err(SnapshotError::Damage(_))), "cut at {cut}");
         }
-        for at in [0, CHUNK, whole.len() - 1] {
-            let mut changed = whole.clone();
+        for at in [0, CHUNK, intact.len() - 1] {
+            let mut changed = intact.clone();
             changed[at] ^= 1;
-            assert!(matches!(read_back(&changed), Err(Fault::Damage(_))), "changed at {at}");
+            assert!(matches!(read_back(&changed), Err(SnapshotError::Damage(_))), "changed at {at}");
         }
     }
 }

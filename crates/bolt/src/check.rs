@@ -2,11 +2,11 @@
 
 use std::fmt;
 
-use crate::freelist::stored;
+use crate::freelist::read_stored;
 use crate::meta::{META_BYTES, NO_FREELIST};
 use crate::page::{Header, META};
 use crate::version::Version;
-use crate::walk::{Keep, PageSet, Walk};
+use crate::walk::{PageSet, Walk, WalkControl};
 use crate::{PageError, PageFault};
 
 /// The result of a consistency check.
@@ -143,9 +143,9 @@ pub(crate) fn check(version: &Version) -> CheckReport {
     let mut walk = Walk::new(version, freed.as_ref(), |fault| {
         report.faults.push(fault);
         if report.faults.len() < CheckReport::MAX_FAULTS {
-            Keep::Going
+            WalkControl::Continue
         } else {
-            Keep::Stop
+            WalkControl::Stop
         }
     });
     if version.meta.freelist != NO_FREELIST {
@@ -157,12 +157,14 @@ pub(crate) fn check(version: &Version) -> CheckReport {
     match freed {
         None => report.free = reached.gaps(2, mark).flat_map(|(start, len)| start..start + len).collect(),
         Some(freed) if finished => {
-            let lost = reached
+            let leaked = reached
                 .gaps(2, mark)
                 .flat_map(|(start, len)| start..start + len)
                 .filter(|page| !freed.contains(*page));
             let room = CheckReport::MAX_FAULTS - report.faults.len();
-            report.faults.extend(lost.take(room).map(|page| Fault::UnreachableUnfreed { page }));
+            report
+                .faults
+                .extend(leaked.take(room).map(|page| Fault::UnreachableUnfreed { page }));
         }
         Some(_) => {}
     }
@@ -207,7 +209,7 @@ fn stored_free_pages(version: &Version, report: &mut CheckReport) -> Option<Page
         return None;
     }
     let mut freed = PageSet::new(version.meta.mark);
-    match stored(version) {
+    match read_stored(version) {
         Err(error) => report.faults.push(page_fault(&error, &[])),
         Ok(ids) => {
             for page in ids {

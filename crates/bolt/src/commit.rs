@@ -20,7 +20,7 @@ use crate::{CommitError, PageError, PageFault};
 /// As in bbolt, a file above this size grows in steps of this size.
 const GROWTH_BYTES: u64 = 16 << 20;
 /// The largest page buffer that is kept for the next commit.
-const KEEP_BYTES: usize = 64 << 20;
+const MAX_RETAINED_BYTES: usize = 64 << 20;
 
 /// How a commit allocates pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ struct Prepared {
     segments: Vec<Segment>,
     out: Vec<u8>,
     freed: Vec<Run>,
-    taken: Vec<Run>,
+    allocated: Vec<Run>,
 }
 
 impl WriteTx<'_> {
@@ -58,33 +58,33 @@ impl WriteTx<'_> {
     /// # Errors
     /// `Page` if a page that the commit needs is corrupt; nothing was written. After `Disk`, the database is poisoned.
     pub fn commit(self) -> Result<CommitStats, CommitError> {
-        self.commit_telling(&mut |_| {})
+        self.commit_with_observer(&mut |_| {})
     }
 
     /// Like [`WriteTx::commit`], but calls `on_stage` at the start of each stage. Stages can repeat.
     ///
     /// # Errors
     /// As [`WriteTx::commit`].
-    pub fn commit_telling(self, at: &mut dyn FnMut(Stage)) -> Result<CommitStats, CommitError> {
-        let committed = self.commit_placed(Placement::Runs, at)?;
-        Ok(committed.expect("long runs may raise the mark, so there is room"))
+    pub fn commit_with_observer(self, on_stage: &mut dyn FnMut(Stage)) -> Result<CommitStats, CommitError> {
+        let committed = self.commit_placed(Placement::Runs, on_stage)?;
+        Ok(committed.expect("this placement can always raise the high-water mark"))
     }
 
     /// Returns `None`, without writing, if the pages do not fit below the placement's limit.
     pub(crate) fn commit_placed(
         mut self,
         placement: Placement,
-        at: &mut dyn FnMut(Stage),
+        on_stage: &mut dyn FnMut(Stage),
     ) -> Result<Option<CommitStats>, CommitError> {
         let handle = Arc::clone(&self.db.handle);
         if let Some(reason) = &self.writer.poisoned {
             let (path, reason) = (handle.path.clone(), reason.clone());
             return Err(CommitError::Poisoned { path, reason });
         }
-        let Some(mut prepared) = self.prepare(placement, at)? else {
+        let Some(mut prepared) = self.prepare(placement, on_stage)? else {
             return Ok(None);
         };
-        at(Stage::Write);
+        on_stage(Stage::Write);
         let base = Arc::clone(&self.tree.base);
         let writer: &mut Writer = &mut self.writer;
         let written = write_out(writer, &base, &mut prepared);
@@ -94,7 +94,10 @@ impl WriteTx<'_> {
         let map = written?;
         let meta = prepared.meta;
         writer.freelist.retire(meta.txid, &prepared.freed);
-        prepared.taken.iter().for_each(|run| writer.freelist.wrote(meta.txid, run.start));
+        prepared
+            .allocated
+            .iter()
+            .for_each(|run| writer.freelist.record_allocation(meta.txid, run.start));
         writer.older_mark = base.meta.mark;
         let stats = CommitStats {
             txid: meta.txid,
@@ -102,77 +105,81 @@ impl WriteTx<'_> {
             writes: prepared.segments.len() as u64,
             pages_freed: prepared.freed.iter().map(|run| run.len).sum(),
         };
-        if prepared.out.capacity() <= KEEP_BYTES {
+        if prepared.out.capacity() <= MAX_RETAINED_BYTES {
             writer.out = prepared.out;
         }
         self.db.publish(writer, Arc::new(Version { meta, map, handle }));
-        self.db.note_free_pages(writer);
+        self.db.update_page_counts(writer);
         Ok(Some(stats))
     }
 
     /// Allocates and serializes all pages. On an error, or if they do not fit, it returns them to the freelist.
-    fn prepare(&mut self, placement: Placement, at: &mut dyn FnMut(Stage)) -> Result<Option<Prepared>, PageError> {
+    fn prepare(
+        &mut self,
+        placement: Placement,
+        on_stage: &mut dyn FnMut(Stage),
+    ) -> Result<Option<Prepared>, PageError> {
         let base = Arc::clone(&self.tree.base);
         let sync_freelist = self.db.options.freelist_sync;
         let writer: &mut Writer = &mut self.writer;
         let out = std::mem::take(&mut writer.out);
-        let mut to = Spill::new(&mut writer.freelist, base.handle.page_size, base.meta.mark, out);
+        let mut spill = Spill::new(&mut writer.freelist, base.handle.page_size, base.meta.mark, out);
         if let Placement::Lowest { avoid, .. } = placement {
-            to.lowest = Some(avoid);
-            to.lower_mark();
+            spill.lowest = Some(avoid);
+            spill.lower_mark();
         }
-        let mut trees = Trees {
+        let mut spiller = BucketSpiller {
             tree: &mut self.tree,
             buckets: &mut self.buckets,
             path: Vec::new(),
-            at,
+            on_stage,
         };
-        let laid_out = trees.lay_out(&mut to, sync_freelist);
+        let laid_out = spiller.lay_out(&mut spill, sync_freelist);
         let (root, freelist) = match laid_out {
             Ok(pages) => pages,
             Err(error) => {
-                to.undo();
+                spill.undo();
                 return Err(error);
             }
         };
-        to.give_back_rest();
-        if matches!(placement, Placement::Lowest { limit, .. } if to.mark > limit) {
-            to.undo();
+        spill.release_rest();
+        if matches!(placement, Placement::Lowest { limit, .. } if spill.mark > limit) {
+            spill.undo();
             return Ok(None);
         }
         let meta = Meta {
             root,
             root_sequence: self.buckets[ROOT].sequence,
             freelist,
-            mark: to.mark,
+            mark: spill.mark,
             txid: base.meta.txid + 1,
             page_size: base.meta.page_size,
         };
         Ok(Some(Prepared {
             meta,
             freed: std::mem::take(&mut self.tree.freed),
-            taken: std::mem::take(&mut to.taken),
-            segments: std::mem::take(&mut to.segments),
-            out: std::mem::take(&mut to.out),
+            allocated: std::mem::take(&mut spill.allocated),
+            segments: std::mem::take(&mut spill.segments),
+            out: std::mem::take(&mut spill.out),
         }))
     }
 }
 
 /// Rebalances and spills the buckets of a transaction.
-struct Trees<'t> {
+struct BucketSpiller<'t> {
     tree: &'t mut Tree,
     buckets: &'t mut Vec<OpenBucket>,
     path: Vec<(NodeId, usize)>,
-    at: &'t mut dyn FnMut(Stage),
+    on_stage: &'t mut dyn FnMut(Stage),
 }
 
-impl Trees<'_> {
+impl BucketSpiller<'_> {
     /// Spills all dirty buckets and the freelist. Returns the page IDs of the root and the freelist.
-    fn lay_out(&mut self, to: &mut Spill<'_>, sync_freelist: bool) -> Result<(PageId, PageId), PageError> {
-        (self.at)(Stage::Spill);
-        self.spill_bucket(ROOT, to)?;
+    fn lay_out(&mut self, spill: &mut Spill<'_>, sync_freelist: bool) -> Result<(PageId, PageId), PageError> {
+        (self.on_stage)(Stage::Spill);
+        self.spill_bucket(ROOT, spill)?;
         let Child::Page(root) = self.buckets[ROOT].root else {
-            unreachable!("the root was laid out")
+            unreachable!("the root was spilled")
         };
         let old_list = self.tree.base.meta.freelist;
         if old_list != NO_FREELIST {
@@ -181,10 +188,10 @@ impl Trees<'_> {
             self.tree.freed.push(Run { start: old_list, len });
         }
         // Return unused pages first, so that `check_freed` sees every free page in the freelist.
-        to.give_back_rest();
-        self.check_freed(to)?;
+        spill.release_rest();
+        self.check_freed(spill)?;
         let list = if sync_freelist {
-            lay_out_freelist(to, &self.tree.freed)
+            lay_out_freelist(spill, &self.tree.freed)
         } else {
             NO_FREELIST
         };
@@ -192,14 +199,14 @@ impl Trees<'_> {
     }
 
     /// Spills a bucket and its nested buckets. If it changed, returns its new value in the parent bucket.
-    fn spill_bucket(&mut self, at: usize, to: &mut Spill<'_>) -> Result<Option<Vec<u8>>, PageError> {
+    fn spill_bucket(&mut self, at: usize, spill: &mut Spill<'_>) -> Result<Option<Vec<u8>>, PageError> {
         let nested: Vec<(Vec<u8>, usize)> =
             self.buckets[at].children.iter().map(|(name, id)| (name.clone(), *id)).collect();
         for (name, id) in nested {
-            if let Some(value) = self.spill_bucket(id, to)? {
+            if let Some(value) = self.spill_bucket(id, spill)? {
                 let bucket = &mut self.buckets[at];
                 self.tree.path_to(&mut bucket.root, &name, &mut self.path)?;
-                let entry = self.tree.keep(&name, &value, BUCKET_FLAG);
+                let entry = self.tree.copy_to_arena(&name, &value, BUCKET_FLAG);
                 self.tree.insert(&mut bucket.root, &self.path, entry);
                 bucket.dirty = true;
             }
@@ -215,16 +222,16 @@ impl Trees<'_> {
         bucket.dirty = false;
         let (fill, sequence) = (bucket.fill, bucket.sequence);
         if let Child::Node(root) = bucket.root {
-            (self.at)(Stage::Rebalance);
+            (self.on_stage)(Stage::Rebalance);
             let root = self.tree.rebalance(root, fill)?;
-            (self.at)(Stage::Spill);
+            (self.on_stage)(Stage::Spill);
             if at != ROOT
                 && let Some(value) = self.tree.inline_value(root, sequence)
             {
                 self.tree.discard(root);
                 return Ok(Some(value));
             }
-            bucket.root = Child::Page(self.tree.spill(root, fill, to));
+            bucket.root = Child::Page(self.tree.spill(root, fill, spill));
         }
         let Child::Page(root) = bucket.root else {
             unreachable!("a root is a node or a page")
@@ -234,17 +241,17 @@ impl Trees<'_> {
 
     /// Checks that each freed page was in use, and is freed once. Otherwise the file is corrupt: two parents share the
     /// page, and reusing it would lose data.
-    fn check_freed(&mut self, to: &Spill<'_>) -> Result<(), PageError> {
-        let mut taken: Vec<Run> = to.taken.clone();
-        taken.sort_unstable();
+    fn check_freed(&mut self, spill: &Spill<'_>) -> Result<(), PageError> {
+        let mut allocated: Vec<Run> = spill.allocated.clone();
+        allocated.sort_unstable();
         self.tree.freed.sort_unstable();
         let mut end = 2;
         for run in &self.tree.freed {
-            let after = taken.partition_point(|taken| taken.start < run.start + run.len);
-            let retaken = after
+            let after = allocated.partition_point(|allocated| allocated.start < run.start + run.len);
+            let reallocated = after
                 .checked_sub(1)
-                .is_some_and(|last| taken[last].start + taken[last].len > run.start);
-            if run.start < end || retaken || !to.freelist.is_in_use(*run) {
+                .is_some_and(|last| allocated[last].start + allocated[last].len > run.start);
+            if run.start < end || reallocated || !spill.freelist.is_in_use(*run) {
                 return Err(self.tree.base.fault(run.start, PageFault::AlreadyFreed));
             }
             end = run.start + run.len;
@@ -253,20 +260,20 @@ impl Trees<'_> {
     }
 }
 
-fn lay_out_freelist(to: &mut Spill<'_>, freed: &[Run]) -> PageId {
-    to.give_back_rest();
+fn lay_out_freelist(spill: &mut Spill<'_>, freed: &[Run]) -> PageId {
+    spill.release_rest();
     let freed_pages: u64 = freed.iter().map(|run| run.len).sum();
     // An upper bound: allocating the freelist's own pages can only shorten it.
-    let most = to.freelist.free_pages() + to.freelist.pending_pages() + freed_pages;
-    let bytes = freelist::stored_bytes(usize::try_from(most).expect("a list of pages in memory"));
-    let page_size = to.page_size;
-    let (id, image) = to.place(bytes, 1);
+    let max_ids = spill.freelist.free_pages() + spill.freelist.pending_pages() + freed_pages;
+    let bytes = freelist::stored_bytes(usize::try_from(max_ids).expect("a list of pages in memory"));
+    let page_size = spill.page_size;
+    let (id, image) = spill.allocate_image(bytes, 1);
     let overflow = (image.len() / page_size - 1) as u32;
-    to.give_back_rest();
-    let mut ids = to.freelist.all();
+    spill.release_rest();
+    let mut ids = spill.freelist.all();
     ids.extend(freed.iter().flat_map(|run| run.start..run.start + run.len));
     ids.sort_unstable();
-    let image = to.last_image(bytes.div_ceil(page_size));
+    let image = spill.last_image(bytes.div_ceil(page_size));
     let count = freelist::encode(&ids, &mut image[crate::page::HEADER..]);
     let header = Header {
         id,

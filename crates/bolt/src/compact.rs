@@ -49,7 +49,7 @@ pub fn compact_into(
         ..Options::default()
     };
     let db = Db::open(disk, path, options)?;
-    let mut copy = Copy {
+    let mut copier = Copier {
         db: &db,
         tx: Some(db.begin_write()),
         fill,
@@ -57,15 +57,15 @@ pub fn compact_into(
         tx_keys: tx_keys.max(1),
         names: Vec::new(),
     };
-    copy.bucket(&source.root())?;
-    if let Some(tx) = copy.tx.take() {
+    copier.bucket(&source.root())?;
+    if let Some(tx) = copier.tx.take() {
         tx.commit()?;
     }
     db.confirm()?;
     Ok(())
 }
 
-struct Copy<'d, 's> {
+struct Copier<'d, 's> {
     db: &'d Db,
     tx: Option<WriteTx<'d>>,
     fill: f32,
@@ -75,7 +75,7 @@ struct Copy<'d, 's> {
     names: Vec<&'s [u8]>,
 }
 
-impl<'d, 's> Copy<'d, 's> {
+impl<'d, 's> Copier<'d, 's> {
     fn tx(&mut self) -> &mut WriteTx<'d> {
         // `commit` leaves `None`, and the next transaction begins on demand.
         let db = self.db;
@@ -84,7 +84,7 @@ impl<'d, 's> Copy<'d, 's> {
 
     fn bucket(&mut self, source: &Bucket<'s>) -> Result<(), CompactError> {
         if self.names.len() >= MAX_DEPTH {
-            return Err(source.version.circle(source.root_page(), MAX_DEPTH as u64).into());
+            return Err(source.version.cycle_fault(source.root_page(), MAX_DEPTH as u64).into());
         }
         let mut to = self.open()?;
         if let Some(to) = to {

@@ -10,7 +10,7 @@ use crate::{Bucket, PageError};
 pub type Element<'t> = (&'t [u8], &'t [u8]);
 
 /// A forward scan starts readahead after this many pages.
-const LONG_RUN: u64 = 256;
+const READAHEAD_AFTER_PAGES: u64 = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Direction {
@@ -81,7 +81,7 @@ impl<'t> Cursor<'t> {
         if self.stack.is_empty() {
             return self.first();
         }
-        self.turn(Direction::Forward);
+        self.set_direction(Direction::Forward);
         loop {
             let Some(level) = self.stack.iter().rposition(|(node, index)| index + 1 < node.count) else {
                 return Ok(None);
@@ -97,7 +97,7 @@ impl<'t> Cursor<'t> {
 
     /// Moves to the previous element; `None` at the beginning, where the cursor stays on the first one.
     pub fn prev(&mut self) -> Result<Option<Element<'t>>, PageError> {
-        self.turn(Direction::Backward);
+        self.set_direction(Direction::Backward);
         loop {
             let Some(level) = self.stack.iter().rposition(|(_, index)| *index > 0) else {
                 return Ok(None);
@@ -126,7 +126,7 @@ impl<'t> Cursor<'t> {
         Ok(())
     }
 
-    fn turn(&mut self, direction: Direction) {
+    fn set_direction(&mut self, direction: Direction) {
         if self.direction != direction {
             self.direction = direction;
             self.entered = 0;
@@ -161,9 +161,9 @@ impl<'t> Cursor<'t> {
         let child = node.child(*index);
         self.entered += 1;
         if self.stack.len() >= MAX_DEPTH || self.entered > version.meta.mark + MAX_DEPTH as u64 {
-            return Err(version.circle(child, version.meta.mark));
+            return Err(version.cycle_fault(child, version.meta.mark));
         }
-        if self.entered >= LONG_RUN && self.direction == Direction::Forward {
+        if self.entered >= READAHEAD_AFTER_PAGES && self.direction == Direction::Forward {
             self.read_ahead();
         }
         let child = version.node(child)?;
@@ -174,10 +174,10 @@ impl<'t> Cursor<'t> {
     fn read_ahead(&self) {
         // The first call includes the parent branch, which prefetches the children of this branch and its next
         // siblings.
-        let begins = self.entered == LONG_RUN;
-        let levels = if begins { 2 } else { 1 };
+        let is_first = self.entered == READAHEAD_AFTER_PAGES;
+        let levels = if is_first { 2 } else { 1 };
         for (branch, index) in &self.stack[self.stack.len().saturating_sub(levels)..] {
-            self.bucket.version.read_ahead(branch, *index, begins || *index == 0);
+            self.bucket.version.read_ahead(branch, *index, is_first || *index == 0);
         }
     }
 

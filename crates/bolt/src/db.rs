@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use crate::freelist::Freelist;
-use crate::join::Joining;
-use crate::open::Deferred;
+use crate::merge::MergeCursor;
+use crate::open::DeferredWalk;
 use crate::reclaim::Plan;
 use crate::version::{FileHandle, Version};
 use crate::{CommitError, ReadTx, WriteTx};
@@ -85,9 +85,9 @@ pub(crate) struct Writer {
     /// expensive.
     pub arena: Vec<u8>,
     pub out: Vec<u8>,
-    pub joining: Joining,
+    pub merge_cursor: MergeCursor,
     pub plan: Option<Plan>,
-    pub deferred: Option<Deferred>,
+    pub deferred: Option<DeferredWalk>,
 }
 
 impl Db {
@@ -101,7 +101,7 @@ impl Db {
         freelist.release(version.meta.txid, Vec::new());
         Db {
             handle: Arc::clone(&version.handle),
-            free_pages: AtomicU64::new(freelist.free_pages() + freelist.resting_pages()),
+            free_pages: AtomicU64::new(freelist.free_pages() + freelist.meta_pinned_pages()),
             live_pages: AtomicU64::new(freelist.live_pages(version.meta.mark)),
             older_reads: AtomicU64::new(0),
             current: Mutex::new(version),
@@ -113,7 +113,7 @@ impl Db {
                 poisoned: None,
                 arena: Vec::new(),
                 out: Vec::new(),
-                joining: Joining::default(),
+                merge_cursor: MergeCursor::default(),
                 plan: None,
                 deferred: None,
             }),
@@ -136,7 +136,7 @@ impl Db {
         assert!(writer.deferred.is_none(), "a write before the free pages are known");
         let base = self.current();
         writer.release_pages(base.meta.txid);
-        self.note_free_pages(&writer);
+        self.update_page_counts(&writer);
         WriteTx::new(self, writer, base)
     }
 
@@ -185,12 +185,12 @@ impl Db {
 
     /// Makes a version visible to new readers.
     pub(crate) fn publish(&self, writer: &mut Writer, version: Arc<Version>) {
-        let before = std::mem::replace(&mut *self.current.lock(), version);
-        writer.history.push(before);
+        let previous = std::mem::replace(&mut *self.current.lock(), version);
+        writer.history.push(previous);
     }
 
-    pub(crate) fn note_free_pages(&self, writer: &Writer) {
-        let pages = writer.freelist.free_pages() + writer.freelist.resting_pages();
+    pub(crate) fn update_page_counts(&self, writer: &Writer) {
+        let pages = writer.freelist.free_pages() + writer.freelist.meta_pinned_pages();
         self.free_pages.store(pages, Ordering::Relaxed);
         let mark = self.current.lock().meta.mark;
         self.live_pages.store(writer.freelist.live_pages(mark), Ordering::Relaxed);

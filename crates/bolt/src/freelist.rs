@@ -52,9 +52,9 @@ pub(crate) struct Freelist {
     pending: VecDeque<Pending>,
     pending_pages: HashSet<PageId>,
     /// The number of pending pages that only the older meta page still references.
-    resting_pages: u64,
+    meta_pinned_pages: u64,
     /// The txid that allocated each run, by its first page. Cleared whenever no reader holds an earlier commit.
-    born: HashMap<PageId, u64>,
+    alloc_txids: HashMap<PageId, u64>,
     /// The txids of the readers that were open at the last `release`, ascending.
     readers: Vec<u64>,
     /// `release` has examined the pages freed by commits up to this txid.
@@ -66,7 +66,7 @@ impl Freelist {
     /// If the runs overlap.
     pub fn from_runs(runs: impl Iterator<Item = Run>) -> Freelist {
         let mut list = Freelist::default();
-        runs.for_each(|run| list.give(run));
+        runs.for_each(|run| list.free_run(run));
         list
     }
 
@@ -76,8 +76,8 @@ impl Freelist {
     }
 
     /// The number of pending pages that become free after the next commit.
-    pub fn resting_pages(&self) -> u64 {
-        self.resting_pages
+    pub fn meta_pinned_pages(&self) -> u64 {
+        self.meta_pinned_pages
     }
 
     pub fn pending_pages(&self) -> u64 {
@@ -93,21 +93,21 @@ impl Freelist {
     ///
     /// # Panics
     /// If one of its pages is already free, because that page could be allocated twice.
-    pub fn give(&mut self, run: Run) {
+    pub fn free_run(&mut self, run: Run) {
         let Run { mut start, mut len } = run;
         assert!(len > 0, "an empty run");
         self.free_pages += len;
         if let Some((&before, &before_len)) = self.runs.range(..start).next_back() {
             assert!(before + before_len <= start, "page {start} freed twice");
             if before + before_len == start {
-                self.forget(before, before_len);
+                self.remove_run(before, before_len);
                 (start, len) = (before, before_len + len);
             }
         }
         if let Some((&after, &after_len)) = self.runs.range(start..).next() {
             assert!(start + len <= after, "page {after} freed twice");
             if start + len == after {
-                self.forget(after, after_len);
+                self.remove_run(after, after_len);
                 len += after_len;
             }
         }
@@ -115,13 +115,13 @@ impl Freelist {
         self.by_len.insert((len, start));
     }
 
-    fn forget(&mut self, start: PageId, len: u64) {
+    fn remove_run(&mut self, start: PageId, len: u64) {
         let known = self.runs.remove(&start) == Some(len) && self.by_len.remove(&(len, start));
-        assert!(known, "the two orders of the free list differ at page {start}");
+        assert!(known, "the freelist's two indexes disagree at page {start}");
     }
 
-    fn take_whole(&mut self, start: PageId, len: u64) -> Run {
-        self.forget(start, len);
+    fn take_run(&mut self, start: PageId, len: u64) -> Run {
+        self.remove_run(start, len);
         self.free_pages -= len;
         Run { start, len }
     }
@@ -131,15 +131,15 @@ impl Freelist {
         debug_assert!(need > 0 && need <= want);
         let fitting = self.by_len.range((want, 0)..).next().copied();
         let (len, start) = fitting.or_else(|| self.by_len.last().copied().filter(|(len, _)| *len >= need))?;
-        Some(self.take_whole(start, len))
+        Some(self.take_run(start, len))
     }
 
     /// Allocates the lowest `need` contiguous pages that end at or below `limit`. Skips free runs that overlap `avoid`.
     pub fn take_lowest(&mut self, need: u64, limit: PageId, avoid: Run) -> Option<Run> {
         let (start, len) = self.lowest(need, limit, avoid)?;
-        self.take_whole(start, len);
+        self.take_run(start, len);
         if len > need {
-            self.give(Run {
+            self.free_run(Run {
                 start: start + need,
                 len: len - need,
             });
@@ -167,22 +167,22 @@ impl Freelist {
             .map(|(start, len)| Run { start: *start, len: *len })
             .collect();
         let mut best: Option<(Run, u64)> = None;
-        let (mut until, mut whole) = (0, 0);
+        let (mut until, mut contained) = (0, 0);
         for (index, run) in runs.iter().enumerate() {
             let window = Run { start: run.start, len };
             if window.end() > limit {
                 break;
             }
             while runs.get(until).is_some_and(|run| run.end() <= window.end()) {
-                whole += runs[until].len;
+                contained += runs[until].len;
                 until += 1;
             }
             let part = runs.get(until).map_or(0, |run| window.end().saturating_sub(run.start));
-            if best.is_none_or(|(_, free)| free < whole + part) {
-                best = Some((window, whole + part));
+            if best.is_none_or(|(_, free)| free < contained + part) {
+                best = Some((window, contained + part));
             }
             if until > index {
-                whole -= run.len;
+                contained -= run.len;
             } else {
                 until = index + 1;
             }
@@ -201,7 +201,7 @@ impl Freelist {
     /// Removes the free run that ends at the high-water mark, if any. The caller lowers the mark to its start.
     pub fn take_tail(&mut self, mark: PageId) -> Option<Run> {
         let (&start, &len) = self.runs.last_key_value()?;
-        (start + len == mark).then(|| self.take_whole(start, len))
+        (start + len == mark).then(|| self.take_run(start, len))
     }
 
     /// Whether no page of the run is free or pending.
@@ -222,7 +222,7 @@ impl Freelist {
                 let new = self.pending_pages.insert(id);
                 assert!(new, "page {id} retired twice");
             });
-            runs.push((*run, self.born.remove(&run.start).unwrap_or(0)));
+            runs.push((*run, self.alloc_txids.remove(&run.start).unwrap_or(0)));
         }
         if !runs.is_empty() {
             self.pending.push_back(Pending { freed: txid, runs });
@@ -230,8 +230,8 @@ impl Freelist {
     }
 
     /// Records that commit `txid` allocated the run at `start`.
-    pub fn wrote(&mut self, txid: u64, start: PageId) {
-        self.born.insert(start, txid);
+    pub fn record_allocation(&mut self, txid: u64, start: PageId) {
+        self.alloc_txids.insert(start, txid);
     }
 
     /// Whether pages are pending while readers of earlier commits were open at the last `release`.
@@ -243,26 +243,26 @@ impl Freelist {
     /// commit's txid, and `readers` are the earlier txids that readers hold, ascending.
     pub fn release(&mut self, latest: u64, readers: Vec<u64>) {
         if readers.is_empty() {
-            self.born.clear();
+            self.alloc_txids.clear();
         }
         // A reader that opens after a commit cannot reach the pages that it freed. So an examined group needs another
         // check only if an older reader has closed.
         let closed = self.readers.iter().copied().find(|reader| readers.binary_search(reader).is_err());
-        let again_from = closed.map_or(self.released_to, |closed| closed.min(self.released_to));
+        let recheck_after = closed.map_or(self.released_to, |closed| closed.min(self.released_to));
         let mut free = Vec::new();
-        self.resting_pages = 0;
-        let first = self.pending.partition_point(|group| group.freed <= again_from);
+        self.meta_pinned_pages = 0;
+        let first = self.pending.partition_point(|group| group.freed <= recheck_after);
         for group in self.pending.iter_mut().skip(first) {
             let freed = group.freed;
-            group.runs.retain(|(run, born)| {
+            group.runs.retain(|(run, alloc_txid)| {
                 let seen = readers
-                    .get(readers.partition_point(|reader| reader < born))
+                    .get(readers.partition_point(|reader| reader < alloc_txid))
                     .is_some_and(|reader| *reader < freed);
                 if seen {
                     return true;
                 }
                 if freed == latest {
-                    self.resting_pages += run.len;
+                    self.meta_pinned_pages += run.len;
                     return true;
                 }
                 free.push(*run);
@@ -277,8 +277,8 @@ impl Freelist {
                 self.pending_pages.remove(&id);
             });
         }
-        join(&mut free);
-        free.into_iter().for_each(|run| self.give(run));
+        coalesce(&mut free);
+        free.into_iter().for_each(|run| self.free_run(run));
     }
 
     /// All free and pending pages, ascending: the content of a stored freelist.
@@ -291,7 +291,7 @@ impl Freelist {
 }
 
 /// Sorts runs, and merges adjacent ones.
-fn join(runs: &mut Vec<Run>) {
+fn coalesce(runs: &mut Vec<Run>) {
     runs.sort_unstable();
     runs.dedup_by(|next, kept| {
         let touches = kept.start + kept.len == next.start;
@@ -303,20 +303,20 @@ fn join(runs: &mut Vec<Run>) {
 }
 
 /// Reads a version's stored freelist. The page IDs are not validated.
-pub(crate) fn stored(version: &Version) -> Result<Vec<PageId>, PageError> {
+pub(crate) fn read_stored(version: &Version) -> Result<Vec<PageId>, PageError> {
     let id = version.meta.freelist;
     let (header, data) = version.raw(id)?;
     if header.flags != FREELIST {
         return Err(version.fault(id, PageFault::InvalidType { flags: header.flags }));
     }
     let body = &data[HEADER..];
-    let room = body.len() as u64 / 8;
+    let capacity = body.len() as u64 / 8;
     let (count, first) = match header.count {
         0xFFFF => (u64_at(body, 0), 1),
         count => (u64::from(count), 0),
     };
-    if count > room - first {
-        let text = format!("the freelist claims {count} pages, but has room for only {room}");
+    if count > capacity - first {
+        let text = format!("the freelist claims {count} pages, but has room for only {capacity}");
         return Err(version.fault(id, PageFault::Other(text)));
     }
     Ok((first..first + count).map(|index| u64_at(body, index as usize * 8)).collect())
@@ -337,8 +337,8 @@ pub(crate) fn encode(ids: &[PageId], body: &mut [u8]) -> u16 {
             (0xFFFF, 8)
         }
     };
-    for (place, id) in body[first..].chunks_exact_mut(8).zip(ids) {
-        place.copy_from_slice(&id.to_le_bytes());
+    for (slot, id) in body[first..].chunks_exact_mut(8).zip(ids) {
+        slot.copy_from_slice(&id.to_le_bytes());
     }
     count
 }
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_join_and_the_best_fit_is_taken() {
+    fn adjacent_runs_merge_and_best_fit_is_allocated() {
         let mut list = Freelist::from_runs([run(10, 2), run(20, 5), run(12, 3)].into_iter());
         assert_eq!(list.free_pages(), 10);
         assert_eq!(list.take(1, 3), Some(run(10, 5)));
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_and_the_tail() {
+    fn takes_lowest_pages_and_tail_run() {
         let mut list = Freelist::from_runs([run(5, 1), run(8, 4), run(30, 10)].into_iter());
         assert_eq!(list.take_lowest(2, 40, Run::NONE), Some(run(8, 2)));
         assert_eq!(list.take_lowest(3, 30, Run::NONE), None);
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn the_window_with_the_most_free_pages() {
+    fn best_window_has_the_most_free_pages() {
         let list = Freelist::from_runs([run(5, 1), run(8, 4), run(14, 2), run(17, 1), run(30, 10)].into_iter());
         assert_eq!(list.best_window(10, 30), Some((run(8, 10), 7)));
         assert_eq!(list.best_window(10, 40), Some((run(30, 10), 10)));
@@ -382,15 +382,15 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "freed twice")]
-    fn a_page_is_free_once() {
+    fn double_free_panics() {
         Freelist::from_runs([run(5, 3), run(6, 1)].into_iter());
     }
 
     #[test]
-    fn a_reader_keeps_what_it_sees_and_no_more() {
+    fn reader_pins_only_pages_that_it_can_reach() {
         let mut list = Freelist::default();
         list.release(4, vec![3]);
-        list.wrote(5, 100);
+        list.record_allocation(5, 100);
         list.retire(5, &[run(7, 2)]);
         list.release(5, vec![3]);
         list.retire(6, &[run(100, 1), run(50, 1)]);
@@ -405,10 +405,10 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_between_the_two_keeps_the_page() {
+    fn reader_between_allocation_and_free_pins_the_page() {
         let mut list = Freelist::default();
         list.release(4, vec![3]);
-        list.wrote(5, 100);
+        list.record_allocation(5, 100);
         list.release(5, vec![3, 5]);
         list.retire(6, &[run(100, 1)]);
         list.release(6, vec![3, 5]);

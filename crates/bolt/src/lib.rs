@@ -21,20 +21,21 @@
 //! | `write`, `tree`, `spill`, `split`, `commit` | write transactions, from in-memory nodes to synced pages |
 //! | `reclaim`, `merge`, `compact`, `image` | online defragmentation; copying to a new file; the snapshot image |
 
-mod ahead;
 mod check;
 mod commit;
 mod compact;
 mod cursor;
 mod db;
+mod deprecated;
 mod error;
 mod freelist;
 mod image;
-mod join;
+mod merge;
 mod meta;
 mod open;
 mod page;
 mod read;
+mod readahead;
 mod reclaim;
 mod spill;
 mod split;

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn round_trips_and_detects_bit_flips() {
         let meta = Meta {
             page_size: 4096,
             root: 7,
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn fnv_of_known_text() {
+    fn fnv1a_matches_test_vectors() {
         assert_eq!(fnv1a(b""), 0xcbf2_9ce4_8422_2325);
         assert_eq!(fnv1a(b"foobar"), 0x8594_4171_f739_67e8);
     }

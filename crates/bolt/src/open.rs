@@ -9,11 +9,11 @@ use world::{DiskFile, DynDisk, OpenMode};
 
 use crate::check::Fault;
 use crate::db::{Db, Options, Verify};
-use crate::freelist::{Freelist, Run, stored};
+use crate::freelist::{Freelist, Run, read_stored};
 use crate::meta::{META_BYTES, Meta, MetaFault, NO_FREELIST};
 use crate::page::{FREELIST, Header, LEAF, MAX_PAGE_SIZE, MIN_PAGE_SIZE};
 use crate::version::{FileHandle, Version};
-use crate::walk::{Keep, PageSet, Visit, Walk};
+use crate::walk::{PageSet, Visit, Walk, WalkControl};
 use crate::{OpenError, PageFault, ReadTx};
 
 /// bbolt reads this many bytes to find the first meta page, and finds none in a shorter file.
@@ -36,20 +36,20 @@ impl Db {
         } else {
             OpenMode::CreateIfMissing(0o600)
         };
-        let file = disk.open(path, mode).map_err(at(path, "open"))?;
-        if !file.try_flock(!options.read_only).map_err(at(path, "lock"))? {
+        let file = disk.open(path, mode).map_err(disk_error(path, "open"))?;
+        if !file.try_flock(!options.read_only).map_err(disk_error(path, "lock"))? {
             return Err(OpenError::Locked);
         }
         if !options.read_only {
             if !options.settled {
-                file.settle().map_err(at(path, "sync"))?;
+                file.settle().map_err(disk_error(path, "sync"))?;
             }
             create_if_new(path, &*file, fresh_page_size)?;
-            disk.sync_name(path).map_err(at(path, "sync its name"))?;
+            disk.sync_name(path).map_err(disk_error(path, "sync its name"))?;
         }
-        let len = file.len().map_err(at(path, "length"))?;
-        let found = find_metas(path, &*file, len, disk.page_size())?;
-        let meta = found.current;
+        let len = file.len().map_err(disk_error(path, "length"))?;
+        let metas = find_metas(path, &*file, len, disk.page_size())?;
+        let meta = metas.current;
         let used = meta.bytes();
         // In a memory map, the rest of the last OS page reads as zeros, so bbolt opens a file that is short by less
         // than that.
@@ -60,19 +60,19 @@ impl Db {
         }
         if used > len && !options.read_only {
             takes(Way::FileShort);
-            file.set_len(used).map_err(at(path, "extend"))?;
+            file.set_len(used).map_err(disk_error(path, "extend"))?;
         }
         let len = if options.read_only { len } else { len.max(used) };
         let map_len = options.initial_map.max(map_size(used.max(len)));
-        let map = file.map(map_len).map_err(at(path, "map"))?;
+        let map = file.map(map_len).map_err(disk_error(path, "map"))?;
         let handle = Arc::new(FileHandle {
             file,
             path: path.to_owned(),
             page_size: meta.page_size as usize,
         });
         let version = Arc::new(Version { meta, map, handle });
-        let older = found.older.filter(|older| older.bytes() <= len);
-        let older_mark = found.older.map_or(meta.mark, |older| older.mark);
+        let older = metas.older.filter(|older| older.bytes() <= len);
+        let older_mark = metas.older.map_or(meta.mark, |older| older.mark);
         let lacks_freelist = meta.freelist == NO_FREELIST && !options.read_only;
         let walked = match options.verify {
             Verify::Always => Some(walk_tree(&version, None)?),
@@ -80,7 +80,7 @@ impl Db {
             Verify::Deferring(bucket) if lacks_freelist => {
                 let reached = walk_tree(&version, Some(bucket))?;
                 let db = Db::assemble(version, Freelist::default(), options, len, older_mark);
-                db.writer.lock().deferred = Some(Deferred { bucket, reached, older });
+                db.writer.lock().deferred = Some(DeferredWalk { bucket, reached, older });
                 return Ok(db);
             }
             _ => None,
@@ -100,7 +100,7 @@ impl Db {
     /// The file is corrupt. Entries that were visited may be, too, and the database must be dropped.
     pub fn finish_walk<'t>(&self, tx: &'t ReadTx, visit: Visit<'_, 't>) -> Result<bool, OpenError> {
         let mut writer = self.writer.lock();
-        let Some(Deferred { bucket, reached, older }) = writer.deferred.take() else {
+        let Some(DeferredWalk { bucket, reached, older }) = writer.deferred.take() else {
             return Ok(false);
         };
         let version = &tx.version;
@@ -111,19 +111,19 @@ impl Db {
         };
         writer.freelist = load_freelist(version, Some(reached), older)?;
         writer.freelist.release(version.meta.txid, Vec::new());
-        self.note_free_pages(&writer);
+        self.update_page_counts(&writer);
         Ok(true)
     }
 }
 
 /// The state of a deferred walk, which `finish_walk` completes to find the free pages.
-pub(crate) struct Deferred {
+pub(crate) struct DeferredWalk {
     bucket: &'static [u8],
     reached: PageSet,
     older: Option<Meta>,
 }
 
-fn at(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> OpenError {
+fn disk_error(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> OpenError {
     let path = path.to_owned();
     move |source| OpenError::Disk { path, action, source }
 }
@@ -177,12 +177,12 @@ fn fresh_image(page_size: usize) -> Vec<u8> {
 /// has its initial content, so the file holds no data.
 fn create_if_new(path: &Path, file: &dyn DiskFile, page_size: usize) -> Result<(), OpenError> {
     let image = fresh_image(page_size);
-    let len = file.len().map_err(at(path, "length"))?;
+    let len = file.len().map_err(disk_error(path, "length"))?;
     if len > image.len() as u64 {
         return Ok(());
     }
     let mut found = vec![0; len as usize];
-    file.read_exact_at(&mut found, 0).map_err(at(path, "read"))?;
+    file.read_exact_at(&mut found, 0).map_err(disk_error(path, "read"))?;
     if found == image {
         return Ok(());
     }
@@ -196,18 +196,18 @@ fn create_if_new(path: &Path, file: &dyn DiskFile, page_size: usize) -> Result<(
     if len > 0 {
         takes(Way::FileTorn);
     }
-    file.write_at(&image, 0).map_err(at(path, "write"))?;
-    file.sync_data().map_err(at(path, "sync"))
+    file.write_at(&image, 0).map_err(disk_error(path, "write"))?;
+    file.sync_data().map_err(disk_error(path, "sync"))
 }
 
-struct Found {
+struct Metas {
     current: Meta,
     /// The other meta page, if valid. Every page that it references must stay intact.
     older: Option<Meta>,
 }
 
 /// Reads both meta pages, and selects the newer valid one, as bbolt does.
-fn find_metas(path: &Path, file: &dyn DiskFile, len: u64, default_page_size: usize) -> Result<Found, OpenError> {
+fn find_metas(path: &Path, file: &dyn DiskFile, len: u64, default_page_size: usize) -> Result<Metas, OpenError> {
     let page_size = find_page_size(path, file, len, default_page_size)?;
     if len < 2 * page_size {
         let (path, needed) = (path.to_owned(), 2 * page_size);
@@ -237,7 +237,7 @@ fn find_metas(path: &Path, file: &dyn DiskFile, len: u64, default_page_size: usi
         takes(Way::MetaTorn);
     }
     let older = other.ok();
-    Ok(Found { current, older })
+    Ok(Metas { current, older })
 }
 
 /// The page size from meta page 0. If that is invalid, probes each offset at which meta page 1 could be.
@@ -246,11 +246,11 @@ fn find_page_size(path: &Path, file: &dyn DiskFile, len: u64, default_page_size:
         let (path, offset) = (path.to_owned(), 0);
         return Err(OpenError::Invalid { path, offset });
     }
-    let places = (len >= PROBE_BYTES)
+    let offsets = (len >= PROBE_BYTES)
         .then_some(0)
         .into_iter()
         .chain((0..=14).map(|shift| (MIN_PAGE_SIZE as u64) << shift));
-    for offset in places.take_while(|offset| *offset + MIN_PAGE_SIZE as u64 <= len) {
+    for offset in offsets.take_while(|offset| *offset + MIN_PAGE_SIZE as u64 <= len) {
         if let Ok(meta) = read_meta(path, file, offset)? {
             check_page_size(path, u64::from(meta.page_size))?;
             return Ok(u64::from(meta.page_size));
@@ -261,16 +261,16 @@ fn find_page_size(path: &Path, file: &dyn DiskFile, len: u64, default_page_size:
 
 fn read_meta(path: &Path, file: &dyn DiskFile, offset: u64) -> Result<Result<Meta, MetaFault>, OpenError> {
     let mut bytes = [0; META_BYTES];
-    file.read_exact_at(&mut bytes, offset).map_err(at(path, "read"))?;
+    file.read_exact_at(&mut bytes, offset).map_err(disk_error(path, "read"))?;
     Ok(Meta::decode(&bytes))
 }
 
-fn walk_tree(version: &Version, left_out: Option<&'static [u8]>) -> Result<PageSet, OpenError> {
+fn walk_tree(version: &Version, skipped_bucket: Option<&'static [u8]>) -> Result<PageSet, OpenError> {
     checked_walk(version, |walk| {
         if version.meta.freelist != NO_FREELIST {
             walk.mark_freelist(version.meta.freelist);
         }
-        walk.leave_out(left_out);
+        walk.skip_bucket(skipped_bucket);
         walk.tree();
     })
 }
@@ -278,14 +278,18 @@ fn walk_tree(version: &Version, left_out: Option<&'static [u8]>) -> Result<PageS
 /// Fails on any fault, as bbolt does when it rebuilds the freelist. Returns the reachable pages.
 fn checked_walk<'v: 'w, 'w>(
     version: &'v Version,
-    run: impl FnOnce(&mut Walk<'v, 'w, &mut dyn FnMut(Fault) -> Keep>),
+    run: impl FnOnce(&mut Walk<'v, 'w, &mut dyn FnMut(Fault) -> WalkControl>),
 ) -> Result<PageSet, OpenError> {
     let mut faults: Vec<Fault> = Vec::new();
     let mut report = |fault| {
         faults.push(fault);
-        if faults.len() < 100 { Keep::Going } else { Keep::Stop }
+        if faults.len() < 100 {
+            WalkControl::Continue
+        } else {
+            WalkControl::Stop
+        }
     };
-    let mut walk = Walk::new(version, None, &mut report as &mut dyn FnMut(Fault) -> Keep);
+    let mut walk = Walk::new(version, None, &mut report as &mut dyn FnMut(Fault) -> WalkControl);
     run(&mut walk);
     let (reached, ..) = walk.finish();
     match faults.first() {
@@ -307,32 +311,32 @@ fn load_freelist(version: &Arc<Version>, walked: Option<PageSet>, older: Option<
         takes(Way::FreePagesFound);
         reached
     } else {
-        let ids = stored(version)?;
+        let ids = read_stored(version)?;
         if let Some(wrong) = ids.iter().find(|id| **id < 2 || **id >= mark) {
             let text = format!("lists page {wrong} as free, and the high-water mark is {mark}");
             return Err(version.fault(version.meta.freelist, PageFault::Other(text)).into());
         }
-        PageSet::all_but(&ids, mark)
+        PageSet::all_except(&ids, mark)
     };
     let run = |(start, len)| Run { start, len };
     let Some(older) = older else {
         return Ok(Freelist::from_runs(in_use.gaps(2, mark).map(run)));
     };
-    let either = with_older(version, older, &in_use);
+    let either = union_with_older(version, older, &in_use);
     let mut freelist = Freelist::from_runs(either.gaps(2, mark).map(run));
-    let given_up = in_use.gaps(2, mark).flat_map(|(start, len)| either.runs(start, start + len));
-    freelist.retire(version.meta.txid, &given_up.map(run).collect::<Vec<Run>>());
+    let only_in_older = in_use.gaps(2, mark).flat_map(|(start, len)| either.runs(start, start + len));
+    freelist.retire(version.meta.txid, &only_in_older.map(run).collect::<Vec<Run>>());
     Ok(freelist)
 }
 
 /// The pages in use, plus those that only the older meta page references. A page that both reference is unchanged, and
 /// so is its subtree, so this visits only what the last commit changed. Faults are ignored, because the program that
 /// wrote the file may have preserved less of the older state.
-fn with_older(version: &Version, older: Meta, in_use: &PageSet) -> PageSet {
+fn union_with_older(version: &Version, older: Meta, in_use: &PageSet) -> PageSet {
     let (map, handle) = (Arc::clone(&version.map), Arc::clone(&version.handle));
     let older = Version { meta: older, map, handle };
-    let mut walk = Walk::new(&older, None, |_| Keep::Going);
-    walk.pass_over(in_use);
+    let mut walk = Walk::new(&older, None, |_| WalkControl::Continue);
+    walk.skip_pages(in_use);
     if older.meta.freelist != NO_FREELIST {
         walk.mark_freelist(older.meta.freelist);
     }

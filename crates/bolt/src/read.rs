@@ -64,7 +64,7 @@ impl ReadTx {
     /// # Errors
     /// A read of the file failed.
     pub fn read_image(&self, at: u64, out: &mut [u8]) -> io::Result<()> {
-        assert!(at + out.len() as u64 <= self.size(), "an image ends with its last page");
+        assert!(at + out.len() as u64 <= self.size(), "a read beyond the end of the image");
         crate::image::read(&self.version, at, out)
     }
 
@@ -126,7 +126,7 @@ impl<'t> Bucket<'t> {
 
     /// Counts pages, keys and bytes as bbolt's `Bucket.Stats` does, nested buckets included.
     pub fn stats(&self) -> Result<BucketStats, PageError> {
-        crate::stats::of(self)
+        crate::stats::collect(self)
     }
 
     /// The root page's ID, or 0 for an inline bucket.
@@ -163,6 +163,6 @@ impl<'t> Bucket<'t> {
             let index = node.child_for(key).map_err(|index| self.version.element_fault(&node, index))?;
             node = self.version.node(node.child(index))?;
         }
-        Err(self.version.circle(node.id, MAX_DEPTH as u64))
+        Err(self.version.cycle_fault(node.id, MAX_DEPTH as u64))
     }
 }

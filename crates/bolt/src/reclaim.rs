@@ -17,7 +17,7 @@ use std::sync::Arc;
 use crate::commit::Placement;
 use crate::db::Writer;
 use crate::freelist::Run;
-use crate::join::Joining;
+use crate::merge::MergeCursor;
 use crate::open::PROBE_BYTES;
 use crate::page::{BUCKET_FLAG, MAX_DEPTH, PageId};
 use crate::tree::{Body, Child, Tree};
@@ -28,13 +28,13 @@ use crate::{CommitError, Db, PageError, TxError, WriteTx};
 /// threshold is a quarter of its pages.
 const SPARE_PAGES: u64 = 16;
 /// In a large file, neither does one page in this many: ordinary commits allocate and free that much.
-const SPARE_PART: u64 = 256;
+const SPARE_DIVISOR: u64 = 256;
 /// The pages to allow for each move's copies of its ancestor branches, which also need free pages.
 pub(crate) const PATH_PAGES: u64 = 6;
 /// Under load, the file can refill as fast as it shrinks. Reclaiming stops after this many plans without progress.
-const FRUITLESS_PLANS: u32 = 3;
+const MAX_STALLED_PLANS: u32 = 3;
 /// The maximum number of pages in a plan. The next plan covers the rest.
-const PLAN_PAGES: usize = 50_000;
+const MAX_PLAN_PAGES: usize = 50_000;
 
 /// The result of one [`Db::reclaim`] step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -75,7 +75,7 @@ pub(crate) struct Plan {
     /// The txid after the last step, to detect other writers.
     txid: u64,
     /// The number of preceding plans that gained nothing because of concurrent writes.
-    fruitless: u32,
+    stalled: u32,
 }
 
 impl Db {
@@ -88,7 +88,7 @@ impl Db {
     /// As [`WriteTx::commit`].
     pub fn reclaim(&self, max_pages: usize) -> Result<Reclaimed, CommitError> {
         let mut tx = self.begin_write();
-        if tx.writer.freelist.resting_pages() > 0 {
+        if tx.writer.freelist.meta_pinned_pages() > 0 {
             // An empty commit frees the pages that only the older meta page references, so that this step can use them.
             let (limit, avoid) = (tx.tree.base.meta.mark, Run::NONE);
             tx.commit_placed(Placement::Lowest { limit, avoid }, &mut |_| {})?;
@@ -99,8 +99,8 @@ impl Db {
             return Err(CommitError::Poisoned { path, reason });
         }
         let max_pages = max_pages as u64;
-        if !tx.writer.joining.done {
-            return self.join(tx, max_pages);
+        if !tx.writer.merge_cursor.done {
+            return self.merge_step(tx, max_pages);
         }
         let mut last = tx.writer.plan.take();
         let (mut moved, mut avoid) = match &mut last {
@@ -129,9 +129,9 @@ impl Db {
         world::fail::point("defragBeforeRename");
         writer.plan = Some(plan).filter(|_| !done);
         if done {
-            writer.joining = Joining::default();
+            writer.merge_cursor = MergeCursor::default();
         }
-        let truncated = self.cut(&mut writer)?;
+        let truncated = self.truncate_file(&mut writer)?;
         let held = done && writer.freelist.is_held();
         Ok(Reclaimed {
             moved,
@@ -142,19 +142,19 @@ impl Db {
     }
 
     /// A step of the merge phase.
-    fn join(&self, mut tx: WriteTx<'_>, max_pages: u64) -> Result<Reclaimed, CommitError> {
-        let mut joining = std::mem::take(&mut tx.writer.joining);
-        let moved = tx.join_leaves(&mut joining, max_pages)?;
+    fn merge_step(&self, mut tx: WriteTx<'_>, max_pages: u64) -> Result<Reclaimed, CommitError> {
+        let mut merge_cursor = std::mem::take(&mut tx.writer.merge_cursor);
+        let moved = tx.merge_leaves(&mut merge_cursor, max_pages)?;
         let limit = tx.writer.freelist.end_in_use(tx.tree.base.meta.mark);
         let avoid = Run::NONE;
         if moved == 0 {
             tx.rollback();
         } else if tx.commit_placed(Placement::Lowest { limit, avoid }, &mut |_| {})?.is_none() {
-            joining.done = true;
+            merge_cursor.done = true;
         }
         let mut writer = self.writer.lock();
-        writer.joining = joining;
-        let truncated = self.cut(&mut writer)?;
+        writer.merge_cursor = merge_cursor;
+        let truncated = self.truncate_file(&mut writer)?;
         Ok(Reclaimed {
             moved,
             truncated,
@@ -177,7 +177,7 @@ impl Db {
     }
 
     /// Truncates the file to the size that both meta pages need. Returns the number of bytes removed.
-    fn cut(&self, writer: &mut Writer) -> Result<u64, CommitError> {
+    fn truncate_file(&self, writer: &mut Writer) -> Result<u64, CommitError> {
         let mark = self.current().meta.mark.max(writer.older_mark);
         let needed = (mark * self.handle.page_size as u64).max(PROBE_BYTES);
         if writer.file_len <= needed {
@@ -193,9 +193,9 @@ impl Db {
                 source,
             });
         }
-        let cut = writer.file_len - needed;
+        let truncated = writer.file_len - needed;
         writer.file_len = needed;
-        Ok(cut)
+        Ok(truncated)
     }
 }
 
@@ -206,17 +206,17 @@ impl WriteTx<'_> {
         let mark = self.tree.base.meta.mark;
         let end = self.writer.freelist.end_in_use(mark);
         let free_below = self.writer.freelist.free_pages() - (mark - end);
-        let mut fruitless = 0;
+        let mut stalled = 0;
         if let Some(last) = last.filter(|last| last.end <= end && last.free_below >= free_below) {
-            if last.txid == self.tree.base.meta.txid || last.fruitless == FRUITLESS_PLANS {
+            if last.txid == self.tree.base.meta.txid || last.stalled == MAX_STALLED_PLANS {
                 return Ok(last);
             }
-            fruitless = last.fruitless + 1;
+            stalled = last.stalled + 1;
         }
-        let spare = SPARE_PAGES.min(end / 4).max(end / SPARE_PART);
+        let spare = SPARE_PAGES.min(end / 4).max(end / SPARE_DIVISOR);
         let threshold = end.saturating_sub(free_below) + spare;
         let plan = match threshold < end {
-            true => Plan::make(&self.tree.base, |run| run.end() > threshold)?,
+            true => Plan::collect(&self.tree.base, |run| run.end() > threshold)?,
             false => Plan::default(),
         };
         let txid = self.tree.base.meta.txid;
@@ -224,7 +224,7 @@ impl WriteTx<'_> {
             end,
             free_below,
             txid,
-            fruitless,
+            stalled,
             ..plan
         })
     }
@@ -279,7 +279,7 @@ impl WriteTx<'_> {
             return Ok(None);
         };
         let room = freelist.free_pages() - free;
-        let found = Plan::make(&self.tree.base, |run| run.overlaps(window))?;
+        let found = Plan::collect(&self.tree.base, |run| run.overlaps(window))?;
         let pages: u64 = found.victims.iter().map(|victim| victim.run.len).sum();
         let paths = PATH_PAGES * found.victims.len() as u64;
         let fit = |occupant: &Victim| freelist.has_lowest(occupant.run.len, victim.start, window);
@@ -300,7 +300,7 @@ impl WriteTx<'_> {
             Ok(Some(at)) => at,
             Ok(None) => return Ok(false),
             Err(TxError::Page(error)) => return Err(error),
-            Err(error) => unreachable!("opening a bucket gives errors of pages only: {error}"),
+            Err(error) => unreachable!("opening a bucket fails only with page errors: {error}"),
         };
         let bucket = &mut self.buckets[at];
         let touched = self.tree.touch(&mut bucket.root, victim.run.start, &victim.key)?;
@@ -312,7 +312,7 @@ impl WriteTx<'_> {
 impl Tree {
     /// Loads the nodes from the root to `page`. Returns false if `key` does not lead to it.
     fn touch(&mut self, root: &mut Child, page: PageId, key: &[u8]) -> Result<bool, PageError> {
-        let mut way = Vec::new();
+        let mut indexes = Vec::new();
         let mut at = *root;
         loop {
             let (id, index, next) = match at {
@@ -332,24 +332,24 @@ impl Tree {
                     match &self.nodes[node].body {
                         Body::Leaf(_) => (id, 0, None),
                         Body::Branch(entries) => {
-                            let index = self.place_in_branch(entries, key);
+                            let index = self.search_branch(entries, key);
                             (id, index, Some(entries[index].child))
                         }
                     }
                 }
             };
-            way.push(index);
+            indexes.push(index);
             if id == page {
                 break;
             }
             match next {
                 None => return Ok(false),
-                Some(_) if way.len() > MAX_DEPTH => return Err(self.base.circle(id, MAX_DEPTH as u64)),
+                Some(_) if indexes.len() > MAX_DEPTH => return Err(self.base.cycle_fault(id, MAX_DEPTH as u64)),
                 Some(child) => at = child,
             }
         }
         let mut node = self.root_node(root)?;
-        for index in &way[..way.len() - 1] {
+        for index in &indexes[..indexes.len() - 1] {
             node = self.child_node(node, *index)?;
         }
         Ok(true)
@@ -358,7 +358,7 @@ impl Tree {
 
 impl Plan {
     /// Walks the tree, and lists the pages that `select` accepts.
-    fn make(version: &Arc<Version>, wanted: impl Fn(Run) -> bool) -> Result<Plan, PageError> {
+    fn collect(version: &Arc<Version>, select: impl Fn(Run) -> bool) -> Result<Plan, PageError> {
         let mut plan = Plan::default();
         let mut visited = 0;
         let mut buckets = vec![(Root::Page(version.meta.root), Vec::new())];
@@ -369,12 +369,12 @@ impl Plan {
             while let Some(id) = pages.pop() {
                 visited += 1;
                 if visited > version.meta.mark {
-                    return Err(version.circle(id, version.meta.mark));
+                    return Err(version.cycle_fault(id, version.meta.mark));
                 }
                 let node = version.node(id)?;
                 let len = (node.bytes().len() / version.handle.page_size) as u64;
                 let run = Run { start: id, len };
-                if wanted(run) {
+                if select(run) {
                     let bucket = *known.get_or_insert_with(|| {
                         plan.buckets.push(names.clone());
                         plan.buckets.len() - 1
@@ -395,8 +395,8 @@ impl Plan {
             }
         }
         plan.victims.sort_unstable_by_key(|victim| (victim.run.len, victim.run.start));
-        let more = plan.victims.len().saturating_sub(PLAN_PAGES);
-        plan.victims.drain(..more);
+        let excess = plan.victims.len().saturating_sub(MAX_PLAN_PAGES);
+        plan.victims.drain(..excess);
         Ok(plan)
     }
 }

@@ -30,12 +30,12 @@ pub(crate) struct Spill<'w> {
     /// The unused remainder of the current free run.
     rest: Option<Run>,
     /// All allocated pages.
-    pub taken: Vec<Run>,
+    pub allocated: Vec<Run>,
     pub segments: Vec<Segment>,
     pub out: Vec<u8>,
     old_mark: PageId,
     /// The free runs that lowering the mark removed from the freelist.
-    cut: Vec<Run>,
+    trimmed: Vec<Run>,
 }
 
 impl<'w> Spill<'w> {
@@ -47,29 +47,29 @@ impl<'w> Spill<'w> {
             mark,
             lowest: None,
             rest: None,
-            taken: Vec::new(),
+            allocated: Vec::new(),
             segments: Vec::new(),
             out,
             old_mark: mark,
-            cut: Vec::new(),
+            trimmed: Vec::new(),
         }
     }
 
     /// Returns the allocated pages to the freelist, and restores the mark. None of them may have been written.
     pub fn undo(&mut self) {
-        self.give_back_rest();
+        self.release_rest();
         // Pages from raising the mark were either never in the freelist, or are part of `trimmed`.
-        let lowest_mark = self.cut.iter().map(|run| run.start).min().unwrap_or(self.old_mark);
-        for run in self.taken.drain(..).filter(|run| run.start < lowest_mark) {
-            self.freelist.give(run);
+        let lowest_mark = self.trimmed.iter().map(|run| run.start).min().unwrap_or(self.old_mark);
+        for run in self.allocated.drain(..).filter(|run| run.start < lowest_mark) {
+            self.freelist.free_run(run);
         }
-        self.cut.drain(..).for_each(|run| self.freelist.give(run));
+        self.trimmed.drain(..).for_each(|run| self.freelist.free_run(run));
         self.mark = self.old_mark;
     }
 
-    pub fn give_back_rest(&mut self) {
+    pub fn release_rest(&mut self) {
         if let Some(rest) = self.rest.take() {
-            self.freelist.give(rest);
+            self.freelist.free_run(rest);
         }
     }
 
@@ -77,7 +77,7 @@ impl<'w> Spill<'w> {
     pub fn lower_mark(&mut self) {
         while let Some(run) = self.freelist.take_tail(self.mark) {
             self.mark = run.start;
-            self.cut.push(run);
+            self.trimmed.push(run);
         }
     }
 
@@ -93,7 +93,7 @@ impl<'w> Spill<'w> {
             self.mark += need;
             self.mark - need
         });
-        self.taken.push(Run { start, len: need });
+        self.allocated.push(Run { start, len: need });
         start
     }
 
@@ -105,7 +105,7 @@ impl<'w> Spill<'w> {
             Some(rest) if rest.len >= need => rest,
             rest => {
                 let run = self.freelist.take(need, want.max(need));
-                rest.into_iter().for_each(|rest| self.freelist.give(rest));
+                rest.into_iter().for_each(|rest| self.freelist.free_run(rest));
                 run?
             }
         };
@@ -119,7 +119,7 @@ impl<'w> Spill<'w> {
     }
 
     /// Allocates enough pages for `bytes`. Returns the first page's ID, and a zeroed buffer for their content.
-    pub fn place(&mut self, bytes: usize, want: u64) -> (PageId, &mut [u8]) {
+    pub fn allocate_image(&mut self, bytes: usize, want: u64) -> (PageId, &mut [u8]) {
         let pages = bytes.div_ceil(self.page_size);
         let start = self.allocate(pages as u64, want);
         let at = self.out.len();
@@ -153,7 +153,7 @@ impl Tree {
                 _ => return Ok(root),
             }
         }
-        Err(self.base.circle(0, MAX_DEPTH as u64))
+        Err(self.base.cycle_fault(0, MAX_DEPTH as u64))
     }
 
     fn rebalance_under(&mut self, id: NodeId, threshold: usize) -> Result<(), PageError> {
@@ -179,8 +179,8 @@ impl Tree {
         while let Some((child, siblings)) = self.child_at(id, index) {
             let too_small = |node: &crate::tree::Node| {
                 // Unlike in bbolt, a large value stays alone in its leaf: a merge would rewrite the neighbor.
-                let least = if matches!(node.body, Body::Leaf(_)) { 0 } else { 2 };
-                node.shrunk && (node.body.len() <= least || node.body.size() <= threshold)
+                let min_keys = if matches!(node.body, Body::Leaf(_)) { 0 } else { 2 };
+                node.unbalanced && (node.body.len() <= min_keys || node.body.size() <= threshold)
             };
             match child {
                 Child::Node(child) if siblings > 1 && too_small(&self.nodes[child]) => {
@@ -217,7 +217,7 @@ impl Tree {
             }
             _ => true,
         });
-        self.nodes[id].shrunk |= entries.len() < before;
+        self.nodes[id].unbalanced |= entries.len() < before;
         self.nodes[id].body = Body::Branch(entries);
     }
 
@@ -239,8 +239,8 @@ impl Tree {
         if let Body::Branch(entries) = &mut self.nodes[parent].body {
             entries.remove(left + 1);
         }
-        self.nodes[into].shrunk = true;
-        self.nodes[parent].shrunk = true;
+        self.nodes[into].unbalanced = true;
+        self.nodes[parent].unbalanced = true;
         Ok(())
     }
 }
@@ -248,11 +248,11 @@ impl Tree {
 /// Splitting and serialization.
 impl Tree {
     /// Serializes all nodes under a root, and returns the root's page ID.
-    pub fn spill(&mut self, mut root: NodeId, fill: f32, to: &mut Spill<'_>) -> PageId {
-        self.spill_children(root, fill, to);
+    pub fn spill(&mut self, mut root: NodeId, fill: f32, spill_state: &mut Spill<'_>) -> PageId {
+        self.spill_children(root, fill, spill_state);
         loop {
             let mut parts = Vec::new();
-            self.spill_node(root, fill, 0, to, &mut parts);
+            self.spill_node(root, fill, 0, spill_state, &mut parts);
             if let [
                 BranchEntry {
                     child: Child::Page(page), ..
@@ -265,20 +265,23 @@ impl Tree {
         }
     }
 
-    fn spill_children(&mut self, id: NodeId, fill: f32, to: &mut Spill<'_>) {
+    fn spill_children(&mut self, id: NodeId, fill: f32, spill_state: &mut Spill<'_>) {
         let Body::Branch(entries) = &mut self.nodes[id].body else {
             return;
         };
         let entries = std::mem::take(entries);
         for entry in &entries {
             if let Child::Node(child) = entry.child {
-                self.spill_children(child, fill, to);
+                self.spill_children(child, fill, spill_state);
             }
         }
         let want: usize = entries
             .iter()
             .map(|entry| match entry.child {
-                Child::Node(child) => self.nodes[child].body.size().div_ceil((to.page_size as f32 * fill) as usize),
+                Child::Node(child) => self.nodes[child]
+                    .body
+                    .size()
+                    .div_ceil((spill_state.page_size as f32 * fill) as usize),
                 Child::Page(_) => 0,
             })
             .sum();
@@ -286,7 +289,7 @@ impl Tree {
         let mut spilled = Vec::with_capacity(entries.len());
         for entry in entries {
             match entry.child {
-                Child::Node(child) => want = self.spill_node(child, fill, want, to, &mut spilled),
+                Child::Node(child) => want = self.spill_node(child, fill, want, spill_state, &mut spilled),
                 Child::Page(_) => spilled.push(entry),
             }
         }
@@ -300,15 +303,15 @@ impl Tree {
         id: NodeId,
         fill: f32,
         mut want: u64,
-        to: &mut Spill<'_>,
+        spill_state: &mut Spill<'_>,
         parts: &mut Vec<BranchEntry>,
     ) -> u64 {
         match self.discard(id) {
             Body::Leaf(entries) => {
                 let sizes = entries.iter().map(LeafEntry::bytes);
-                let leaves = split(sizes, entries.len(), to.page_size, fill);
-                for (from, until, bytes) in separate_large(leaves, |at| entries[at].bytes(), to.page_size) {
-                    let (page, image) = to.place(bytes, want);
+                let leaves = split(sizes, entries.len(), spill_state.page_size, fill);
+                for (from, until, bytes) in separate_large(leaves, |at| entries[at].bytes(), spill_state.page_size) {
+                    let (page, image) = spill_state.allocate_image(bytes, want);
                     let overflow = image.len() / self.base.handle.page_size - 1;
                     self.lay_out_leaf(&entries[from..until], page, overflow, image);
                     want = want.saturating_sub(overflow as u64 + 1);
@@ -319,8 +322,8 @@ impl Tree {
             }
             Body::Branch(entries) => {
                 let sizes = entries.iter().map(|entry| entry.key_len as usize);
-                for (from, until, bytes) in split(sizes, entries.len(), to.page_size, fill) {
-                    let (page, image) = to.place(bytes, want);
+                for (from, until, bytes) in split(sizes, entries.len(), spill_state.page_size, fill) {
+                    let (page, image) = spill_state.allocate_image(bytes, want);
                     let overflow = image.len() / self.base.handle.page_size - 1;
                     self.lay_out_branch(&entries[from..until], page, overflow, image);
                     want = want.saturating_sub(overflow as u64 + 1);
@@ -351,7 +354,7 @@ impl Tree {
         let mut data = HEADER + entries.len() * ELEMENT;
         for (index, entry) in entries.iter().enumerate() {
             let Child::Page(child) = entry.child else {
-                unreachable!("children are laid out before their parent")
+                unreachable!("children are spilled before their parent")
             };
             let (at, len) = (HEADER + index * ELEMENT, entry.key_len as usize);
             out[at..at + 4].copy_from_slice(&((data - at) as u32).to_le_bytes());

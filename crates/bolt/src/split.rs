@@ -15,10 +15,10 @@ pub(crate) fn split(
 ) -> Vec<(usize, usize, usize)> {
     let threshold = (page_size as f32 * fill) as usize;
     let mut sizes = data.clone().map(|bytes| ELEMENT + bytes);
-    let mut left: usize = HEADER + data.map(|bytes| ELEMENT + bytes).sum::<usize>();
-    let mut parts = Vec::with_capacity(left / threshold.max(1) + 1);
+    let mut remaining: usize = HEADER + data.map(|bytes| ELEMENT + bytes).sum::<usize>();
+    let mut parts = Vec::with_capacity(remaining / threshold.max(1) + 1);
     let mut from = 0;
-    while count - from > 2 * MIN_KEYS && left >= page_size {
+    while count - from > 2 * MIN_KEYS && remaining >= page_size {
         let mut size = HEADER;
         let mut taken = 0;
         // Peek at the sizes, because the first entry that does not fit starts the next page.
@@ -34,9 +34,9 @@ pub(crate) fn split(
         sizes.nth(taken - 1);
         parts.push((from, from + taken, size));
         from += taken;
-        left -= size - HEADER;
+        remaining -= size - HEADER;
     }
-    parts.push((from, count, left));
+    parts.push((from, count, remaining));
     parts
 }
 
@@ -94,13 +94,13 @@ mod tests {
     }
 
     #[test]
-    fn few_entries_stay_together_however_big() {
+    fn up_to_four_entries_are_never_split() {
         assert_eq!(split([5000, 5000, 5000, 5000].into_iter(), 4, 4096, 0.5).len(), 1);
         assert_eq!(split([].into_iter(), 0, 4096, 0.5), vec![(0, 0, 16)]);
     }
 
     #[test]
-    fn parts_follow_one_another_and_are_filled_as_told() {
+    fn parts_are_contiguous_and_respect_fill() {
         let sizes = vec![529; 1000];
         for (fill, per_page) in [(0.5, 3), (0.9, 6)] {
             let parts = split(sizes.iter().copied(), sizes.len(), 4096, fill);
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn at_least_two_keys_a_page() {
+    fn every_part_has_at_least_two_keys() {
         for (from, until, _) in split(vec![3000; 9].into_iter(), 9, 4096, 0.5) {
             assert!(until - from >= 2);
         }

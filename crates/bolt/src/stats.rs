@@ -41,21 +41,21 @@ impl BucketStats {
     }
 }
 
-pub(crate) fn of(bucket: &Bucket<'_>) -> Result<BucketStats, PageError> {
-    let mut count = Count {
+pub(crate) fn collect(bucket: &Bucket<'_>) -> Result<BucketStats, PageError> {
+    let mut counter = Counter {
         version: bucket.version,
         pages_left: bucket.version.meta.mark,
     };
-    count.bucket(bucket.root, 0)
+    counter.bucket(bucket.root, 0)
 }
 
-struct Count<'v> {
+struct Counter<'v> {
     version: &'v Version,
     /// A valid tree has no more pages than the file, so running out means a cycle.
     pages_left: u64,
 }
 
-impl Count<'_> {
+impl Counter<'_> {
     fn bucket(&mut self, root: Root<'_>, nesting: usize) -> Result<BucketStats, PageError> {
         let mut stats = BucketStats {
             buckets: 1,
@@ -71,7 +71,7 @@ impl Count<'_> {
             }
             Root::Page(id) => {
                 if nesting >= MAX_DEPTH {
-                    return Err(self.version.circle(id, MAX_DEPTH as u64));
+                    return Err(self.version.cycle_fault(id, MAX_DEPTH as u64));
                 }
                 self.page(id, 0, nesting, &mut stats, &mut nested)?;
             }
@@ -93,7 +93,7 @@ impl Count<'_> {
         nested: &mut BucketStats,
     ) -> Result<(), PageError> {
         if depth >= MAX_DEPTH || self.pages_left == 0 {
-            return Err(self.version.circle(id, self.version.meta.mark));
+            return Err(self.version.cycle_fault(id, self.version.meta.mark));
         }
         self.pages_left -= 1;
         let node = self.version.node(id)?;

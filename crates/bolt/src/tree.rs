@@ -19,7 +19,7 @@ pub(crate) type NodeId = usize;
 const IN_ARENA: u64 = 1 << 63;
 
 /// An insert into the middle of a leaf with more entries splits it in memory, because shifting them is too slow.
-const CROWDED: usize = 2048;
+const MAX_LEAF_ENTRIES: usize = 2048;
 
 /// The location of a key, which its value follows directly.
 #[derive(Clone, Copy, Debug)]
@@ -85,7 +85,7 @@ pub(crate) struct Node {
     /// The pages that it was loaded from, which are freed when it is spilled or discarded.
     pub page: Option<Run>,
     /// An entry was removed, so the node may need rebalancing (bbolt's `unbalanced`).
-    pub shrunk: bool,
+    pub unbalanced: bool,
 }
 
 pub(crate) struct Tree {
@@ -126,7 +126,7 @@ impl Tree {
 
     /// Copies a key and its value into the arena.
     #[inline]
-    pub fn keep(&mut self, key: &[u8], value: &[u8], flags: u32) -> LeafEntry {
+    pub fn copy_to_arena(&mut self, key: &[u8], value: &[u8], flags: u32) -> LeafEntry {
         let at = self.arena.len() as u64 | IN_ARENA;
         self.arena.extend_from_slice(key);
         self.arena.extend_from_slice(value);
@@ -147,7 +147,11 @@ impl Tree {
     }
 
     fn add(&mut self, body: Body, page: Option<Run>) -> NodeId {
-        self.nodes.push(Node { body, page, shrunk: false });
+        self.nodes.push(Node {
+            body,
+            page,
+            unbalanced: false,
+        });
         self.nodes.len() - 1
     }
 
@@ -191,14 +195,15 @@ impl Tree {
     }
 
     /// The index of a key in a leaf, or where to insert it.
-    fn place_in_leaf(&self, entries: &[LeafEntry], key: &[u8]) -> Result<usize, usize> {
+    fn search_leaf(&self, entries: &[LeafEntry], key: &[u8]) -> Result<usize, usize> {
         entries.binary_search_by(|entry| self.leaf_key(entry).cmp(key))
     }
 
     /// The index of the child for `key`: the last one whose key is at most `key`, or else the first.
-    pub fn place_in_branch(&self, entries: &[BranchEntry], key: &[u8]) -> usize {
-        let above = |entry: &BranchEntry| self.bytes(entry.at, entry.key_len as usize).cmp(key) != Ordering::Greater;
-        entries.partition_point(above).saturating_sub(1)
+    pub fn search_branch(&self, entries: &[BranchEntry], key: &[u8]) -> usize {
+        let is_at_most_key =
+            |entry: &BranchEntry| self.bytes(entry.at, entry.key_len as usize).cmp(key) != Ordering::Greater;
+        entries.partition_point(is_at_most_key).saturating_sub(1)
     }
 
     /// Finds a key without loading nodes. Also returns its page ID, for error messages.
@@ -212,15 +217,15 @@ impl Tree {
                 },
                 Child::Node(node) => match &self.nodes[node].body {
                     Body::Leaf(entries) => {
-                        let found = self.place_in_leaf(entries, key).ok();
+                        let found = self.search_leaf(entries, key).ok();
                         let page = self.nodes[node].page.map_or(0, |run| run.start);
                         return Ok(found.map(|index| (entries[index], page)));
                     }
-                    Body::Branch(entries) => at = entries[self.place_in_branch(entries, key)].child,
+                    Body::Branch(entries) => at = entries[self.search_branch(entries, key)].child,
                 },
             }
         }
-        Err(self.base.circle(0, MAX_DEPTH as u64))
+        Err(self.base.cycle_fault(0, MAX_DEPTH as u64))
     }
 
     fn find_in_page(&self, page: PageId, key: &[u8]) -> Result<Step, PageError> {
@@ -251,12 +256,14 @@ impl Tree {
                     path.push((at, 0));
                     return Ok(());
                 }
-                Body::Branch(entries) => self.place_in_branch(entries, key),
+                Body::Branch(entries) => self.search_branch(entries, key),
             };
             path.push((at, index));
             at = self.child_node(at, index)?;
         }
-        Err(self.base.circle(self.nodes[at].page.map_or(0, |run| run.start), MAX_DEPTH as u64))
+        Err(self
+            .base
+            .cycle_fault(self.nodes[at].page.map_or(0, |run| run.start), MAX_DEPTH as u64))
     }
 
     /// A root as a node, loaded from its page if necessary.
@@ -273,7 +280,7 @@ impl Tree {
 
     /// Whether the leaf is nonempty, and `key` is greater than all its keys.
     #[inline]
-    pub fn is_beyond(&self, leaf: NodeId, key: &[u8]) -> bool {
+    pub fn is_after_last_key(&self, leaf: NodeId, key: &[u8]) -> bool {
         match &self.nodes[leaf].body {
             Body::Leaf(entries) => entries.last().is_some_and(|last| self.leaf_key(last) < key),
             Body::Branch(_) => false,
@@ -294,17 +301,17 @@ impl Tree {
         let Body::Leaf(entries) = &self.nodes[leaf].body else {
             unreachable!("a path ends at a leaf")
         };
-        let place = self.place_in_leaf(entries, self.leaf_key(&entry));
+        let position = self.search_leaf(entries, self.leaf_key(&entry));
         let Body::Leaf(entries) = &mut self.nodes[leaf].body else {
             unreachable!("a path ends at a leaf")
         };
-        match place {
+        match position {
             Ok(index) => entries[index] = entry,
             Err(index) => entries.insert(index, entry),
         }
-        let at_end = place == Err(entries.len() - 1);
-        if entries.len() > CROWDED && !at_end {
-            self.split_crowded(root, path);
+        let at_end = position == Err(entries.len() - 1);
+        if entries.len() > MAX_LEAF_ENTRIES && !at_end {
+            self.split_oversized_leaf(root, path);
             return None;
         }
         let rightmost = path[..path.len() - 1]
@@ -313,7 +320,7 @@ impl Tree {
         (at_end && rightmost).then_some(leaf)
     }
 
-    fn split_crowded(&mut self, root: &mut Child, path: &[(NodeId, usize)]) {
+    fn split_oversized_leaf(&mut self, root: &mut Child, path: &[(NodeId, usize)]) {
         let (leaf, _) = path[path.len() - 1];
         let Body::Leaf(entries) = &mut self.nodes[leaf].body else {
             unreachable!("a path ends at a leaf")
@@ -340,7 +347,7 @@ impl Tree {
     /// Whether `key` names a bucket in the leaf at the end of `path`.
     pub fn is_bucket(&self, path: &[(NodeId, usize)], key: &[u8]) -> bool {
         match path.last().map(|(leaf, _)| &self.nodes[*leaf].body) {
-            Some(Body::Leaf(entries)) => self.place_in_leaf(entries, key).is_ok_and(|index| entries[index].is_bucket()),
+            Some(Body::Leaf(entries)) => self.search_leaf(entries, key).is_ok_and(|index| entries[index].is_bucket()),
             _ => false,
         }
     }
@@ -351,13 +358,13 @@ impl Tree {
         let Body::Leaf(entries) = &self.nodes[leaf].body else {
             unreachable!("a path ends at a leaf")
         };
-        let Ok(index) = self.place_in_leaf(entries, key) else {
+        let Ok(index) = self.search_leaf(entries, key) else {
             return false;
         };
         if let Body::Leaf(entries) = &mut self.nodes[leaf].body {
             entries.remove(index);
         }
-        self.nodes[leaf].shrunk = true;
+        self.nodes[leaf].unbalanced = true;
         true
     }
 
@@ -382,7 +389,7 @@ impl Tree {
         let mut work = vec![(root, true)];
         while let Some((at, own)) = work.pop() {
             if out.len() as u64 > self.base.meta.mark {
-                return Err(self.base.circle(0, self.base.meta.mark));
+                return Err(self.base.cycle_fault(0, self.base.meta.mark));
             }
             match at {
                 Child::Page(id) => {

@@ -42,7 +42,7 @@ impl Version {
     }
 
     #[cold]
-    pub fn circle(&self, page: PageId, limit: u64) -> PageError {
+    pub fn cycle_fault(&self, page: PageId, limit: u64) -> PageError {
         self.fault(page, PageFault::Circle { limit })
     }
 

@@ -14,7 +14,7 @@ impl PageSet {
     }
 
     /// All pages below the mark except `ids`.
-    pub fn all_but(ids: &[PageId], mark: PageId) -> PageSet {
+    pub fn all_except(ids: &[PageId], mark: PageId) -> PageSet {
         let mut set = PageSet::new(mark);
         set.0.fill(u64::MAX);
         ids.iter().for_each(|id| set.0[(id / 64) as usize] &= !(1 << (id % 64)));
@@ -69,13 +69,13 @@ impl PageSet {
 
 /// Whether a walk continues after a fault.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Keep {
-    Going,
+pub(crate) enum WalkControl {
+    Continue,
     Stop,
 }
 
 /// A traversal that never enters a page twice, so it terminates on any file.
-pub(crate) struct Walk<'v, 'w, F: FnMut(Fault) -> Keep> {
+pub(crate) struct Walk<'v, 'w, F: FnMut(Fault) -> WalkControl> {
     version: &'v Version,
     freed: Option<&'v PageSet>,
     report: F,
@@ -86,9 +86,9 @@ pub(crate) struct Walk<'v, 'w, F: FnMut(Fault) -> Keep> {
     stack: Vec<PageId>,
     stopped: bool,
     /// False if the walk skips subtrees, which would make readahead wasteful.
-    whole: bool,
+    use_readahead: bool,
     /// A bucket to skip, directly nested in the first one walked.
-    left_out: Option<&'static [u8]>,
+    skipped_bucket: Option<&'static [u8]>,
     /// Receives the entries of the first bucket walked.
     visit: Option<Visit<'w, 'v>>,
 }
@@ -96,7 +96,7 @@ pub(crate) struct Walk<'v, 'w, F: FnMut(Fault) -> Keep> {
 /// Called with a key and its value.
 pub type Visit<'w, 'v> = &'w mut dyn FnMut(&'v [u8], &'v [u8]);
 
-impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
+impl<'v, 'w, F: FnMut(Fault) -> WalkControl> Walk<'v, 'w, F> {
     pub fn new(version: &'v Version, freed: Option<&'v PageSet>, report: F) -> Self {
         let mut reached = PageSet::new(version.meta.mark.max(2));
         reached.insert(0);
@@ -110,15 +110,15 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
             buckets: Vec::new(),
             stack: Vec::new(),
             stopped: false,
-            whole: true,
-            left_out: None,
+            use_readahead: true,
+            skipped_bucket: None,
             visit: None,
         }
     }
 
     /// Marks these pages as reached, so that the walk does not enter them.
-    pub fn pass_over(&mut self, pages: &PageSet) {
-        self.whole = false;
+    pub fn skip_pages(&mut self, pages: &PageSet) {
+        self.use_readahead = false;
         let reached = &mut self.reached.0;
         reached.resize(reached.len().max(pages.0.len()), 0);
         reached.iter_mut().zip(&pages.0).for_each(|(reached, known)| *reached |= known);
@@ -136,8 +136,8 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
     }
 
     /// Skips this top-level bucket.
-    pub fn leave_out(&mut self, bucket: Option<&'static [u8]>) {
-        self.left_out = bucket;
+    pub fn skip_bucket(&mut self, bucket: Option<&'static [u8]>) {
+        self.skipped_bucket = bucket;
     }
 
     /// Continues an earlier walk with the bucket that it skipped.
@@ -163,7 +163,7 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
                     self.leaf(&node, None, None);
                 }
             }
-            (self.left_out, self.visit) = (None, None);
+            (self.skipped_bucket, self.visit) = (None, None);
             if self.stopped {
                 return;
             }
@@ -176,7 +176,7 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
     }
 
     fn fault(&mut self, fault: Fault) {
-        if !self.stopped && (self.report)(fault) == Keep::Stop {
+        if !self.stopped && (self.report)(fault) == WalkControl::Stop {
             self.stopped = true;
         }
     }
@@ -214,7 +214,7 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
             return None;
         };
         if self.stack.len() >= MAX_DEPTH {
-            let error = self.version.circle(id, MAX_DEPTH as u64);
+            let error = self.version.cycle_fault(id, MAX_DEPTH as u64);
             self.fault(page_fault(&error, &self.stack_to(id).0));
             return None;
         }
@@ -266,9 +266,9 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
                 self.fault(page_fault(&error, &self.stack));
                 return found;
             };
-            self.order(node.child(index), "branch", index, key, highest, max);
+            self.check_key_order(node.child(index), "branch", index, key, highest, max);
             let next = if index + 1 < node.count { node.key(index + 1) } else { max };
-            if self.whole {
+            if self.use_readahead {
                 self.version.read_ahead(node, index, index == 0);
             }
             found = self.page(node.child(index), Some(key), next);
@@ -291,10 +291,10 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
             if leaf.key.is_empty() {
                 self.fault(Fault::EmptyKey { page: node.id, index });
             }
-            self.order(node.id, "leaf", index, leaf.key, previous, max);
+            self.check_key_order(node.id, "leaf", index, leaf.key, previous, max);
             if leaf.flags & BUCKET_FLAG != 0 {
                 match self.version.bucket_root(node.id, leaf.value) {
-                    Ok(_) if self.left_out == Some(leaf.key) => {}
+                    Ok(_) if self.skipped_bucket == Some(leaf.key) => {}
                     Ok((root, _)) => self.buckets.push(root),
                     Err(error) => self.fault(page_fault(&error, &self.stack)),
                 }
@@ -311,7 +311,7 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
     }
 
     #[inline]
-    fn order(
+    fn check_key_order(
         &mut self,
         page: PageId,
         kind: &'static str,
@@ -320,18 +320,18 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
         previous: Option<&[u8]>,
         max: Option<&[u8]>,
     ) {
-        let sound = match previous {
+        let is_ordered = match previous {
             Some(previous) if index == 0 => previous <= key,
             Some(previous) => previous < key,
             None => true,
         };
-        if !sound || max.is_some_and(|max| key >= max) {
-            self.disorder(page, kind, index, key, previous, max);
+        if !is_ordered || max.is_some_and(|max| key >= max) {
+            self.report_key_order(page, kind, index, key, previous, max);
         }
     }
 
     #[cold]
-    fn disorder(
+    fn report_key_order(
         &mut self,
         page: PageId,
         kind: &'static str,

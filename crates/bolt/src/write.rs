@@ -140,7 +140,7 @@ impl<'db> WriteTx<'db> {
 
     /// Sets a key's value.
     pub fn put(&mut self, bucket: BucketId, key: &[u8], value: &[u8]) -> Result<(), TxError> {
-        let at = self.checked(bucket);
+        let at = self.bucket_index(bucket);
         if key.is_empty() {
             return Err(TxError::KeyRequired);
         }
@@ -155,7 +155,7 @@ impl<'db> WriteTx<'db> {
 
     /// Deletes a key, and returns whether it existed.
     pub fn delete(&mut self, bucket: BucketId, key: &[u8]) -> Result<bool, TxError> {
-        let at = self.checked(bucket);
+        let at = self.bucket_index(bucket);
         match self.tree.find(self.buckets[at].root, key)? {
             None => Ok(false),
             Some((entry, _)) if entry.is_bucket() => Err(TxError::IncompatibleValue),
@@ -165,7 +165,7 @@ impl<'db> WriteTx<'db> {
 
     /// The value as this transaction sees it.
     pub fn get(&self, bucket: BucketId, key: &[u8]) -> Result<Option<&[u8]>, TxError> {
-        let at = self.checked(bucket);
+        let at = self.bucket_index(bucket);
         let found = self.tree.find(self.buckets[at].root, key)?;
         Ok(found
             .filter(|(entry, _)| !entry.is_bucket())
@@ -173,34 +173,34 @@ impl<'db> WriteTx<'db> {
     }
 
     pub fn sequence(&self, bucket: BucketId) -> u64 {
-        self.buckets[self.checked(bucket)].sequence
+        self.buckets[self.bucket_index(bucket)].sequence
     }
 
     pub fn set_sequence(&mut self, bucket: BucketId, sequence: u64) {
-        let at = self.checked(bucket);
+        let at = self.bucket_index(bucket);
         self.buckets[at].sequence = sequence;
         self.buckets[at].dirty = true;
     }
 
     /// Sets how full split pages are, from 0.1 to 1.0. The default is 0.5, and the setting lasts for this transaction.
     pub fn set_fill_percent(&mut self, bucket: BucketId, fill: f32) {
-        let at = self.checked(bucket);
+        let at = self.bucket_index(bucket);
         self.buckets[at].fill = fill.clamp(0.1, 1.0);
     }
 
     /// Discards the changes, as dropping the transaction does.
     pub fn rollback(self) {}
 
-    fn checked(&self, bucket: BucketId) -> usize {
+    fn bucket_index(&self, bucket: BucketId) -> usize {
         assert!(!self.buckets[bucket.0].deleted, "a deleted bucket is used");
         bucket.0
     }
 
     fn parent_of<'p>(&mut self, path: &[&'p [u8]]) -> Result<(usize, &'p [u8]), TxError> {
-        let Some((name, above)) = path.split_last() else {
+        let Some((name, ancestors)) = path.split_last() else {
             return Err(TxError::BucketNameRequired);
         };
-        match self.open_path(above)? {
+        match self.open_path(ancestors)? {
             Some(parent) => Ok((parent, name)),
             None => Err(TxError::BucketNotFound),
         }
@@ -252,8 +252,8 @@ impl<'db> WriteTx<'db> {
     /// Inserts a value or a bucket header. The caller has validated the key and the value.
     pub(crate) fn put_entry(&mut self, at: usize, key: &[u8], value: &[u8], flags: u32) -> Result<(), TxError> {
         let bucket = &mut self.buckets[at];
-        if let Some(tail) = bucket.tail.filter(|tail| self.tree.is_beyond(*tail, key)) {
-            let entry = self.tree.keep(key, value, flags);
+        if let Some(tail) = bucket.tail.filter(|tail| self.tree.is_after_last_key(*tail, key)) {
+            let entry = self.tree.copy_to_arena(key, value, flags);
             self.tree.push(tail, entry);
             return Ok(());
         }
@@ -261,7 +261,7 @@ impl<'db> WriteTx<'db> {
         if flags & BUCKET_FLAG == 0 && self.tree.is_bucket(&self.path, key) {
             return Err(TxError::IncompatibleValue);
         }
-        let entry = self.tree.keep(key, value, flags);
+        let entry = self.tree.copy_to_arena(key, value, flags);
         if let Some(tail) = self.tree.insert(&mut bucket.root, &self.path, entry) {
             bucket.tail = Some(tail);
         } else if bucket.tail == self.path.last().map(|(leaf, _)| *leaf) {
@@ -282,18 +282,18 @@ impl<'db> WriteTx<'db> {
     /// Frees the pages of a bucket and its nested buckets. It collects them all first, so that a corrupt page leaves
     /// the transaction unchanged.
     fn discard_bucket(&mut self, at: usize) -> Result<(), TxError> {
-        let mut doomed = vec![at];
+        let mut to_delete = vec![at];
         let mut pages = Vec::new();
         let mut next = 0;
-        while let Some(bucket) = doomed.get(next).map(|id| &self.buckets[*id]) {
+        while let Some(bucket) = to_delete.get(next).map(|id| &self.buckets[*id]) {
             // Open nested buckets may have changed, so they are collected from their current roots instead.
             self.tree
                 .collect_pages(bucket.root, |name| bucket.children.contains_key(name), &mut pages)?;
-            doomed.extend(bucket.children.values().copied());
+            to_delete.extend(bucket.children.values().copied());
             next += 1;
         }
         self.tree.freed.extend(pages);
-        for bucket in doomed {
+        for bucket in to_delete {
             self.buckets[bucket].deleted = true;
             self.buckets[bucket].dirty = false;
         }
@@ -305,8 +305,8 @@ impl Drop for WriteTx<'_> {
     fn drop(&mut self) {
         // The freelist needs no rollback: only a commit allocates, and it undoes that itself.
         let mut arena = std::mem::take(&mut self.tree.arena);
-        const KEEP_BYTES: usize = 64 << 20;
-        if arena.capacity() <= KEEP_BYTES {
+        const MAX_RETAINED_BYTES: usize = 64 << 20;
+        if arena.capacity() <= MAX_RETAINED_BYTES {
             arena.clear();
             self.writer.arena = arena;
         }

@@ -12,9 +12,9 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::Instant;
 
-use crate::link::{Link, Links};
+use crate::connection::{ConnectionManager, Link};
 use crate::stream::{Receiver, Sender, stream};
-use crate::{Connector, Endpoint, Ends, PlainConnector, path};
+use crate::{ConnectionInfo, Connector, Endpoint, PlainConnector, path};
 
 /// The value of the `client-api-version` metadata.
 const API_VERSION: &str = "3.7";
@@ -73,7 +73,7 @@ impl Default for Options {
 
 /// A callback for failed attempts.
 #[derive(Clone)]
-pub struct Observer(pub Arc<dyn Fn(&FailedTry<'_>) + Send + Sync>);
+pub struct Observer(pub Arc<dyn Fn(&FailedAttempt<'_>) + Send + Sync>);
 
 impl fmt::Debug for Observer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -83,13 +83,13 @@ impl fmt::Debug for Observer {
 
 /// A failed attempt of a unary call.
 #[derive(Clone, Copy, Debug)]
-pub struct FailedTry<'a> {
+pub struct FailedAttempt<'a> {
     /// `/service/method`
     pub path: &'static str,
     /// Starts at 0.
     pub attempt: u32,
     /// The addresses of the attempt's connection. `None` if there was no connection, or it was a Unix socket.
-    pub ends: Option<&'a Ends>,
+    pub ends: Option<&'a ConnectionInfo>,
     pub status: &'a Status,
 }
 
@@ -104,7 +104,7 @@ pub enum Repeat {
 
 struct Inner {
     options: Options,
-    links: Links,
+    connections: ConnectionManager,
     metadata: Mutex<Metadata>,
     /// Kept to log in again when the server rejects the token.
     credentials: Mutex<Option<Credentials>>,
@@ -124,7 +124,7 @@ pub struct Client {
     inner: Arc<Inner>,
     request_timeout: Option<Duration>,
     require_leader: bool,
-    unhurried: bool,
+    no_response_timeout: bool,
     unobserved: bool,
 }
 
@@ -145,10 +145,10 @@ impl Client {
         Client {
             request_timeout: options.request_timeout,
             require_leader: options.require_leader,
-            unhurried: false,
+            no_response_timeout: false,
             unobserved: false,
             inner: Arc::new(Inner {
-                links: Links::new(options.clone(), Arc::new(connector)),
+                connections: ConnectionManager::new(options.clone(), Arc::new(connector)),
                 options,
                 metadata: Mutex::new(metadata(None)),
                 credentials: Mutex::default(),
@@ -163,7 +163,7 @@ impl Client {
 
     /// Returns a clone with another timeout for unary calls.
     #[must_use]
-    pub fn within(&self, request_timeout: Option<Duration>) -> Client {
+    pub fn with_timeout(&self, request_timeout: Option<Duration>) -> Client {
         Client {
             request_timeout,
             ..self.clone()
@@ -172,9 +172,9 @@ impl Client {
 
     /// Returns a clone that waits indefinitely for responses. The request timeout still limits connecting.
     #[must_use]
-    pub fn unhurried(&self) -> Client {
+    pub fn without_timeout(&self) -> Client {
         Client {
-            unhurried: true,
+            no_response_timeout: true,
             ..self.clone()
         }
     }
@@ -228,20 +228,20 @@ impl Client {
     }
 
     async fn authenticate_as(&self, credentials: &Credentials) -> Result<(), Status> {
-        let answer = self
+        let response = self
             .authenticate(&api::pb::etcdserverpb::AuthenticateRequest {
                 name: credentials.name.clone(),
                 password: credentials.password.clone(),
             })
             .await?;
-        self.set_token(Some(&answer.token));
+        self.set_token(Some(&response.token));
         self.inner.needs_login.store(false, Ordering::Relaxed);
         Ok(())
     }
 
     /// Logs in again if `error` indicates a stale token. Returns whether the call should be retried.
-    async fn renew_token(&self, path: &str, refused: &Status) -> bool {
-        if path == path::AUTHENTICATE || !is_stale_token(&refused.message) {
+    async fn renew_token(&self, path: &str, error: &Status) -> bool {
+        if path == path::AUTHENTICATE || !is_stale_token(&error.message) {
             return false;
         }
         let credentials = self.inner.credentials.lock().clone();
@@ -249,7 +249,7 @@ impl Client {
             // Boxed, because the async call is recursive.
             Some(credentials) => Box::pin(self.authenticate_as(&credentials)).await.is_ok(),
             // Certificate authentication has no token to renew: permissions changed while the request was in flight.
-            None => refused.is(Error::AuthOldRevision) && self.inner.metadata.lock().get("token").is_none(),
+            None => error.is(Error::AuthOldRevision) && self.inner.metadata.lock().get("token").is_none(),
         }
     }
 
@@ -258,12 +258,12 @@ impl Client {
     /// # Errors
     /// `Unavailable` if no endpoint is reachable.
     pub async fn connect(&self) -> Result<(), Status> {
-        self.inner.links.get(None).await.map(drop)
+        self.inner.connections.get(None).await.map(drop)
     }
 
     /// Makes later calls use a new connection, starting at the next endpoint. Calls in flight continue.
     pub fn switch_endpoint(&self) {
-        self.inner.links.forget();
+        self.inner.connections.forget();
     }
 
     /// Returns the HTTP/2 connection, for callers that send their own metadata. Connects if necessary.
@@ -271,7 +271,7 @@ impl Client {
     /// # Errors
     /// `Unavailable` if no endpoint is reachable.
     pub async fn connection(&self) -> Result<http2::client::Client, Status> {
-        Ok(self.inner.links.get(None).await?.connection.clone())
+        Ok(self.inner.connections.get(None).await?.connection.clone())
     }
 
     /// A unary call of any method.
@@ -284,8 +284,8 @@ impl Client {
         request: &impl Message,
         repeat: Repeat,
     ) -> Result<A, Status> {
-        let answer = self.unary_bytes(path, Encoded::message(request), repeat).await?;
-        A::decode(answer)
+        let response = self.unary_bytes(path, Encoded::message(request), repeat).await?;
+        A::decode(response)
             .map_err(|error| Status::new(Code::Internal, format!("failed to decode the response: {error}")))
     }
 
@@ -300,27 +300,28 @@ impl Client {
         let mut token_renewed = false;
         loop {
             let failure = match self.try_once(path, &request, deadline).await {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
             if let Some(observer) = options.observer.as_ref().filter(|_| !self.unobserved) {
-                observer.0(&FailedTry {
+                observer.0(&FailedAttempt {
                     path,
                     attempt,
-                    ends: failure.link.as_ref().and_then(|link| link.ends.as_ref()),
+                    ends: failure.link.as_ref().and_then(|link| link.info.as_ref()),
                     status: &failure.status,
                 });
             }
             attempt += 1;
             // Renew once, because a rejected new token stays invalid. Only `AuthOldRevision` can recur, after further
             // permission changes.
-            let again = !token_renewed || attempt <= options.max_retries && failure.status.is(Error::AuthOldRevision);
-            if again && self.renew_token(path, &failure.status).await {
+            let may_renew =
+                !token_renewed || attempt <= options.max_retries && failure.status.is(Error::AuthOldRevision);
+            if may_renew && self.renew_token(path, &failure.status).await {
                 token_renewed = true;
                 continue;
             }
-            let may_repeat = repeat == Repeat::Yes || failure.unprocessed;
-            if failure.status.code != Code::Unavailable || !may_repeat || attempt > options.max_retries {
+            let may_retry = repeat == Repeat::Yes || failure.unprocessed;
+            if failure.status.code != Code::Unavailable || !may_retry || attempt > options.max_retries {
                 return Err(failure.status);
             }
             tokio::time::sleep(options.backoff).await;
@@ -333,16 +334,16 @@ impl Client {
         request: &Encoded,
         deadline: Option<Instant>,
     ) -> Result<Bytes, Failure> {
-        let link = self.inner.links.get(deadline).await.map_err(|status| Failure {
+        let link = self.inner.connections.get(deadline).await.map_err(|status| Failure {
             status,
             link: None,
             unprocessed: true,
         })?;
-        let left = deadline
-            .filter(|_| !self.unhurried)
+        let remaining = deadline
+            .filter(|_| !self.no_response_timeout)
             .map(|deadline| deadline.saturating_duration_since(Instant::now()));
-        let answer = link.connection.unary(path, &self.metadata(), left, request.clone()).await;
-        answer.map_err(|error| Failure {
+        let response = link.connection.unary(path, &self.metadata(), remaining, request.clone()).await;
+        response.map_err(|error| Failure {
             status: status(error.status),
             link: Some(link),
             unprocessed: error.unprocessed,
@@ -364,7 +365,7 @@ impl Client {
         {
             return Err(error);
         }
-        let link = self.inner.links.get(None).await?;
+        let link = self.inner.connections.get(None).await?;
         let (send, receive) = link.connection.stream(path, &self.metadata(), None).map_err(status)?;
         Ok(stream(send, receive, self.inner.needs_login.clone()))
     }

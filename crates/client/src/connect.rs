@@ -12,22 +12,22 @@ use crate::{Endpoint, Target};
 /// A bidirectional byte stream.
 pub trait Io: AsyncRead + AsyncWrite + Unpin + Send {
     /// The local and remote addresses, if the transport has them.
-    fn ends(&self) -> Option<Ends> {
+    fn ends(&self) -> Option<ConnectionInfo> {
         None
     }
 }
 
 /// A connection's addresses, formatted for diagnostics.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ends {
+pub struct ConnectionInfo {
     pub local: String,
     pub remote: String,
     pub is_tls: bool,
 }
 
 impl Io for TcpStream {
-    fn ends(&self) -> Option<Ends> {
-        Some(Ends {
+    fn ends(&self) -> Option<ConnectionInfo> {
+        Some(ConnectionInfo {
             local: self.local_addr().ok()?.to_string(),
             remote: self.peer_addr().ok()?.to_string(),
             is_tls: false,
@@ -39,9 +39,9 @@ impl Io for UnixStream {}
 
 #[cfg(feature = "tls")]
 impl Io for tokio_rustls::client::TlsStream<Box<dyn Io>> {
-    fn ends(&self) -> Option<Ends> {
+    fn ends(&self) -> Option<ConnectionInfo> {
         let inner = self.get_ref().0.ends()?;
-        Some(Ends { is_tls: true, ..inner })
+        Some(ConnectionInfo { is_tls: true, ..inner })
     }
 }
 
@@ -62,12 +62,12 @@ impl Connector for PlainConnector {
             if endpoint.is_tls {
                 return Err(io::Error::new(io::ErrorKind::Unsupported, format!("{endpoint} needs TLS")));
             }
-            open(&endpoint.target).await.map_err(|error| named(&endpoint, &error))
+            open(&endpoint.target).await.map_err(|error| connect_error(&endpoint, &error))
         })
     }
 }
 
-fn named(endpoint: &Endpoint, error: &io::Error) -> io::Error {
+fn connect_error(endpoint: &Endpoint, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("cannot connect to {endpoint}: {}", reason(error)))
 }
 
@@ -95,7 +95,7 @@ pub async fn open(target: &Target) -> io::Result<Box<dyn Io>> {
     match target {
         Target::Tcp { host, port } => Ok(Box::new(net::connect(host, *port, None, ProxyUse::Https).await?)),
         Target::Unix(path) => Ok(Box::new(UnixStream::connect(path).await?)),
-        Target::Unusable(why) => Err(io::Error::new(io::ErrorKind::InvalidInput, why.clone())),
+        Target::Unusable(reason) => Err(io::Error::new(io::ErrorKind::InvalidInput, reason.clone())),
     }
 }
 
@@ -114,11 +114,11 @@ impl TlsConnector {
         config: tokio_rustls::rustls::ClientConfig,
         server_name: Option<tokio_rustls::rustls::pki_types::ServerName<'static>>,
     ) -> TlsConnector {
-        TlsConnector::speaking("h2", config, server_name)
+        TlsConnector::with_alpn("h2", config, server_name)
     }
 
     /// Like [`TlsConnector::new`], with another ALPN protocol, such as `http/1.1`.
-    pub fn speaking(
+    pub fn with_alpn(
         protocol: &str,
         mut config: tokio_rustls::rustls::ClientConfig,
         server_name: Option<tokio_rustls::rustls::pki_types::ServerName<'static>>,
@@ -134,7 +134,7 @@ impl TlsConnector {
     ///
     /// # Errors
     /// The handshake fails.
-    pub async fn shake_hands(&self, endpoint: &Endpoint, io: Box<dyn Io>) -> io::Result<Box<dyn Io>> {
+    pub async fn start_tls(&self, endpoint: &Endpoint, io: Box<dyn Io>) -> io::Result<Box<dyn Io>> {
         Ok(Box::new(self.handshake(endpoint, io).await?))
     }
 
@@ -173,12 +173,12 @@ impl Connector for TlsConnector {
             let connected = async {
                 let io = open(&endpoint.target).await?;
                 if endpoint.is_tls {
-                    this.shake_hands(&endpoint, io).await
+                    this.start_tls(&endpoint, io).await
                 } else {
                     Ok(io)
                 }
             };
-            connected.await.map_err(|error| named(&endpoint, &error))
+            connected.await.map_err(|error| connect_error(&endpoint, &error))
         })
     }
 }

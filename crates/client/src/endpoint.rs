@@ -124,7 +124,7 @@ impl fmt::Display for Endpoint {
             (Target::Tcp { .. }, true) => write!(f, "https://{}", self.authority()),
             (Target::Unix(path), false) => write!(f, "unix://{}", path.display()),
             (Target::Unix(path), true) => write!(f, "unixs://{}", path.display()),
-            (Target::Unusable(why), _) => f.write_str(why),
+            (Target::Unusable(reason), _) => f.write_str(reason),
         }
     }
 }
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls() {
+    fn parses_endpoint_urls() {
         for (text, printed) in [
             ("127.0.0.1:2379", "http://127.0.0.1:2379"),
             ("http://host", "http://host:2379"),

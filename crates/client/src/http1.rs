@@ -79,10 +79,10 @@ where
         F: Future<Output = io::Result<S>> + Send + 'static,
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        Pool::on(max_idle, Dial::new(false, dial))
+        Pool::with_dial(max_idle, Dial::new(false, dial))
     }
 
-    fn on(max_idle: usize, dial: Dial) -> Pool<B> {
+    fn with_dial(max_idle: usize, dial: Dial) -> Pool<B> {
         let mut builder = Client::builder(TokioExecutor::new());
         builder
             .pool_timer(TokioTimer::new())
@@ -123,7 +123,7 @@ impl ForwardProxy {
         };
         Some(ForwardProxy {
             route,
-            pool: Pool::on(max_idle, Dial::new(true, dial)),
+            pool: Pool::with_dial(max_idle, Dial::new(true, dial)),
         })
     }
 

@@ -11,9 +11,10 @@
 mod calls;
 mod channel;
 mod connect;
+mod connection;
+mod deprecated;
 mod endpoint;
 pub mod http1;
-mod link;
 pub mod net;
 pub mod srv;
 mod stream;
@@ -21,11 +22,12 @@ mod stream;
 pub mod tls;
 mod watch;
 
+pub use crate::deprecated::root::*;
 pub use calls::{path, prefix_end};
-pub use channel::{Client, FailedTry, Observer, Options, Repeat};
+pub use channel::{Client, FailedAttempt, Observer, Options, Repeat};
 #[cfg(feature = "tls")]
 pub use connect::TlsConnector;
-pub use connect::{Connector, Ends, Io, PlainConnector, dial, open};
+pub use connect::{ConnectionInfo, Connector, Io, PlainConnector, dial, open};
 pub use endpoint::{Endpoint, EndpointError, Target};
 pub use http2::BoxFuture;
 pub use net::resolve;

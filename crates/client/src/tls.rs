@@ -13,15 +13,16 @@ use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 
-pub use pair::read_pair;
-pub use reasons::io_reason;
-pub use system::Authorities;
-pub use trust::{AnyServer, Rule, Trusted};
+pub use crate::deprecated::tls::*;
+pub use errors::io_reason;
+pub use key_pair::read_pair;
+pub use roots::Authorities;
+pub use verifier::{CertVerifier, InsecureServerVerifier, Rule};
 
-mod pair;
-mod reasons;
-mod system;
-mod trust;
+mod errors;
+mod key_pair;
+mod roots;
+mod verifier;
 
 /// A TLS file that cannot be read or parsed.
 #[derive(Debug, thiserror::Error)]
@@ -69,8 +70,8 @@ impl Files {
         let (keys, provider) = (provider.key_provider, Arc::new(provider));
         let algorithms = provider.signature_verification_algorithms;
         let verifier: Arc<dyn ServerCertVerifier> = match self.trust_anybody {
-            true => Arc::new(AnyServer::new(algorithms)),
-            false => Arc::new(Trusted::new(Authorities::read(&self.authorities)?, algorithms, ())),
+            true => Arc::new(InsecureServerVerifier::new(algorithms)),
+            false => Arc::new(CertVerifier::new(Authorities::read(&self.authorities)?, algorithms, ())),
         };
         let builder = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
@@ -80,7 +81,7 @@ impl Files {
         if self.cert.is_empty() && self.key.is_empty() {
             return Ok(builder.with_no_client_auth());
         }
-        let pair = pair::read_pair_with(&self.cert, &self.key, keys)?;
+        let pair = key_pair::read_pair_with(&self.cert, &self.key, keys)?;
         Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair))))
     }
 }

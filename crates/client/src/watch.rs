@@ -10,7 +10,7 @@ use crate::channel::is_stale_token;
 use crate::{Client, Receiver, Sender};
 
 /// The delay before reopening the stream.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// One watch on its own stream. If the stream fails, the watch resumes after the last event that it returned.
 pub struct Watch {
@@ -39,15 +39,15 @@ impl Watch {
     pub async fn next(&mut self) -> Result<WatchResponse, Status> {
         loop {
             let Some((_, receiver)) = &mut self.stream else {
-                match self.begin().await {
+                match self.open_stream().await {
                     Ok(stream) => self.stream = Some(stream),
-                    Err(error) => self.pause(error).await?,
+                    Err(error) => self.back_off(error).await?,
                 }
                 continue;
             };
             let next = receiver.message().await;
             let is_rejected = match &next {
-                Ok(Some(answer)) => answer.created && is_stale_token(&answer.cancel_reason),
+                Ok(Some(response)) => response.created && is_stale_token(&response.cancel_reason),
                 Ok(None) => false,
                 Err(error) => is_stale_token(&error.message),
             };
@@ -58,14 +58,14 @@ impl Watch {
                 continue;
             }
             match next {
-                Ok(Some(answer)) => {
-                    self.remember(&answer);
-                    if answer.canceled || !answer.created {
-                        return Ok(answer);
+                Ok(Some(response)) => {
+                    self.advance_start_revision(&response);
+                    if response.canceled || !response.created {
+                        return Ok(response);
                     }
                 }
-                Ok(None) => self.pause(Status::new(Code::Unavailable, "the stream has ended")).await?,
-                Err(error) => self.pause(error).await?,
+                Ok(None) => self.back_off(Status::new(Code::Unavailable, "the stream has ended")).await?,
+                Err(error) => self.back_off(error).await?,
             }
         }
     }
@@ -83,7 +83,7 @@ impl Watch {
         }
     }
 
-    async fn begin(&self) -> Result<(Sender<WatchRequest>, Receiver<WatchResponse>), Status> {
+    async fn open_stream(&self) -> Result<(Sender<WatchRequest>, Receiver<WatchResponse>), Status> {
         let (sender, receiver) = self.client.watch().await?;
         let create = RequestUnion::CreateRequest(self.request.clone());
         // If the stream has already ended, the receiver reports the status.
@@ -96,14 +96,14 @@ impl Watch {
     }
 
     /// Advances the revision at which a new stream would resume.
-    fn remember(&mut self, answer: &WatchResponse) {
-        let revision = answer.header.as_ref().map_or(0, |header| header.revision);
-        let next = match answer.events.last().and_then(|event| event.kv.as_ref()) {
+    fn advance_start_revision(&mut self, response: &WatchResponse) {
+        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+        let next = match response.events.last().and_then(|event| event.kv.as_ref()) {
             Some(last) => last.mod_revision + 1,
-            None if answer.canceled => return,
+            None if response.canceled => return,
             // Without a start revision, the watch begins after the revision at which it was created.
-            None if answer.created && self.request.start_revision == 0 => revision + 1,
-            None if answer.created => return,
+            None if response.created && self.request.start_revision == 0 => revision + 1,
+            None if response.created => return,
             // A progress notification: all events up to this revision were delivered.
             None => revision + 1,
         };
@@ -111,13 +111,13 @@ impl Watch {
     }
 
     /// Drops the stream, and waits before a retry. Returns `error` if it is not retryable.
-    async fn pause(&mut self, error: Status) -> Result<(), Status> {
+    async fn back_off(&mut self, error: Status) -> Result<(), Status> {
         self.stream = None;
-        let halts = !matches!(error.code, Code::Unavailable | Code::Internal) || error.is(Error::NoLeader);
-        if halts {
+        let is_fatal = !matches!(error.code, Code::Unavailable | Code::Internal) || error.is(Error::NoLeader);
+        if is_fatal {
             return Err(error);
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
         Ok(())
     }
 }

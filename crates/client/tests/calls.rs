@@ -35,7 +35,7 @@ struct State {
     /// The number of tokens issued. Once there is one, only the newest is accepted.
     tokens: AtomicU32,
     /// The start revision of each watch request.
-    watched_from: Mutex<Vec<i64>>,
+    start_revisions: Mutex<Vec<i64>>,
 }
 
 #[derive(Clone, Default)]
@@ -70,13 +70,13 @@ impl Service for Server {
             |error: Error| Reply::Ready(Err(http2::Status::new(http2::Code(error.wire_code() as u8), error.message())));
         let refuse = self
             .unavailable
-            .try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, |remaining| remaining.checked_sub(1));
         if refuse.is_ok() {
             return fail(Error::NoLeader);
         }
         let outdated = self
             .outdated
-            .try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, |remaining| remaining.checked_sub(1));
         if outdated.is_ok() {
             return fail(Error::AuthOldRevision);
         }
@@ -113,7 +113,7 @@ impl Service for Server {
         _: MethodId,
         _: Context,
         mut requests: MessageReceiver,
-        answers: MessageSender,
+        responses: MessageSender,
     ) -> BoxFuture<Result<(), http2::Status>> {
         let this = self.clone();
         Box::pin(async move {
@@ -123,15 +123,15 @@ impl Service for Server {
                 let Some(watch_request::RequestUnion::CreateRequest(create)) = request.request_union else {
                     panic!("{request:?}")
                 };
-                this.watched_from.lock().push(create.start_revision);
-                let answer = WatchResponse {
+                this.start_revisions.lock().push(create.start_revision);
+                let response = WatchResponse {
                     watch_id,
                     created: true,
                     ..Default::default()
                 };
                 watch_id += 1;
-                answers
-                    .send(Encoded::message(&answer))
+                responses
+                    .send(Encoded::message(&response))
                     .await
                     .map_err(|_| http2::Status::canceled())?;
                 if create.key == "events" {
@@ -142,11 +142,11 @@ impl Service for Server {
                         }),
                         ..Default::default()
                     };
-                    let answer = WatchResponse {
+                    let response = WatchResponse {
                         events: vec![event],
                         ..Default::default()
                     };
-                    let _ = answers.send(Encoded::message(&answer)).await;
+                    let _ = responses.send(Encoded::message(&response)).await;
                 }
             }
             Ok(())
@@ -154,9 +154,9 @@ impl Service for Server {
     }
 }
 
-struct NoPages;
+struct NoEndpoints;
 
-impl HttpHandler for NoPages {
+impl HttpHandler for NoEndpoints {
     fn call(&self, _: &Connection, _: http::Request<Body>) -> BoxFuture<http::Response<Body>> {
         Box::pin(async { http::Response::new(Body::empty()) })
     }
@@ -182,7 +182,7 @@ async fn start_at(address: &str) -> (Server, String, tokio::task::JoinHandle<()>
                 config,
                 Arc::new(()),
                 Arc::new(service.clone()),
-                Arc::new(NoPages),
+                Arc::new(NoEndpoints),
                 std::future::pending(),
             );
             connections.spawn(serving);
@@ -213,9 +213,9 @@ fn key(text: &'static str) -> RangeRequest {
 async fn calls_carry_token_and_metadata() {
     let (_server, address, _task) = start().await;
     let client = client(&[&address], |options| options.require_leader = true);
-    let answer = client.range(&key("a")).await.unwrap();
+    let response = client.range(&key("a")).await.unwrap();
     assert_eq!(
-        (answer.kvs[0].key.as_ref(), answer.kvs[0].value.as_ref()),
+        (response.kvs[0].key.as_ref(), response.kvs[0].value.as_ref()),
         (b"a".as_slice(), b"- true 3.7".as_slice())
     );
     client.set_token(Some("t.1"));
@@ -228,16 +228,16 @@ async fn calls_carry_token_and_metadata() {
 }
 
 #[tokio::test]
-async fn goes_to_the_next_endpoint() {
+async fn fails_over_to_next_endpoint() {
     let (_server, address, _task) = start().await;
-    let nobody = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
-    let client = client(&[&nobody, &address], |_| {});
+    let closed_address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
+    let client = client(&[&closed_address, &address], |_| {});
     assert_eq!(client.range(&key("a")).await.unwrap().kvs.len(), 1);
 }
 
 /// Like a stopped process: the kernel accepts connections, but nothing responds.
 #[tokio::test]
-async fn leaves_an_endpoint_that_says_nothing() {
+async fn skips_unresponsive_endpoint() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (_server, address, _task) = start().await;
     let client = client(&[&silent.local_addr().unwrap().to_string(), &address], |_| {});
@@ -245,16 +245,16 @@ async fn leaves_an_endpoint_that_says_nothing() {
 }
 
 #[tokio::test]
-async fn nobody_there() {
-    let nobody = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
-    let client = client(&[&nobody], |options| options.max_retries = 2);
+async fn unreachable_endpoint_is_unavailable() {
+    let closed_address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
+    let client = client(&[&closed_address], |options| options.max_retries = 2);
     let failed = client.put(&PutRequest::default()).await.unwrap_err();
     assert_eq!(failed.code, Code::Unavailable);
     assert!(failed.message.starts_with("cannot connect to http://"), "{failed}");
 }
 
 #[tokio::test]
-async fn reads_are_repeated_and_writes_are_not() {
+async fn retries_reads_but_not_writes() {
     let (server, address, _task) = start().await;
     let client = client(&[&address], |_| {});
     server.unavailable.store(3, Ordering::SeqCst);
@@ -267,7 +267,7 @@ async fn reads_are_repeated_and_writes_are_not() {
 
 /// Certificate authentication has no token to renew, so the same request is retried under the new permissions.
 #[tokio::test]
-async fn rights_that_change_on_the_way() {
+async fn retries_after_auth_revision_change() {
     let (server, address, _task) = start().await;
     let client = client(&[&address], |_| {});
     server.outdated.store(3, Ordering::SeqCst);
@@ -300,7 +300,7 @@ async fn a_lost_connection_is_replaced() {
 }
 
 #[tokio::test]
-async fn time_runs_out() {
+async fn request_timeout_expires() {
     let (server, address, _task) = start().await;
     server.hang.store(true, Ordering::SeqCst);
     let client = client(&[&address], |options| options.request_timeout = Some(Duration::from_millis(20)));
@@ -308,7 +308,7 @@ async fn time_runs_out() {
 }
 
 #[tokio::test]
-async fn watches() {
+async fn watch_stream_carries_requests_and_responses() {
     let (_server, address, _task) = start().await;
     let client = client(&[&address], |_| {});
     let (send, mut receive) = client.watch().await.unwrap();
@@ -330,7 +330,7 @@ async fn waits_for_a_server() {
     let address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
     let client = client(&[&address], |options| options.wait_for_connection = true);
     let failed = client
-        .within(Some(Duration::from_millis(80)))
+        .with_timeout(Some(Duration::from_millis(80)))
         .put(&PutRequest::default())
         .await
         .unwrap_err();
@@ -345,7 +345,7 @@ async fn waits_for_a_server() {
 }
 
 #[tokio::test]
-async fn logs_in_again_when_the_token_is_forgotten() {
+async fn logs_in_again_when_token_is_rejected() {
     let (server, address, _task) = start().await;
     let client = client(&[&address], |_| {});
     client.login("root", "secret").await.unwrap();
@@ -360,7 +360,7 @@ async fn logs_in_again_when_the_token_is_forgotten() {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_behind_its_last_event() {
+async fn watch_resumes_after_last_event() {
     let (first, first_address, task) = start().await;
     let (second, second_address, _task) = start().await;
     let client = client(&[&first_address, &second_address], |_| {});
@@ -373,7 +373,7 @@ async fn a_watch_goes_on_behind_its_last_event() {
     task.abort();
     assert_eq!(watch.next().await.unwrap().events.len(), 1);
     assert_eq!(
-        (first.watched_from.lock().clone(), second.watched_from.lock().clone()),
+        (first.start_revisions.lock().clone(), second.start_revisions.lock().clone()),
         (vec![0], vec![6])
     );
 }
@@ -404,9 +404,9 @@ impl AsyncWrite for Pipe {
 }
 
 /// Connects to a server that allows a ping every 25 seconds.
-struct Strict(Server);
+struct StrictPingConnector(Server);
 
-impl Connector for Strict {
+impl Connector for StrictPingConnector {
     fn connect(&self, _: &Endpoint) -> BoxFuture<io::Result<Box<dyn Io>>> {
         let (ours, theirs) = tokio::io::duplex(1 << 16);
         let config = Config {
@@ -418,7 +418,7 @@ impl Connector for Strict {
             Arc::new(config),
             Arc::new(()),
             Arc::new(self.0.clone()),
-            Arc::new(NoPages),
+            Arc::new(NoEndpoints),
             std::future::pending(),
         ));
         Box::pin(async { Ok(Box::new(Pipe(ours)) as Box<dyn Io>) })
@@ -426,17 +426,17 @@ impl Connector for Strict {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_wants_fewer_pings_gets_fewer() {
+async fn too_many_pings_doubles_keepalive_interval() {
     let server = Server::default();
     let options = Options {
         endpoints: vec!["strict:1".parse().unwrap()],
         keepalive_interval: Some(Duration::from_secs(2)),
         ..Options::default()
     };
-    let client = Client::with_connector(options, Strict(server.clone()));
+    let client = Client::with_connector(options, StrictPingConnector(server.clone()));
     let mut watch = client::Watch::new(&client, WatchCreateRequest::default());
-    let nothing = tokio::time::timeout(Duration::from_secs(24 * 60 * 60), watch.next()).await;
-    assert!(nothing.is_err(), "{nothing:?}");
+    let result = tokio::time::timeout(Duration::from_secs(24 * 60 * 60), watch.next()).await;
+    assert!(result.is_err(), "{result:?}");
     // Every 10 s, every 20 s, and then every 40 s for the rest of the day.
-    assert_eq!(server.watched_from.lock().len(), 3);
+    assert_eq!(server.start_revisions.lock().len(), 3);
 }

@@ -143,15 +143,15 @@ fn parse(text: &str, with_days: bool) -> Result<GoDuration, DurationError> {
     let mut total: u128 = 0;
     while !rest.is_empty() {
         let digits = rest.len() - rest.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-        let whole = &rest[..digits];
+        let integer = &rest[..digits];
         rest = &rest[digits..];
-        let mut part = "";
+        let mut decimals = "";
         if let Some(after) = rest.strip_prefix('.') {
             let digits = after.len() - after.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-            part = &after[..digits];
+            decimals = &after[..digits];
             rest = &after[digits..];
         }
-        if whole.is_empty() && part.is_empty() {
+        if integer.is_empty() && decimals.is_empty() {
             return Err(invalid());
         }
         let end = rest.find(|c: char| c == '.' || c.is_ascii_digit()).unwrap_or(rest.len());
@@ -169,12 +169,12 @@ fn parse(text: &str, with_days: bool) -> Result<GoDuration, DurationError> {
             "w" if with_days => 7 * 24 * 3_600_000_000_000,
             _ => return Err(DurationError::UnknownUnit(unit.to_owned(), text.to_owned())),
         };
-        let whole: u64 = if whole.is_empty() {
+        let integer: u64 = if integer.is_empty() {
             0
         } else {
-            whole.parse().map_err(|_| invalid())?
+            integer.parse().map_err(|_| invalid())?
         };
-        total += u128::from(whole) * scale + fraction(part, scale);
+        total += u128::from(integer) * scale + fraction(decimals, scale);
         if total > 1 << 63 {
             return Err(invalid());
         }
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_as_go() {
+    fn rejects_as_go() {
         for (text, error) in [
             ("", "time: invalid duration \"\""),
             ("x", "time: invalid duration \"x\""),

@@ -18,7 +18,7 @@ pub fn quoted(out: &mut String, name: &str, value: impl AsRef<[u8]>) {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn lines() {
+    fn formats_plain_and_quoted_fields() {
         let mut out = String::new();
         super::plain(&mut out, "Revision", 5);
         super::quoted(&mut out, "Key", b"a\xff");

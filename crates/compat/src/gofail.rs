@@ -12,9 +12,9 @@ use std::time::Duration;
 use world::fail;
 
 const MAX_BODY_BYTES: u64 = 1 << 20;
-const MAX_HEAD_BYTES: u64 = 64 << 10;
+const MAX_HEADER_BYTES: u64 = 64 << 10;
 /// An idle connection is closed after this time, so that its thread exits.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Serves the API at the address in `GOFAIL_HTTP`, if that is set.
 ///
@@ -52,25 +52,25 @@ struct Request {
     close: bool,
 }
 
-struct Answer {
+struct Response {
     status: &'static str,
     body: String,
 }
 
-impl Answer {
-    fn ok(body: String) -> Answer {
-        Answer { status: "200 OK", body }
+impl Response {
+    fn ok(body: String) -> Response {
+        Response { status: "200 OK", body }
     }
 
-    fn done() -> Answer {
-        Answer {
+    fn no_content() -> Response {
+        Response {
             status: "204 No Content",
             body: String::new(),
         }
     }
 
-    fn error(status: &'static str, text: impl Into<String>) -> Answer {
-        Answer {
+    fn error(status: &'static str, text: impl Into<String>) -> Response {
+        Response {
             status,
             body: text.into() + "\n",
         }
@@ -79,13 +79,13 @@ impl Answer {
 
 fn serve_connection(mut connection: TcpStream) {
     let Ok(reading) = connection.try_clone() else { return };
-    let _ = reading.set_read_timeout(Some(IDLE));
+    let _ = reading.set_read_timeout(Some(IDLE_TIMEOUT));
     let mut reader = BufReader::new(reading);
     while let Ok(Some(request)) = read_request(&mut reader) {
         let mut sent = false;
         // A callback, so that the response is written before a new `panic` failpoint can fire.
-        let mut respond = |answer: &Answer| {
-            sent = write_answer(&mut connection, answer).is_ok();
+        let mut respond = |response: &Response| {
+            sent = write_response(&mut connection, response).is_ok();
         };
         handle(&request, &mut respond);
         if !sent || request.close {
@@ -95,7 +95,7 @@ fn serve_connection(mut connection: TcpStream) {
 }
 
 fn read_request(reader: &mut BufReader<TcpStream>) -> io::Result<Option<Request>> {
-    let mut head = reader.take(MAX_HEAD_BYTES);
+    let mut head = reader.take(MAX_HEADER_BYTES);
     let mut line = String::new();
     if head.read_line(&mut line)? == 0 {
         return Ok(None);
@@ -136,8 +136,8 @@ fn read_request(reader: &mut BufReader<TcpStream>) -> io::Result<Option<Request>
     Ok(Some(request))
 }
 
-fn write_answer(connection: &mut TcpStream, answer: &Answer) -> io::Result<()> {
-    let Answer { status, body } = answer;
+fn write_response(connection: &mut TcpStream, response: &Response) -> io::Result<()> {
+    let Response { status, body } = response;
     let head = match *status {
         "204 No Content" => String::new(),
         _ => format!("Content-Type: text/plain; charset=utf-8\r\nContent-Length: {}\r\n", body.len()),
@@ -146,62 +146,62 @@ fn write_answer(connection: &mut TcpStream, answer: &Answer) -> io::Result<()> {
 }
 
 /// Handles a request, and calls `respond` exactly once.
-fn handle(request: &Request, respond: &mut dyn FnMut(&Answer)) {
+fn handle(request: &Request, respond: &mut dyn FnMut(&Response)) {
     let name = request.path.strip_prefix('/').unwrap_or(&request.path);
     match request.method.as_str() {
         "PUT" => arm(name, &request.body, respond),
         "GET" => respond(&show(name)),
         "DELETE" => respond(&match fail::remove(name) {
-            Ok(()) => Answer::done(),
-            Err(error) => Answer::error("400 Bad Request", format!("failed to delete failpoint {error}")),
+            Ok(()) => Response::no_content(),
+            Err(error) => Response::error("400 Bad Request", format!("failed to delete failpoint {error}")),
         }),
-        _ => respond(&Answer::error("405 Method Not Allowed", "Method not allowed")),
+        _ => respond(&Response::error("405 Method Not Allowed", "Method not allowed")),
     }
 }
 
 /// `PUT /NAME` with terms, or `PUT /failpoints` with `NAME=terms;NAME=terms`.
-fn arm(name: &str, body: &str, respond: &mut dyn FnMut(&Answer)) {
+fn arm(name: &str, body: &str, respond: &mut dyn FnMut(&Response)) {
     let mut list = vec![(name, body)];
     if name.eq_ignore_ascii_case("failpoints") {
         list.clear();
-        for piece in body.split(';').filter(|piece| !piece.is_empty()) {
-            match piece.split_once('=').filter(|(_, terms)| !terms.contains('=')) {
+        for assignment in body.split(';').filter(|assignment| !assignment.is_empty()) {
+            match assignment.split_once('=').filter(|(_, terms)| !terms.contains('=')) {
                 Some(pair) => list.push(pair),
                 None => {
-                    let error = fail::Error::BadList(piece.to_owned());
-                    return respond(&Answer::error("400 Bad Request", format!("fail to parse failpoint: {error}")));
+                    let error = fail::Error::BadList(assignment.to_owned());
+                    return respond(&Response::error("400 Bad Request", format!("fail to parse failpoint: {error}")));
                 }
             }
         }
     }
-    if let Err(error) = fail::set_and_then(&list, || respond(&Answer::done())) {
-        respond(&Answer::error("400 Bad Request", format!("fail to set failpoint: {error}")));
+    if let Err(error) = fail::set_and_then(&list, || respond(&Response::no_content())) {
+        respond(&Response::error("400 Bad Request", format!("fail to set failpoint: {error}")));
     }
 }
 
 /// `GET /` lists all failpoints, `GET /NAME` returns one's terms, and `GET /NAME/count` how often it fired.
-fn show(name: &str) -> Answer {
+fn show(name: &str) -> Response {
     if name.is_empty() {
         let lines: Vec<String> = fail::list()
             .into_iter()
             .map(|point| format!("{}={}", point.name, point.terms.unwrap_or_default()))
             .collect();
-        return Answer::ok(lines.join("\n") + "\n");
+        return Response::ok(lines.join("\n") + "\n");
     }
     let (name, count) = match name.strip_suffix("/count") {
         Some(name) => (name, true),
         None => (name, false),
     };
     match fail::status(name) {
-        Ok(point) if count => Answer::ok(point.fired.to_string()),
-        Ok(point) => Answer::ok(point.terms.unwrap_or_default() + "\n"),
+        Ok(point) if count => Response::ok(point.fired.to_string()),
+        Ok(point) => Response::ok(point.terms.unwrap_or_default() + "\n"),
         Err(error) => {
             let status = if count && error != fail::Error::NoSuchPoint {
                 "500 Internal Server Error"
             } else {
                 "404 Not Found"
             };
-            Answer::error(status, format!("failed to GET: {error}"))
+            Response::error(status, format!("failed to GET: {error}"))
         }
     }
 }
@@ -210,7 +210,7 @@ fn show(name: &str) -> Answer {
 mod tests {
     use super::*;
 
-    fn ask(address: SocketAddr, method: &str, path: &str, body: &str) -> (u16, String) {
+    fn request(address: SocketAddr, method: &str, path: &str, body: &str) -> (u16, String) {
         let mut connection = TcpStream::connect(address).unwrap();
         write!(
             connection,
@@ -218,39 +218,39 @@ mod tests {
             body.len()
         )
         .unwrap();
-        let mut answer = String::new();
-        connection.read_to_string(&mut answer).unwrap();
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        let mut response = String::new();
+        connection.read_to_string(&mut response).unwrap();
+        let (head, body) = response.split_once("\r\n\r\n").unwrap();
         (head[9..12].parse().unwrap(), body.to_owned())
     }
 
     #[test]
-    fn pages_answer_as_gofails() {
+    fn responds_as_gofail() {
         let address = serve("127.0.0.1:0").unwrap();
         let point = "beforeSendWatchResponse";
         let path = format!("/{point}");
-        let ask = |method: &str, path: &str, body: &str| ask(address, method, path, body);
-        assert!(ask("GET", "/", "").1.contains("\nwalBeforeSync=\n"));
+        let request = |method: &str, path: &str, body: &str| request(address, method, path, body);
+        assert!(request("GET", "/", "").1.contains("\nwalBeforeSync=\n"));
         assert_eq!(
-            ask("GET", &path, ""),
+            request("GET", &path, ""),
             (404, "failed to GET: failpoint: failpoint is disabled\n".to_owned())
         );
-        assert_eq!(ask("PUT", &path, "sleep(1)").0, 204);
-        assert_eq!(ask("GET", &path, ""), (200, "sleep(1)\n".to_owned()));
-        assert_eq!(ask("GET", &format!("{path}/count"), ""), (200, "0".to_owned()));
-        assert!(ask("GET", "/", "").1.contains(&format!("{point}=sleep(1)\n")));
-        assert_eq!(ask("DELETE", &path, "").0, 204);
+        assert_eq!(request("PUT", &path, "sleep(1)").0, 204);
+        assert_eq!(request("GET", &path, ""), (200, "sleep(1)\n".to_owned()));
+        assert_eq!(request("GET", &format!("{path}/count"), ""), (200, "0".to_owned()));
+        assert!(request("GET", "/", "").1.contains(&format!("{point}=sleep(1)\n")));
+        assert_eq!(request("DELETE", &path, "").0, 204);
         assert_eq!(
-            ask("DELETE", &path, ""),
+            request("DELETE", &path, ""),
             (400, "failed to delete failpoint failpoint: failpoint is disabled\n".to_owned())
         );
         assert_eq!(
-            ask("PUT", "/nosuch", "off"),
+            request("PUT", "/nosuch", "off"),
             (400, "fail to set failpoint: failpoint: failpoint does not exist\n".to_owned())
         );
-        assert_eq!(ask("PUT", "/failpoints", &format!("{point}=off;bad")).0, 400);
-        assert_eq!(ask("PUT", "/failpoints", &format!("{point}=off")).0, 204);
-        assert_eq!(ask("GET", "/nosuch/count", "").0, 404);
-        assert_eq!(ask("POST", "/", "").0, 405);
+        assert_eq!(request("PUT", "/failpoints", &format!("{point}=off;bad")).0, 400);
+        assert_eq!(request("PUT", "/failpoints", &format!("{point}=off")).0, 204);
+        assert_eq!(request("GET", "/nosuch/count", "").0, 404);
+        assert_eq!(request("POST", "/", "").0, 405);
     }
 }

@@ -111,9 +111,9 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[derive(Default)]
-    struct Known(BTreeMap<String, String>);
+    struct TestFlags(BTreeMap<String, String>);
 
-    impl Flags for Known {
+    impl Flags for TestFlags {
         fn is_bool(&self, name: &str) -> Option<bool> {
             match name {
                 "b" => Some(true),
@@ -133,9 +133,9 @@ mod tests {
 
     fn run(arguments: &[&str]) -> Result<(Vec<String>, Vec<String>), String> {
         let arguments: Vec<String> = arguments.iter().map(|a| (*a).to_owned()).collect();
-        let mut known = Known::default();
-        let rest = parse(&arguments, &mut known).map_err(|e| e.to_string())?;
-        Ok((known.0.iter().map(|(k, v)| format!("{k}={v}")).collect(), rest.to_vec()))
+        let mut flags = TestFlags::default();
+        let rest = parse(&arguments, &mut flags).map_err(|e| e.to_string())?;
+        Ok((flags.0.iter().map(|(k, v)| format!("{k}={v}")).collect(), rest.to_vec()))
     }
 
     #[test]
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_as_go() {
+    fn rejects_as_go() {
         for (arguments, error) in [
             (&["--nosuch=1"][..], "flag provided but not defined: -nosuch"),
             (&["-name"], "flag needs an argument: -name"),

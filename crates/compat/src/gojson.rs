@@ -7,7 +7,7 @@ use serde::Serialize;
 /// # Panics
 /// If a map has keys that are not strings, which is a bug in the caller.
 pub fn encode(value: &impl Serialize) -> String {
-    let text = serde_json::to_string(value).expect("the keys of maps are texts");
+    let text = serde_json::to_string(value).expect("map keys are strings");
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
         match c {
@@ -22,7 +22,7 @@ pub fn encode(value: &impl Serialize) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn is_safe_in_html() {
+    fn escapes_html_characters() {
         assert_eq!(
             super::encode(&("a<b>&\u{2028}\"é", 1u64, None::<u8>)),
             r#"["a\u003cb\u003e\u0026\u2028\"é",1,null]"#

@@ -10,12 +10,14 @@ use std::fmt;
 use std::net::ToSocketAddrs;
 use std::time::{Duration, Instant};
 
+pub use crate::deprecated::initial_cluster::*;
+
 /// How long to retry resolving a peer's host name. In a new cluster, DNS records appear while the members start.
 pub const RESOLVE_DEADLINE: Duration = Duration::from_secs(30);
-const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
+const RESOLVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Logs the progress of name resolution.
-pub type Tell = fn(Level, &str, &[Field<'_>]);
+pub type LogFn = fn(Level, &str, &[Field<'_>]);
 
 /// Members by name, each with its sorted peer URLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,7 +72,7 @@ impl InitialCluster {
 
     /// Finds the member whose peer URLs equal `urls`, literally or after name resolution, and returns its URLs as this
     /// list spells them.
-    pub fn same_urls(&self, urls: &[String], deadline: Instant, tell: Tell) -> Option<Vec<String>> {
+    pub fn same_urls(&self, urls: &[String], deadline: Instant, log: LogFn) -> Option<Vec<String>> {
         let texts = |urls: &[Url]| urls.iter().map(Url::to_string).collect::<Vec<_>>();
         let mut wanted = urls.to_vec();
         wanted.sort();
@@ -81,7 +83,7 @@ impl InitialCluster {
         let all_resolved = |urls: &[Url]| -> Option<Vec<Vec<String>>> {
             let mut texts = urls
                 .iter()
-                .map(|url| resolved(url, deadline, tell).ok())
+                .map(|url| resolve_url(url, deadline, log).ok())
                 .collect::<Option<Vec<_>>>()?;
             texts.sort();
             Some(texts)
@@ -98,13 +100,13 @@ impl InitialCluster {
     ///
     /// # Errors
     /// etcd's message for the failed check.
-    pub fn check(&self, name: &str, advertised: Option<&[Url]>, tell: Tell) -> Result<(), String> {
+    pub fn check(&self, name: &str, advertised: Option<&[Url]>, log: LogFn) -> Result<(), String> {
         let own = self
             .members
             .get(name)
             .ok_or_else(|| format!("couldn't find local name {} in the initial cluster configuration", quote(name)))?;
         if let Some(advertised) = advertised {
-            check_advertised(name, own, advertised, tell)?;
+            check_advertised(name, own, advertised, log)?;
         }
         if self.has_duplicates() {
             return Err(format!("initial cluster {self} has duplicate url"));
@@ -113,8 +115,8 @@ impl InitialCluster {
     }
 }
 
-fn check_advertised(name: &str, own: &[Url], advertised: &[Url], tell: Tell) -> Result<(), String> {
-    let reason = match difference(advertised, own, tell) {
+fn check_advertised(name: &str, own: &[Url], advertised: &[Url], log: LogFn) -> Result<(), String> {
+    let reason = match difference(advertised, own, log) {
         None => return Ok(()),
         Some(reason) => reason,
     };
@@ -147,7 +149,7 @@ pub fn pairs(name: &str, urls: &[Url]) -> String {
 }
 
 /// Describes how the addresses of the two lists differ. `None` if they match.
-fn difference(a: &[Url], b: &[Url], tell: Tell) -> Option<String> {
+fn difference(a: &[Url], b: &[Url], log: LogFn) -> Option<String> {
     let mut sorted: [Vec<&Url>; 2] = [a.iter().collect(), b.iter().collect()];
     for list in &mut sorted {
         list.sort_by_cached_key(|url| url.to_string());
@@ -163,7 +165,7 @@ fn difference(a: &[Url], b: &[Url], tell: Tell) -> Option<String> {
     let resolve = |urls: &[&Url]| -> Result<Vec<Vec<String>>, String> {
         let mut texts = urls
             .iter()
-            .map(|url| resolved(url, deadline, tell))
+            .map(|url| resolve_url(url, deadline, log))
             .collect::<Result<Vec<_>, _>>()?;
         texts.sort();
         Ok(texts)
@@ -205,7 +207,7 @@ pub fn addresses(host: &str) -> std::io::Result<std::vec::IntoIter<std::net::Soc
 
 /// Returns the URL once per address of its host, retrying until `deadline`. Unix sockets are returned unchanged, and so
 /// is `localhost`, which means this host regardless of the resolver.
-fn resolved(url: &Url, deadline: Instant, tell: Tell) -> Result<Vec<String>, String> {
+fn resolve_url(url: &Url, deadline: Instant, log: LogFn) -> Result<Vec<String>, String> {
     let Some((host, _)) = url.host_port().filter(|(host, _)| host != "localhost" && !url.is_unix()) else {
         return Ok(vec![url.to_string()]);
     };
@@ -213,7 +215,7 @@ fn resolved(url: &Url, deadline: Instant, tell: Tell) -> Result<Vec<String>, Str
         let error = match addresses(&url.host) {
             Ok(found) if let Some(&address) = found.as_slice().first() => {
                 if host.parse::<std::net::IpAddr>().is_err() {
-                    tell(
+                    log(
                         Level::Info,
                         "resolved URL Host",
                         &[display("url", url), field("host", &url.host), display("resolved-addr", &address)],
@@ -224,15 +226,15 @@ fn resolved(url: &Url, deadline: Instant, tell: Tell) -> Result<Vec<String>, Str
             Ok(_) => "no address".to_owned(),
             Err(error) => crate::errno::reason(&error),
         };
-        tell(
+        log(
             Level::Warn,
             "failed to resolve URL Host",
             &[display("url", url), field("host", &url.host), error_field(&error)],
         );
-        if Instant::now() + RESOLVE_PAUSE >= deadline {
+        if Instant::now() + RESOLVE_RETRY_INTERVAL >= deadline {
             return Err(error);
         }
-        std::thread::sleep(RESOLVE_PAUSE);
+        std::thread::sleep(RESOLVE_RETRY_INTERVAL);
     }
 }
 
@@ -254,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn accepts() {
+    fn accepts_matching_urls() {
         assert_eq!(check("m0", "http://127.0.0.1:1", "m0=http://127.0.0.1:1"), Ok(()));
         assert_eq!(
             check(
@@ -282,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_in_etcds_words() {
+    fn rejects_with_etcds_messages() {
         let peer = "http://127.0.0.1:13451";
         for (name, advertised, cluster, error) in [
             (

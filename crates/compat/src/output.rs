@@ -3,29 +3,31 @@
 
 use std::io::{self, Write, stderr, stdout};
 
+pub use crate::deprecated::output::*;
+
 /// Writes to stdout and flushes, so that the reader of a pipe sees the output immediately.
 ///
 /// # Errors
 /// Any write error except a broken pipe, which terminates the process.
 pub fn to_stdout(bytes: &[u8]) -> io::Result<()> {
     let mut out = stdout().lock();
-    unless_broken(out.write_all(bytes).and_then(|()| out.flush()))
+    exit_on_broken_pipe(out.write_all(bytes).and_then(|()| out.flush()))
 }
 
 /// Writes to stderr. A broken pipe terminates the process.
 pub fn to_stderr(bytes: &[u8]) {
     // There is nowhere to report other errors.
-    let _ = unless_broken(stderr().write_all(bytes));
+    let _ = exit_on_broken_pipe(stderr().write_all(bytes));
 }
 
-fn unless_broken(written: io::Result<()>) -> io::Result<()> {
+fn exit_on_broken_pipe(written: io::Result<()>) -> io::Result<()> {
     if written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::BrokenPipe) {
-        end_by(signal_hook::consts::SIGPIPE);
+        exit_with_signal(signal_hook::consts::SIGPIPE);
     }
     written
 }
 
 /// Terminates the process with the signal's default action, so that the parent sees the signal. Returns if that fails.
-pub fn end_by(signal: i32) {
+pub fn exit_with_signal(signal: i32) {
     let _ = signal_hook::low_level::emulate_default_handler(signal);
 }

@@ -102,30 +102,30 @@ pub struct Rest<A> {
 pub fn parse<A: AsRef<OsStr> + Clone>(arguments: &[A], flags: &mut dyn Flags) -> Result<Rest<A>, ParseError> {
     let mut rest = Vec::new();
     let mut before_dashes = None;
-    let mut coming = arguments.iter();
-    while let Some(whole) = coming.next() {
-        let Some(argument) = whole.as_ref().to_str() else {
-            if whole.as_ref().as_bytes().starts_with(b"-") {
-                return Err(no_text(whole.as_ref()));
+    let mut remaining = arguments.iter();
+    while let Some(raw) = remaining.next() {
+        let Some(argument) = raw.as_ref().to_str() else {
+            if raw.as_ref().as_bytes().starts_with(b"-") {
+                return Err(not_utf8(raw.as_ref()));
             }
-            rest.push(whole.clone());
+            rest.push(raw.clone());
             continue;
         };
         if argument == "--" {
             before_dashes = Some(rest.len());
-            rest.extend(coming.cloned());
+            rest.extend(remaining.cloned());
             break;
         }
         let mut next = || {
-            let text = |next: &OsStr| next.to_str().map(str::to_owned).ok_or_else(|| no_text(next));
-            coming.next().map(|next| text(next.as_ref())).transpose()
+            let text = |next: &OsStr| next.to_str().map(str::to_owned).ok_or_else(|| not_utf8(next));
+            remaining.next().map(|next| text(next.as_ref())).transpose()
         };
         if let Some(body) = argument.strip_prefix("--") {
             long(body, argument, &mut next, flags)?;
         } else if let Some(letters) = argument.strip_prefix('-').filter(|letters| !letters.is_empty()) {
             short(letters, &mut next, flags)?;
         } else {
-            rest.push(whole.clone());
+            rest.push(raw.clone());
         }
     }
     Ok(Rest {
@@ -134,12 +134,12 @@ pub fn parse<A: AsRef<OsStr> + Clone>(arguments: &[A], flags: &mut dyn Flags) ->
     })
 }
 
-fn no_text(argument: &OsStr) -> ParseError {
+fn not_utf8(argument: &OsStr) -> ParseError {
     ParseError::NoText(quote_bytes(argument.as_bytes()))
 }
 
 /// Consumes the next argument, if there is one.
-type Next<'a> = dyn FnMut() -> Result<Option<String>, ParseError> + 'a;
+type NextArgument<'a> = dyn FnMut() -> Result<Option<String>, ParseError> + 'a;
 
 fn set(flags: &mut dyn Flags, spec: Spec, value: &str) -> Result<(), ParseError> {
     flags
@@ -147,7 +147,7 @@ fn set(flags: &mut dyn Flags, spec: Spec, value: &str) -> Result<(), ParseError>
         .map_err(|reason| ParseError::Value(Box::new(spec), value.to_owned(), reason))
 }
 
-fn long(body: &str, argument: &str, next: &mut Next<'_>, flags: &mut dyn Flags) -> Result<(), ParseError> {
+fn long(body: &str, argument: &str, next: &mut NextArgument<'_>, flags: &mut dyn Flags) -> Result<(), ParseError> {
     if body.starts_with(['-', '=']) {
         return Err(ParseError::Syntax(argument.to_owned()));
     }
@@ -170,7 +170,7 @@ fn long(body: &str, argument: &str, next: &mut Next<'_>, flags: &mut dyn Flags) 
 }
 
 /// Parses a group of shorthands. The last one may take a value: `-wjson`, `-w=json` or `-w json`.
-fn short(letters: &str, next: &mut Next<'_>, flags: &mut dyn Flags) -> Result<(), ParseError> {
+fn short(letters: &str, next: &mut NextArgument<'_>, flags: &mut dyn Flags) -> Result<(), ParseError> {
     let mut left = letters;
     while let Some(letter) = left.chars().next() {
         let after = &left[letter.len_utf8()..];
@@ -203,9 +203,9 @@ mod tests {
     use super::*;
 
     #[derive(Default)]
-    struct Known(Vec<String>);
+    struct TestFlags(Vec<String>);
 
-    impl Flags for Known {
+    impl Flags for TestFlags {
         fn long(&self, name: &str) -> Option<Spec> {
             let spec = |letter, alone: Option<&str>| {
                 Some(Spec {
@@ -240,9 +240,9 @@ mod tests {
 
     fn run(arguments: &[&str]) -> Result<String, String> {
         let arguments: Vec<String> = arguments.iter().map(|a| (*a).to_owned()).collect();
-        let mut known = Known::default();
-        let rest = parse(&arguments, &mut known).map_err(|error| error.to_string())?;
-        Ok(format!("{} | {}", known.0.join(" "), rest.arguments.join(" ")))
+        let mut flags = TestFlags::default();
+        let rest = parse(&arguments, &mut flags).map_err(|error| error.to_string())?;
+        Ok(format!("{} | {}", flags.0.join(" "), rest.arguments.join(" ")))
     }
 
     #[test]
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_as_pflag() {
+    fn rejects_as_pflag() {
         for (arguments, want) in [
             (&["--nosuch=1"][..], "unknown flag: --nosuch"),
             (&["-vx"], "unknown shorthand flag: 'x' in -x"),

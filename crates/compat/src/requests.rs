@@ -183,7 +183,7 @@ mod tests {
 
     /// The expected text is from etcd 3.7.4, except for the spaces that its build doubles.
     #[test]
-    fn as_etcd_shows_them() {
+    fn formats_as_etcd() {
         assert_eq!(put(&secret(b"a\"b\xe9")), r#"key:"a\"b\351" value_size:6 lease:7 "#);
         let range = pb::RangeRequest {
             key: "k\u{e9}\n".into(),
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_tell_no_secrets() {
+    fn entries_omit_secrets() {
         let header = Some(pb::RequestHeader {
             id: 5,
             ..Default::default()

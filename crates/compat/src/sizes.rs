@@ -16,7 +16,7 @@ pub fn text(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn as_humanize() {
+    fn formats_as_humanize() {
         for (bytes, text) in [
             (0, "0 B"),
             (9, "9 B"),

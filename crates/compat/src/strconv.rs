@@ -78,18 +78,18 @@ pub fn parse_int(text: &str, base: u32, bits: u32) -> Result<i64, NumError> {
         Some(b'+') => (false, &text[1..]),
         _ => (false, text),
     };
-    let size = unsigned(digits, base, 64).map_err(error)?;
+    let magnitude = unsigned(digits, base, 64).map_err(error)?;
     let limit = 1u64 << (bits - 1);
-    match (negative, size) {
-        (false, size) if size < limit => Ok(size as i64),
-        (true, size) if size <= limit => Ok((size as i64).wrapping_neg()),
+    match (negative, magnitude) {
+        (false, magnitude) if magnitude < limit => Ok(magnitude as i64),
+        (true, magnitude) if magnitude <= limit => Ok((magnitude as i64).wrapping_neg()),
         _ => Err(error(NumErrorKind::Range)),
     }
 }
 
 fn unsigned(text: &str, base: u32, bits: u32) -> Result<u64, NumErrorKind> {
-    let (radix, digits, underscores) = if base == 0 { prefix(text) } else { (base, text, false) };
-    if digits.is_empty() || (underscores && !underscores_are_placed_well(text)) {
+    let (radix, digits, underscores) = if base == 0 { detect_base(text) } else { (base, text, false) };
+    if digits.is_empty() || (underscores && !has_valid_underscores(text)) {
         return Err(NumErrorKind::Syntax);
     }
     let mut value: u64 = 0;
@@ -112,7 +112,7 @@ fn unsigned(text: &str, base: u32, bits: u32) -> Result<u64, NumErrorKind> {
 }
 
 /// For base 0: the radix that the prefix selects, the digits, and whether underscores are allowed.
-fn prefix(text: &str) -> (u32, &str, bool) {
+fn detect_base(text: &str) -> (u32, &str, bool) {
     let bytes = text.as_bytes();
     if bytes.len() >= 3 && bytes[0] == b'0' {
         match bytes[1].to_ascii_lowercase() {
@@ -130,7 +130,7 @@ fn prefix(text: &str) -> (u32, &str, bool) {
 }
 
 /// Underscores may only separate digits, or the prefix from the digits.
-fn underscores_are_placed_well(text: &str) -> bool {
+fn has_valid_underscores(text: &str) -> bool {
     let bytes = text.as_bytes();
     bytes.iter().enumerate().all(|(at, byte)| {
         let digit = |b: Option<&u8>| b.is_some_and(u8::is_ascii_hexdigit);
@@ -206,8 +206,8 @@ pub fn unquote_prefix(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let mut out = Vec::new();
     let mut rest = text.strip_prefix(b"\"")?;
     loop {
-        let (next, behind) = rest.split_first()?;
-        rest = behind;
+        let (next, tail) = rest.split_first()?;
+        rest = tail;
         match next {
             b'"' => return Some((out, rest)),
             b'\n' => return None,
@@ -330,8 +330,8 @@ mod tests {
             (bytes.as_slice(), rest),
             (b"\\\n\x01\xffA\xc3\xa9\xf0\x9f\x98\x80".as_slice(), b" rest".as_slice())
         );
-        for wrong in ["a", "\"open", "\"\\q\"", "\"\\x1\"", "\"\\777\"", "\"\\ud800\"", "\"\\"] {
-            assert_eq!(unquote_prefix(wrong.as_bytes()), None, "{wrong}");
+        for invalid in ["a", "\"open", "\"\\q\"", "\"\\x1\"", "\"\\777\"", "\"\\ud800\"", "\"\\"] {
+            assert_eq!(unquote_prefix(invalid.as_bytes()), None, "{invalid}");
         }
     }
 }

@@ -16,7 +16,7 @@ pub enum Style {
     Unicode,
 }
 
-struct Lines {
+struct Borders {
     vertical: char,
     horizontal: char,
     /// The left, junction and right characters of the top, header and bottom rules.
@@ -32,14 +32,14 @@ impl Style {
         }
     }
 
-    const fn lines(self) -> Lines {
+    const fn borders(self) -> Borders {
         match self {
-            Style::Ascii => Lines {
+            Style::Ascii => Borders {
                 vertical: '|',
                 horizontal: '-',
                 rules: [['+'; 3]; 3],
             },
-            Style::Unicode => Lines {
+            Style::Unicode => Borders {
                 vertical: '│',
                 horizontal: '─',
                 rules: [['┌', '┬', '┐'], ['├', '┼', '┤'], ['└', '┴', '┘']],
@@ -53,7 +53,7 @@ impl Style {
 /// # Panics
 /// If a row does not have one cell per heading.
 pub fn draw(headings: &[&str], rows: &[Vec<String>], style: Style) -> String {
-    let lines = style.lines();
+    let borders = style.borders();
     let cell = |row: &[String], column: usize| row[column].trim().to_owned();
     let width = |text: &str| text.chars().count();
     let widths: Vec<usize> = (0..headings.len())
@@ -69,29 +69,29 @@ pub fn draw(headings: &[&str], rows: &[Vec<String>], style: Style) -> String {
     let rule = |out: &mut String, [left, cross, right]: [char; 3]| {
         out.push(left);
         for (at, width) in widths.iter().enumerate() {
-            out.extend(std::iter::repeat_n(lines.horizontal, width + 2));
+            out.extend(std::iter::repeat_n(borders.horizontal, width + 2));
             out.push(if at + 1 == widths.len() { right } else { cross });
         }
         out.push('\n');
     };
-    rule(&mut out, lines.rules[0]);
-    out.push(lines.vertical);
-    for (heading, room) in headings.iter().zip(&widths) {
-        let free = room - width(heading);
-        let (left, right) = (free / 2, free - free / 2);
-        let _ = write!(out, " {:left$}{}{:right$} {}", "", heading.to_uppercase(), "", lines.vertical);
+    rule(&mut out, borders.rules[0]);
+    out.push(borders.vertical);
+    for (heading, column_width) in headings.iter().zip(&widths) {
+        let padding = column_width - width(heading);
+        let (left, right) = (padding / 2, padding - padding / 2);
+        let _ = write!(out, " {:left$}{}{:right$} {}", "", heading.to_uppercase(), "", borders.vertical);
     }
     out.push('\n');
-    rule(&mut out, lines.rules[1]);
+    rule(&mut out, borders.rules[1]);
     for row in rows {
         assert_eq!(row.len(), headings.len(), "a cell for each heading");
-        out.push(lines.vertical);
-        for (column, room) in widths.iter().enumerate() {
-            let _ = write!(out, " {:>room$} {}", cell(row, column), lines.vertical);
+        out.push(borders.vertical);
+        for (column, column_width) in widths.iter().enumerate() {
+            let _ = write!(out, " {:>column_width$} {}", cell(row, column), borders.vertical);
         }
         out.push('\n');
     }
-    rule(&mut out, lines.rules[2]);
+    rule(&mut out, borders.rules[2]);
     out
 }
 
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn with_dashes() {
+    fn draws_ascii_style() {
         let want = "\
 +------------------+----------------------+------------+
 |        ID        |     CLIENT ADDRS     | IS LEARNER |
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn with_boxes() {
+    fn draws_unicode_style() {
         let want = "\
 ┌──────────────────┬──────────────────────┬────────────┐
 │        ID        │     CLIENT ADDRS     │ IS LEARNER │

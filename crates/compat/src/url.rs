@@ -104,7 +104,7 @@ fn parse_any(text: &str) -> Result<Url, String> {
     if text.bytes().any(|b| b < 0x20 || b == 0x7f) {
         return Err("net/url: invalid control character in URL".to_owned());
     }
-    let (scheme, after) = scheme_of(text)?;
+    let (scheme, after) = split_scheme(text)?;
     let mut url = Url {
         scheme,
         user: String::new(),
@@ -142,7 +142,7 @@ fn parse_any(text: &str) -> Result<Url, String> {
 }
 
 /// Splits off the scheme, in lower case or empty if there is none, from the text after its colon.
-fn scheme_of(text: &str) -> Result<(String, &str), String> {
+fn split_scheme(text: &str) -> Result<(String, &str), String> {
     for (at, byte) in text.bytes().enumerate() {
         match byte {
             b'a'..=b'z' | b'A'..=b'Z' => {}
@@ -222,8 +222,8 @@ pub fn check_bind(urls: &[Url]) -> Result<(), UrlError> {
             continue;
         }
         // `IpAddr` does not parse an IPv6 zone such as `%eth0`.
-        let number = host.split('%').next().unwrap_or_default();
-        if number.parse::<IpAddr>().is_err() {
+        let ip = host.split('%').next().unwrap_or_default();
+        if ip.parse::<IpAddr>().is_err() {
             return Err(UrlError(format!("expected IP in URL for binding ({url})")));
         }
     }
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_as_go() {
+    fn rejects_as_go() {
         for (text, error) in [
             ("bad", "URL scheme must be http, https, unix, or unixs: bad"),
             ("", "URL scheme must be http, https, unix, or unixs: "),
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn binding_needs_an_address() {
+    fn checks_listen_and_advertise_hosts() {
         let check = |text: &str| check_bind(&parse_list(text).unwrap()).map_err(|e| e.to_string());
         assert_eq!(check("http://127.0.0.1:1,http://localhost:2,https://[::1]:3,unix://x"), Ok(()));
         assert_eq!(

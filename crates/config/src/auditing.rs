@@ -40,13 +40,13 @@ impl Config {
 
     /// Warnings about settings that are valid but probably mistakes, and would lose records.
     pub fn audit_warnings(&self) -> Vec<String> {
-        let is_odd = |prefix: &String| prefix.contains(['"', '\'', '*', '[', ']', ',', ' ']);
+        let is_suspicious = |prefix: &String| prefix.contains(['"', '\'', '*', '[', ']', ',', ' ']);
         let lists = [
             ("prefixes", &self.audit_prefixes),
             ("exclude-prefixes", &self.audit_exclude_prefixes),
         ];
-        let odd = lists.into_iter().flat_map(|(flag, list)| {
-            entries(list).into_iter().filter(is_odd).map(move |prefix| {
+        let suspicious = lists.into_iter().flat_map(|(flag, list)| {
+            entries(list).into_iter().filter(is_suspicious).map(move |prefix| {
                 let rule = "matches only keys that begin with exactly these characters";
                 format!(
                     "--audit-{flag} has {}, which {rule}; use plain prefixes, separated by commas",
@@ -55,7 +55,8 @@ impl Config {
             })
         });
         let home = self.audit_log.starts_with("~/");
-        odd.chain(home.then(|| "--audit-log names a directory called ~, not a home directory".to_owned()))
+        suspicious
+            .chain(home.then(|| "--audit-log names a directory called ~, not a home directory".to_owned()))
             .collect()
     }
 }
@@ -73,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slips_that_would_lose_records_or_fill_the_disk_are_rejected() {
+    fn rejects_settings_that_would_lose_records_or_fill_the_disk() {
         for (flag, value, reason) in [
             ("audit-level", "write", "admin, writes or all"),
             ("audit-log", "--audit-level=all", "needs a path"),
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn prefixes_that_a_shell_would_have_changed_are_warned_of() {
+    fn warns_of_shell_syntax_in_prefixes() {
         for (prefixes, warnings) in [("/a/, /b/", 0), ("\"/a/\"", 1), ("/a/*", 1), ("[/a/,/b/]", 2), ("/a/ /b/", 1)] {
             let mut config = Config::new();
             crate::flags::find("audit-prefixes").unwrap().set(&mut config, prefixes).unwrap();

@@ -11,8 +11,8 @@ pub use compat::initial_cluster::{InitialCluster, RESOLVE_DEADLINE};
 /// # Errors
 /// etcd's message for the failed check.
 pub(super) fn check(cluster: &InitialCluster, config: &Config) -> Result<(), String> {
-    let begins = config.initial_cluster_state == "new";
-    let advertised = begins.then_some(config.initial_advertise_peer_urls.as_slice());
+    let is_new = config.initial_cluster_state == "new";
+    let advertised = is_new.then_some(config.initial_advertise_peer_urls.as_slice());
     cluster.check(&config.name, advertised, log_resolving)
 }
 

@@ -7,7 +7,7 @@ use compat::url::Url;
 use std::time::Duration;
 use telemetry::log::{Field, display, field};
 
-pub(super) fn texts(urls: &[Url]) -> Vec<String> {
+pub(super) fn url_strings(urls: &[Url]) -> Vec<String> {
     urls.iter().map(Url::to_string).collect()
 }
 
@@ -42,11 +42,11 @@ pub fn describe(prepared: &Prepared) -> Vec<Field<'_>> {
         field("max-wals", config.max_wals),
         field("max-snapshots", config.max_snapshots),
         field("snapshot-catchup-entries", config.snapshot_catchup_entries),
-        field("initial-advertise-peer-urls", texts(&config.initial_advertise_peer_urls)),
-        field("listen-peer-urls", texts(&config.listen_peer_urls)),
-        field("advertise-client-urls", texts(&config.advertise_client_urls)),
-        field("listen-client-urls", texts(&config.listen_client_urls)),
-        field("listen-metrics-urls", texts(&config.listen_metrics_urls)),
+        field("initial-advertise-peer-urls", url_strings(&config.initial_advertise_peer_urls)),
+        field("listen-peer-urls", url_strings(&config.listen_peer_urls)),
+        field("advertise-client-urls", url_strings(&config.advertise_client_urls)),
+        field("listen-client-urls", url_strings(&config.listen_client_urls)),
+        field("listen-metrics-urls", url_strings(&config.listen_metrics_urls)),
         field(
             "local-address",
             config.member_local_address().map(|address| address.to_string()).unwrap_or_default(),

@@ -19,7 +19,7 @@ use crate::startup::Prepared;
 use crate::{Config, InitialCluster};
 
 /// Caps the retry backoff at 2^3 s. etcd's cap is 2^8 s, so a member can sleep for minutes while the others wait.
-const MOST_DOUBLINGS: u32 = 3;
+const MAX_BACKOFF_EXPONENT: u32 = 3;
 
 /// A permanent failure of discovery.
 #[derive(Debug, thiserror::Error)]
@@ -93,16 +93,16 @@ fn client(config: &Config) -> Result<Client, UpstreamError> {
     };
     let tls = files != TlsSettings::default() || trust == Trust::Anybody || !config.discovery_insecure_transport;
     let endpoints: Vec<String> = config.discovery_endpoints.iter().cloned().collect();
-    let usual = Options::default();
-    let most = |bytes: i64, usual| usize::try_from(bytes).ok().filter(|bytes| *bytes > 0).unwrap_or(usual);
+    let defaults = Options::default();
+    let limit_or = |bytes: i64, defaults| usize::try_from(bytes).ok().filter(|bytes| *bytes > 0).unwrap_or(defaults);
     let options = Options {
-        max_send_message_bytes: most(config.discovery_max_request_bytes, usual.max_send_message_bytes),
-        max_receive_message_bytes: most(config.discovery_max_recv_bytes, usual.max_receive_message_bytes),
+        max_send_message_bytes: limit_or(config.discovery_max_request_bytes, defaults.max_send_message_bytes),
+        max_receive_message_bytes: limit_or(config.discovery_max_recv_bytes, defaults.max_receive_message_bytes),
         dial_timeout: config.discovery_dial_timeout.to_std(),
         request_timeout: Some(config.discovery_request_timeout.to_std()),
         keepalive_interval: Some(config.discovery_keepalive_time.to_std()).filter(|time| !time.is_zero()),
         keepalive_timeout: config.discovery_keepalive_timeout.to_std(),
-        ..usual
+        ..defaults
     };
     let client = upstream::client(&endpoints, tls.then_some((files, trust)), options)?;
     client.set_token(Some(config.discovery_auth_token.as_str()).filter(|token| !token.is_empty()));
@@ -124,27 +124,27 @@ struct Registered {
 impl Discovery {
     async fn join(&self, config: &Config, own: &str) -> Result<String, DiscoveryError> {
         if !config.discovery_user.is_empty() {
-            self.insist("authenticate", || self.login(config)).await;
+            self.retry("authenticate", || self.login(config)).await;
         }
         let size = self
-            .insist("cluster status check", || self.size())
+            .retry("cluster status check", || self.size())
             .await
             .map_err(DiscoveryError::Join)?;
-        let registered = self.insist("cluster status check", || self.registered()).await;
-        self.check_place(&registered, size)?;
+        let registered = self.retry("cluster status check", || self.registered()).await;
+        self.check_not_full(&registered, size)?;
         let request = PutRequest {
             key: self.own_key.clone().into(),
             value: own.to_owned().into(),
             ..PutRequest::default()
         };
-        self.insist("register member itself", || self.client.put(&request)).await;
+        self.retry("register member itself", || self.client.put(&request)).await;
         log::info(
             "register member itself successfully",
             &[field("memberKey", &self.own_key), field("memberInfo", own)],
         );
         loop {
-            let registered = self.insist("cluster status check", || self.registered()).await;
-            self.check_place(&registered, size)?;
+            let registered = self.retry("cluster status check", || self.registered()).await;
+            self.check_not_full(&registered, size)?;
             let counts = [field("clusterSize", size), field("found-peers", registered.members.len())];
             if registered.members.len() >= size {
                 log::info("found all needed peers from discovery service", &counts);
@@ -155,23 +155,24 @@ impl Discovery {
                 return Ok(texts.join(","));
             }
             log::info("waiting for peers from discovery service", &counts);
-            self.insist("wait for peers", || self.change_after(registered.revision)).await;
+            self.retry("wait for peers", || self.wait_for_change(registered.revision)).await;
         }
     }
 
     /// Retries `work` with exponential backoff until it succeeds.
-    async fn insist<T, F: Future<Output = Result<T, Status>>>(&self, step: &str, work: impl Fn() -> F) -> T {
+    async fn retry<T, F: Future<Output = Result<T, Status>>>(&self, step: &str, work: impl Fn() -> F) -> T {
         let mut failures = 0;
         loop {
             let error = match work().await {
                 Ok(done) => return done,
                 Err(error) => error,
             };
-            failures = MOST_DOUBLINGS.min(failures + 1);
-            let pause = Duration::from_secs(1 << failures);
-            let fields: [Field<'_>; 3] = [field("reason", step), field("backoff", pause), error_field(&error.message)];
+            failures = MAX_BACKOFF_EXPONENT.min(failures + 1);
+            let backoff = Duration::from_secs(1 << failures);
+            let fields: [Field<'_>; 3] =
+                [field("reason", step), field("backoff", backoff), error_field(&error.message)];
             log::warn("retry connecting to discovery service", &fields);
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(backoff).await;
         }
     }
 
@@ -197,22 +198,22 @@ impl Discovery {
     }
 
     /// The key range of the registrations: all keys with the prefix `members/`.
-    fn members(&self) -> (Vec<u8>, Vec<u8>) {
+    fn members_range(&self) -> (Vec<u8>, Vec<u8>) {
         let prefix = format!("{}/members", self.registry);
         (format!("{prefix}/").into(), format!("{prefix}0").into())
     }
 
     async fn registered(&self) -> Result<Registered, Status> {
-        let (key, range_end) = self.members();
+        let (key, range_end) = self.members_range();
         let request = RangeRequest {
             key: key.into(),
             range_end: range_end.into(),
             ..RangeRequest::default()
         };
-        let answer = self.client.range(&request).await?;
-        let (mut members, strange): (Vec<KeyValue>, Vec<KeyValue>) =
-            answer.kvs.into_iter().partition(|pair| pair.value.contains(&b'='));
-        for pair in strange {
+        let response = self.client.range(&request).await?;
+        let (mut members, invalid): (Vec<KeyValue>, Vec<KeyValue>) =
+            response.kvs.into_iter().partition(|pair| pair.value.contains(&b'='));
+        for pair in invalid {
             let texts = [&pair.key, &pair.value].map(|text| String::from_utf8_lossy(text).into_owned());
             let [key, value] = texts;
             log::warn(
@@ -223,12 +224,12 @@ impl Discovery {
         members.sort_by_key(|pair| pair.create_revision);
         Ok(Registered {
             members,
-            revision: answer.header.map_or(0, |header| header.revision),
+            revision: response.header.map_or(0, |header| header.revision),
         })
     }
 
     /// Fails if the cluster is full and does not include this member.
-    fn check_place(&self, registered: &Registered, size: usize) -> Result<(), DiscoveryError> {
+    fn check_not_full(&self, registered: &Registered, size: usize) -> Result<(), DiscoveryError> {
         let first = registered.members.iter().take(size);
         if registered.members.len() >= size && !first.into_iter().any(|member| member.key == self.own_key.as_bytes()) {
             return Err(DiscoveryError::Join(FULL));
@@ -237,8 +238,8 @@ impl Discovery {
     }
 
     /// Waits for a change of the registrations after `revision`. The watch resumes after a reconnect.
-    async fn change_after(&self, revision: i64) -> Result<(), Status> {
-        let (key, range_end) = self.members();
+    async fn wait_for_change(&self, revision: i64) -> Result<(), Status> {
+        let (key, range_end) = self.members_range();
         let create = WatchCreateRequest {
             key: key.into(),
             range_end: range_end.into(),
@@ -247,13 +248,13 @@ impl Discovery {
         };
         let mut watch = Watch::new(&self.client, create);
         loop {
-            let answer = watch.next().await?;
+            let response = watch.next().await?;
             // A compaction may have hidden a change, so the caller must read the registrations again.
-            if !answer.events.is_empty() || answer.compact_revision > 0 {
+            if !response.events.is_empty() || response.compact_revision > 0 {
                 return Ok(());
             }
-            if answer.canceled {
-                return Err(Status::new(Code::Unknown, answer.cancel_reason));
+            if response.canceled {
+                return Err(Status::new(Code::Unknown, response.cancel_reason));
             }
         }
     }

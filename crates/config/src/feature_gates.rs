@@ -84,7 +84,7 @@ pub enum GateError {
 /// The gates that were set explicitly. The others have their default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FeatureGates {
-    switched: BTreeMap<&'static str, bool>,
+    overrides: BTreeMap<&'static str, bool>,
 }
 
 impl FeatureGates {
@@ -103,38 +103,38 @@ impl FeatureGates {
                 .map_err(|error| GateError::InvalidValue(name.to_owned(), value.to_owned(), error))?;
             wanted.insert(name, on);
         }
-        let mut switched = self.switched.clone();
+        let mut overrides = self.overrides.clone();
         for (name, on) in wanted {
             let gate = find(name).ok_or_else(|| GateError::Unknown(name.to_owned()))?;
-            switched.insert(gate.name, on);
+            overrides.insert(gate.name, on);
         }
-        self.switched = switched;
+        self.overrides = overrides;
         Ok(())
     }
 
     /// Whether the gate is enabled. An unknown gate is disabled.
     pub fn is_on(&self, name: &str) -> bool {
         let Some(gate) = find(name) else { return false };
-        if let Some(on) = self.switched.get(gate.name) {
+        if let Some(on) = self.overrides.get(gate.name) {
             return *on;
         }
         let all = if gate.stage == Stage::Alpha { "AllAlpha" } else { "AllBeta" };
-        match self.switched.get(all) {
+        match self.overrides.get(all) {
             Some(on) if !gate.is_generic() => *on,
             _ => gate.default(),
         }
     }
 
     /// The gate's value if it or `AllAlpha` was set explicitly, otherwise `None`. Only meaningful for alpha gates.
-    pub fn asked_for(&self, name: &str) -> Option<bool> {
-        let said = self.switched.contains_key(name) || self.switched.contains_key("AllAlpha");
-        said.then(|| self.is_on(name))
+    pub fn explicit_value(&self, name: &str) -> Option<bool> {
+        let is_explicit = self.overrides.contains_key(name) || self.overrides.contains_key("AllAlpha");
+        is_explicit.then(|| self.is_on(name))
     }
 }
 
 impl fmt::Display for FeatureGates {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, (name, on)) in self.switched.iter().enumerate() {
+        for (at, (name, on)) in self.overrides.iter().enumerate() {
             write!(out, "{}{name}={on}", if at == 0 { "" } else { "," })?;
         }
         Ok(())

@@ -89,7 +89,7 @@ mod tests {
     use crate::flags;
 
     #[test]
-    fn help_names_every_flag_but_the_ignored() {
+    fn help_lists_all_but_ignored_flags() {
         let text = flags_text();
         for flag in flags::all() {
             let named =
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn version_begins_as_tools_expect() {
+    fn version_starts_with_etcds_first_line() {
         assert!(version_text().starts_with("etcd Version: 3.7.4\nGit SHA: "));
     }
 }

@@ -5,6 +5,7 @@
 
 mod auditing;
 mod cluster;
+mod deprecated;
 mod describe;
 pub mod discovery;
 pub mod feature_gates;
@@ -20,10 +21,11 @@ mod validate;
 mod variables;
 mod yaml;
 
+pub use crate::deprecated::root::*;
 pub use cluster::{InitialCluster, RESOLVE_DEADLINE, log_resolving};
 pub use describe::describe;
 pub use listeners::Tls;
-pub use load::{Exit, arguments, complain, environment, from_flags, load, say};
+pub use load::{Exit, arguments, environment, from_flags, load, print_stderr, print_stdout};
 pub use retention::Retention;
 pub use settings::Config;
 pub use validate::{check_tls_versions, tls_version};

@@ -4,7 +4,7 @@
 //! their messages are etcd's.
 
 use super::Config;
-use super::startup::{Refusal, StartupError, start};
+use super::startup::{Refusal, StartupError, start_error};
 use compat::url::Url;
 use net::tls::{self, ClientTls, ServerTls, TlsSettings, Trust};
 use std::sync::Arc;
@@ -32,9 +32,9 @@ pub(super) fn check(config: &Config) -> Result<Tls, StartupError> {
     })
 }
 
-type PeerSide = (Option<Arc<ServerTls>>, (TlsSettings, Trust));
+type PeerTls = (Option<Arc<ServerTls>>, (TlsSettings, Trust));
 
-fn check_peers(config: &Config) -> Result<PeerSide, StartupError> {
+fn check_peers(config: &Config) -> Result<PeerTls, StartupError> {
     let mut settings = TlsSettings::peer(config);
     let mut trust = Trust::Authorities;
     if config.peer_auto_tls {
@@ -65,9 +65,9 @@ fn check_peers(config: &Config) -> Result<PeerSide, StartupError> {
     let mut server = None;
     for url in &config.listen_peer_urls {
         if !url.is_secure() {
-            warn_ignored_by_peers(url, &settings);
+            warn_plaintext_peer_url(url, &settings);
         } else if settings.is_empty() {
-            return start(format!(
+            return start_error(format!(
                 "cannot listen on TLS for {}: KeyFile and CertFile are not presented",
                 url.address()
             ));
@@ -82,7 +82,7 @@ fn check_peers(config: &Config) -> Result<PeerSide, StartupError> {
     Ok((server, (settings, trust)))
 }
 
-fn warn_ignored_by_peers(url: &Url, tls: &TlsSettings) {
+fn warn_plaintext_peer_url(url: &Url, tls: &TlsSettings) {
     if !tls.is_empty() {
         log::warn(
             "scheme is HTTP while key and cert files are present; ignoring key and cert files",
@@ -116,17 +116,17 @@ fn check_clients(config: &Config) -> Result<Option<Arc<ServerTls>>, StartupError
     for url in &urls {
         if url.is_secure() {
             if client_tls.is_empty() {
-                return start(format!(
+                return start_error(format!(
                     "TLS key/cert (--cert-file, --key-file) must be provided for client url {url} with HTTPS scheme"
                 ));
             }
             secure = Some(url);
         } else {
-            warn_ignored(url, &client_tls);
+            warn_plaintext_client_url(url, &client_tls);
         }
     }
     if config.listen_metrics_urls.iter().any(Url::is_secure) && client_tls.is_empty() {
-        return start("client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url");
+        return start_error("client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url");
     }
     if secure.is_none() && !config.listen_metrics_urls.iter().any(Url::is_secure) {
         return Ok(None);
@@ -137,7 +137,7 @@ fn check_clients(config: &Config) -> Result<Option<Arc<ServerTls>>, StartupError
     }
 }
 
-fn warn_ignored(url: &Url, tls: &TlsSettings) {
+fn warn_plaintext_client_url(url: &Url, tls: &TlsSettings) {
     if !tls.is_empty() {
         log::warn(
             "scheme is http or unix while key and cert files are present; ignoring key and cert files",
@@ -191,13 +191,13 @@ impl tls::TlsFlags for Config {
 }
 
 /// The subdirectory of `fixtures` for a self-signed certificate, and the log message if creating it fails.
-type Kind = (&'static str, &'static str);
-const CLIENT: Kind = ("client", "failed to get client self-signed certs");
-const PEER: Kind = ("peer", "failed to get peer self-signed certs");
+type CertificateKind = (&'static str, &'static str);
+const CLIENT: CertificateKind = ("client", "failed to get client self-signed certs");
+const PEER: CertificateKind = ("peer", "failed to get peer self-signed certs");
 
 fn self_signed(
     config: &Config,
-    (name, heading): Kind,
+    (name, heading): CertificateKind,
     urls: &[Url],
     tls: &mut TlsSettings,
 ) -> Result<(), StartupError> {

@@ -45,22 +45,22 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Co
     let rest = match goflag::parse(arguments.get(1..).unwrap_or_default(), &mut CommandLine(&mut config)) {
         Ok(rest) => rest,
         Err(ParseError::Help) => {
-            complain(help::USAGE);
-            say(&help::flags_text());
+            print_stderr(help::USAGE);
+            print_stdout(&help::flags_text());
             return Err(Exit::OK);
         }
         Err(error) => {
-            complain(&format!("{error}\n{}", help::USAGE));
+            print_stderr(&format!("{error}\n{}", help::USAGE));
             return Err(Exit::USAGE);
         }
     };
     let result = match rest.first() {
-        Some(extra) => Err(Failure::ExtraArgument(extra.clone())),
+        Some(extra) => Err(LoadError::ExtraArgument(extra.clone())),
         None if config.print_version => {
-            say(&help::version_text());
+            print_stdout(&help::version_text());
             return Err(Exit::OK);
         }
-        None => settle(&mut config, environment),
+        None => resolve(&mut config, environment),
     };
     report(arguments, result)?;
     Ok(config)
@@ -76,18 +76,18 @@ pub fn from_flags(flags: &[(String, String)]) -> Result<Config, String> {
         let set = goflag::Flags::set(&mut CommandLine(&mut config), name, value);
         set.map_err(|reason| format!("--{name}: {reason}"))?;
     }
-    settle(&mut config, &[]).map_err(|failure| failure.to_string())?;
+    resolve(&mut config, &[]).map_err(|failure| failure.to_string())?;
     Ok(config)
 }
 
 /// Flushes the log and prints to stdout. Ignores errors, because the reader may have closed it (`etcd --help | head`).
-pub fn say(text: &str) {
+pub fn print_stdout(text: &str) {
     telemetry::log::flush();
     let _ = std::io::stdout().lock().write_all(text.as_bytes());
 }
 
 /// Flushes the log and prints to stderr, ignoring errors.
-pub fn complain(text: &str) {
+pub fn print_stderr(text: &str) {
     telemetry::log::flush();
     let _ = std::io::stderr().lock().write_all(text.as_bytes());
 }
@@ -111,7 +111,7 @@ impl goflag::Flags for CommandLine<'_> {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+enum LoadError {
     #[error("{} is not a valid flag", compat::strconv::quote(.0))]
     ExtraArgument(String),
     #[error(transparent)]
@@ -123,7 +123,7 @@ enum Failure {
 }
 
 /// Applies the configuration file, or else the environment, and validates the result.
-fn settle(config: &mut Config, environment: &[(String, String)]) -> Result<(), Failure> {
+fn resolve(config: &mut Config, environment: &[(String, String)]) -> Result<(), LoadError> {
     let variable = |wanted: &str| environment.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());
     let file = match config.config_file.as_str() {
         "" => variable("ETCD_CONFIG_FILE").unwrap_or_default(),
@@ -133,7 +133,7 @@ fn settle(config: &mut Config, environment: &[(String, String)]) -> Result<(), F
     if file.is_empty() {
         from_command_line(config, environment)?;
     } else {
-        let contents = yaml::read(&file).inspect_err(|error| error.tell(&file))?;
+        let contents = yaml::read(&file).inspect_err(|error| error.log_location(&file))?;
         config.clone_from(&contents.config);
         config.config_file.clone_from(&file);
         // The command line is otherwise ignored, but a flag there counts as a repetition of the file's setting.
@@ -146,16 +146,16 @@ fn settle(config: &mut Config, environment: &[(String, String)]) -> Result<(), F
         {
             log::warn(&format!("--{flag} has no effect beside --config-file; set it in that file"), &[]);
         }
-        checked.inspect_err(|error| contents.tell(&file, &error.to_string()))?;
+        checked.inspect_err(|error| contents.log_locations(&file, &error.to_string()))?;
         log::info(
             "loaded server configuration, other configuration command line flags and environment variables will be \
              ignored if provided",
             &[field("path", &file)],
         );
     }
-    for (flag, words) in DEPRECATED {
+    for (flag, warning) in DEPRECATED {
         if config.is_set(flag) || given.contains(flag) {
-            log::warn(words, &[]);
+            log::warn(warning, &[]);
         }
     }
     Ok(())
@@ -177,7 +177,7 @@ const DEPRECATED: &[(&str, &str)] = &[
 /// etcd's minimum for `--raft-read-timeout` and `--raft-write-timeout`.
 const MIN_PEER_TIMEOUT: compat::duration::GoDuration = compat::duration::GoDuration::from_millis(5_000);
 
-fn from_command_line(config: &mut Config, environment: &[(String, String)]) -> Result<(), Failure> {
+fn from_command_line(config: &mut Config, environment: &[(String, String)]) -> Result<(), LoadError> {
     let mut usable = environment.to_vec();
     usable.retain(|(name, value)| {
         // `ETCD_VERSION` would set `--version`, so no server could start in an environment that exports it.
@@ -216,20 +216,20 @@ fn from_command_line(config: &mut Config, environment: &[(String, String)]) -> R
 }
 
 /// Logs the command line and the failure, if any, and maps that to an exit status.
-fn report(arguments: &[String], result: Result<(), Failure>) -> Result<(), Exit> {
+fn report(arguments: &[String], result: Result<(), LoadError>) -> Result<(), Exit> {
     let failure = match result {
         // etcd panics here, before it has a logger, and exits with status 2.
-        Err(Failure::Invalid(error @ Invalid::LogLevel(_))) => {
-            complain(&format!("panic: {error}\n"));
+        Err(LoadError::Invalid(error @ Invalid::LogLevel(_))) => {
+            print_stderr(&format!("panic: {error}\n"));
             return Err(Exit::USAGE);
         }
-        Err(Failure::Environment(EnvironmentError::Shadowed(variable))) => {
+        Err(LoadError::Environment(EnvironmentError::Shadowed(variable))) => {
             log::current().log(log::Level::Fatal, variables::SHADOWED, &[field("environment-variable", &variable)]);
             return Err(Exit::REFUSED);
         }
         // etcd reports an invalid URL in the file on stderr, not in the log.
-        Err(Failure::File(error)) if error.is_url() => {
-            complain(&format!("{error}\n"));
+        Err(LoadError::File(error)) if error.is_url() => {
+            print_stderr(&format!("{error}\n"));
             return Err(Exit::REFUSED);
         }
         other => other.err(),
@@ -240,7 +240,7 @@ fn report(arguments: &[String], result: Result<(), Failure>) -> Result<(), Exit>
     );
     let Some(failure) = failure else { return Ok(()) };
     log::warn("failed to verify flags", &[error_field(&failure)]);
-    if matches!(failure, Failure::Invalid(Invalid::AdvertiseClientUrls)) {
+    if matches!(failure, LoadError::Invalid(Invalid::AdvertiseClientUrls)) {
         log::warn("advertise client URLs are not set", &[error_field(&failure)]);
     }
     Err(Exit::REFUSED)

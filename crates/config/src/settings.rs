@@ -402,7 +402,7 @@ impl Config {
 
     /// The maximum number of operations per backend commit.
     pub fn batch_limit(&self) -> usize {
-        or(self.backend_batch_limit, zero::BATCH_LIMIT)
+        positive_or(self.backend_batch_limit, zero::BATCH_LIMIT)
     }
 
     /// The database quota. `None` if it is disabled.
@@ -433,7 +433,7 @@ impl Config {
 
     /// The maximum number of revisions per compaction batch.
     pub fn compaction_batch(&self) -> usize {
-        or(self.compaction_batch_limit, zero::COMPACTION_BATCH)
+        positive_or(self.compaction_batch_limit, zero::COMPACTION_BATCH)
     }
 
     /// The pause between compaction batches.
@@ -465,6 +465,6 @@ impl Config {
     }
 }
 
-fn or(value: i64, usual: usize) -> usize {
-    usize::try_from(value).ok().filter(|value| *value != 0).unwrap_or(usual)
+fn positive_or(value: i64, default: usize) -> usize {
+    usize::try_from(value).ok().filter(|value| *value != 0).unwrap_or(default)
 }

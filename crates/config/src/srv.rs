@@ -5,7 +5,7 @@
 
 use super::Config;
 use super::cluster::InitialCluster;
-use super::describe::texts;
+use super::describe::url_strings;
 use client::srv::{self, Record, Resolver};
 use compat::url::Url;
 use std::net::SocketAddr;
@@ -54,7 +54,7 @@ fn members(config: &Config, resolver: &Resolver, tls: bool, others: &mut usize) 
         field("service-name", &service),
         field("server-name", &config.name),
         field("discovery-srv", &config.discovery_srv),
-        field("advertise-peer-urls", texts(&config.initial_advertise_peer_urls)),
+        field("advertise-peer-urls", url_strings(&config.initial_advertise_peer_urls)),
         field("found-cluster", found.clone().unwrap_or_default()),
     ];
     if let Err(error) = &found {
@@ -76,13 +76,13 @@ fn find(
     for url in &config.initial_advertise_peer_urls {
         own.push((url, addresses(&url.host)?));
     }
-    let refuse = |error: String| format!("error querying DNS SRV records for _{service} {error}");
+    let query_error = |error: String| format!("error querying DNS SRV records for _{service} {error}");
     let records = resolver
         .look_up(service, &config.discovery_srv)
-        .map_err(|error| refuse(error.to_string()))?;
+        .map_err(|error| query_error(error.to_string()))?;
     let (mut found, mut failure) = (Vec::new(), String::new());
     for record in records {
-        let (host, reached) = match lead(&record) {
+        let (host, resolved) = match resolve_target(&record) {
             Ok(found) => found,
             // As in etcd, a member whose host does not resolve yet is skipped, and the others start without it.
             Err(error) => {
@@ -94,7 +94,7 @@ fn find(
                 continue;
             }
         };
-        let own = own.iter().find(|(_, own)| own.iter().any(|address| reached.contains(address)));
+        let own = own.iter().find(|(_, own)| own.iter().any(|address| resolved.contains(address)));
         match own {
             Some((url, _)) if url.scheme != scheme => {
                 failure = format!(
@@ -109,20 +109,20 @@ fn find(
             }
         }
     }
-    if found.is_empty() { Err(refuse(failure)) } else { Ok(found) }
+    if found.is_empty() { Err(query_error(failure)) } else { Ok(found) }
 }
 
 /// Returns a record's `HOST:PORT` and its addresses. etcd strips the trailing dot, which makes the resolver try its
 /// search domains first. If that yields other addresses, the dot is kept, so that members which dial this URL later
 /// reach the right host.
-fn lead(record: &Record) -> Result<(String, Vec<SocketAddr>), String> {
-    let (whole, short) = (
+fn resolve_target(record: &Record) -> Result<(String, Vec<SocketAddr>), String> {
+    let (absolute, relative) = (
         format!("{}:{}", record.host(), record.port),
         format!("{}:{}", record.target, record.port),
     );
-    let reached = addresses(&whole)?;
-    let misled = addresses(&short).is_ok_and(|other| !other.iter().any(|address| reached.contains(address)));
-    Ok((if misled { whole } else { short }, reached))
+    let resolved = addresses(&absolute)?;
+    let is_shadowed = addresses(&relative).is_ok_and(|other| !other.iter().any(|address| resolved.contains(address)));
+    Ok((if is_shadowed { absolute } else { relative }, resolved))
 }
 
 fn addresses(host: &str) -> Result<Vec<SocketAddr>, String> {

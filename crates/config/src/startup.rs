@@ -88,7 +88,7 @@ impl StartupError {
 
 const START_HEADING: &str = "discovery failed";
 
-pub(super) fn start<T>(error: impl ToString) -> Result<T, StartupError> {
+pub(super) fn start_error<T>(error: impl ToString) -> Result<T, StartupError> {
     Err(Refusal::Start(error.to_string()).into())
 }
 
@@ -105,7 +105,7 @@ pub fn prepare(config: Config) -> Result<Prepared, Exit> {
 /// # Errors
 /// The first check that fails, which is not logged.
 pub fn try_prepare(mut config: Config) -> Result<Prepared, StartupError> {
-    fill_in(&mut config);
+    apply_derived_defaults(&mut config);
     let directory = config.data_dir_path();
     let kind = identify(&directory)?;
     if kind == "empty" {
@@ -120,7 +120,7 @@ pub fn try_prepare(mut config: Config) -> Result<Prepared, StartupError> {
         );
     }
     listeners::check(&config).and_then(|mut tls| {
-        let member_initialized = has_log(&config.wal_dir_path());
+        let member_initialized = has_wal(&config.wal_dir_path());
         let initial_cluster = if member_initialized {
             InitialCluster::default()
         } else {
@@ -133,7 +133,7 @@ pub fn try_prepare(mut config: Config) -> Result<Prepared, StartupError> {
         let retention = Retention::parse(&config.auto_compaction_mode, &config.auto_compaction_retention)
             .map_err(|error| Refusal::Start(format!("error parsing CompactionRetention: {error}")))?;
         if config.max_learners < 0 {
-            return start("membership: too many learner members in cluster");
+            return start_error("membership: too many learner members in cluster");
         }
         Ok(Prepared {
             member_initialized,
@@ -146,8 +146,8 @@ pub fn try_prepare(mut config: Config) -> Result<Prepared, StartupError> {
 }
 
 /// Fills in the defaults that depend on other settings or on the host.
-fn fill_in(config: &mut Config) {
-    let usual = Config::new();
+fn apply_derived_defaults(config: &mut Config) {
+    let defaults = Config::new();
     let host = default_host();
     let listens_everywhere =
         |urls: &[url::Url]| urls.first().and_then(url::Url::host_port).filter(|(host, _)| host == "0.0.0.0");
@@ -157,16 +157,16 @@ fn fill_in(config: &mut Config) {
             (
                 &config.listen_peer_urls,
                 &mut config.initial_advertise_peer_urls,
-                &usual.initial_advertise_peer_urls,
+                &defaults.initial_advertise_peer_urls,
             ),
             (
                 &config.listen_client_urls,
                 &mut config.advertise_client_urls,
-                &usual.advertise_client_urls,
+                &defaults.advertise_client_urls,
             ),
         ];
-        for (listening, advertised, usual) in advertised {
-            if let Some((_, port)) = listens_everywhere(listening).filter(|_| advertised == usual)
+        for (listening, advertised, defaults) in advertised {
+            if let Some((_, port)) = listens_everywhere(listening).filter(|_| advertised == defaults)
                 && let Ok(url) = url::parse(&format!("{}://{host}:{port}", listening[0].scheme))
             {
                 *advertised = vec![url];
@@ -174,7 +174,7 @@ fn fill_in(config: &mut Config) {
             }
         }
     }
-    if config.name != usual.name && config.initial_cluster == usual.initial_cluster {
+    if config.name != defaults.name && config.initial_cluster == defaults.initial_cluster {
         config.initial_cluster = compat::initial_cluster::pairs(&config.name, &config.initial_advertise_peer_urls);
     }
     if let Some(host) = host.filter(|_| used) {
@@ -207,7 +207,7 @@ fn use_fallback_dir(config: &mut Config) {
         }
     };
     resolve(&mut config.data_dir, |dir| dir.join("member").exists());
-    resolve(&mut config.wal_dir, has_log);
+    resolve(&mut config.wal_dir, has_wal);
 }
 
 /// This host's address on its default route. Connecting a UDP socket sends nothing; it only selects the source address.
@@ -220,19 +220,19 @@ fn default_host() -> Option<String> {
 
 /// Classifies the data directory as `member` or `empty`, the values of etcd's `dir-type` log field.
 fn identify(directory: &Path) -> Result<&'static str, StartupError> {
-    let refuse = |heading, reason| StartupError {
+    let startup_error = |heading, reason| StartupError {
         heading,
         directory: Some(directory.to_owned()),
         reason,
     };
     let failed = |operation, error: &std::io::Error| {
-        refuse("failed to list data directory", errno::at_path(operation, directory, error))
+        startup_error("failed to list data directory", errno::at_path(operation, directory, error))
     };
     match std::fs::metadata(directory) {
         Ok(found) if !found.is_dir() => return Err(failed("readdirent", &std::io::ErrorKind::NotADirectory.into())),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok("empty"),
         Err(error) => return Err(failed("open", &error)),
-        Ok(found) => warn_if_open(directory, found.permissions().mode()),
+        Ok(found) => warn_if_permissive(directory, found.permissions().mode()),
     }
     let (mut member, mut proxy) = (false, false);
     for entry in std::fs::read_dir(directory).map_err(|error| failed("open", &error))? {
@@ -250,11 +250,11 @@ fn identify(directory: &Path) -> Result<&'static str, StartupError> {
         }
     }
     match (member, proxy) {
-        (true, true) => Err(refuse(
+        (true, true) => Err(startup_error(
             "invalid datadir; both member and proxy directories exist",
             "ambiguous".to_owned(),
         )),
-        (false, true) => Err(refuse(
+        (false, true) => Err(startup_error(
             "v2 http proxy has already been deprecated in 3.6",
             "dir-type proxy".to_owned(),
         )),
@@ -264,7 +264,7 @@ fn identify(directory: &Path) -> Result<&'static str, StartupError> {
 }
 
 /// Warns if other users can access the directory. One that the member creates itself has mode 0700.
-fn warn_if_open(directory: &Path, mode: u32) {
+fn warn_if_permissive(directory: &Path, mode: u32) {
     if mode & 0o077 != 0 {
         let text = format!(
             "{}: its permissions allow access by others (mode {:03o}, expected 700)",
@@ -276,7 +276,7 @@ fn warn_if_open(directory: &Path, mode: u32) {
 }
 
 /// Whether the directory contains a WAL segment.
-fn has_log(directory: &Path) -> bool {
+fn has_wal(directory: &Path) -> bool {
     std::fs::read_dir(directory).is_ok_and(|entries| {
         entries
             .flatten()

@@ -44,7 +44,7 @@ pub(super) fn check(config: &Config) -> Result<(), Invalid> {
     log::install(logger(config)?);
     check_urls(config)?;
     check_bootstrap(config)?;
-    check_times(config)?;
+    check_raft_timing(config)?;
     if !config.listen_client_urls.is_empty() && config.advertise_client_urls.is_empty() {
         return Err(Invalid::AdvertiseClientUrls);
     }
@@ -152,12 +152,12 @@ fn check_bootstrap(config: &Config) -> Result<(), Invalid> {
     if !matches!(config.initial_cluster_state.as_str(), "new" | "existing") {
         return invalid(format!("unexpected clusterState {}", quote(&config.initial_cluster_state)));
     }
-    let ways = [
+    let methods = [
         !config.initial_cluster.is_empty(),
         !config.discovery_srv.is_empty(),
         !config.discovery_endpoints.is_empty(),
     ];
-    if ways.iter().filter(|way| **way).count() > 1 {
+    if methods.iter().filter(|is_set| **is_set).count() > 1 {
         return invalid(
             "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \
              \"discovery-endpoints\" or \"discovery-srv\"",
@@ -169,7 +169,7 @@ fn check_bootstrap(config: &Config) -> Result<(), Invalid> {
     Ok(())
 }
 
-fn check_times(config: &Config) -> Result<(), Invalid> {
+fn check_raft_timing(config: &Config) -> Result<(), Invalid> {
     let (heartbeat, election) = (config.heartbeat_interval, config.election_timeout);
     if heartbeat == 0 {
         return invalid("--heartbeat-interval must be >0 (set to 0ms)");

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn sets_what_the_command_line_did_not() {
+    fn sets_flags_from_non_empty_variables() {
         let mut config = Config::new();
         config.set.insert("name");
         apply(
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_as_etcd() {
+    fn rejects_invalid_and_shadowed_variables() {
         let mut config = Config::new();
         let error = apply(&mut config, &variables(&[("ETCD_HEARTBEAT_INTERVAL", "x")])).unwrap_err();
         assert_eq!(error.to_string(), "invalid value \"x\" for ETCD_HEARTBEAT_INTERVAL: parse error");

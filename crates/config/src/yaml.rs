@@ -19,7 +19,7 @@ use telemetry::log::{self, field};
 
 use super::flags::{self, Bind, Flag, YamlForm};
 use super::{Config, feature_gates::GateError};
-use values::{boolean, kind, list, number, text, wrong};
+use values::{boolean, kind, list, number, text, type_error};
 
 /// An invalid configuration file. Displays Go's message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -78,15 +78,15 @@ impl FileError {
 
     /// Logs the key and line of the error. etcd logs nothing for an invalid URL, so in that case the line is logged
     /// only if stderr is a terminal or the journal, where a person reads it.
-    pub fn tell(&self, path: &str) {
-        let is_read = || std::io::stderr().is_terminal() || std::env::var_os("JOURNAL_STREAM").is_some();
-        if let Some(line) = self.line.filter(|_| !self.is_url() || is_read()) {
-            tell(path, &self.key, line);
+    pub fn log_location(&self, path: &str) {
+        let has_human_reader = || std::io::stderr().is_terminal() || std::env::var_os("JOURNAL_STREAM").is_some();
+        if let Some(line) = self.line.filter(|_| !self.is_url() || has_human_reader()) {
+            log_invalid_setting(path, &self.key, line);
         }
     }
 }
 
-fn tell(path: &str, key: &str, line: usize) {
+fn log_invalid_setting(path: &str, key: &str, line: usize) {
     let fields = [field("path", path), field("line", line), field("key", key)];
     log::warn("invalid setting in the configuration file", &fields);
 }
@@ -116,12 +116,12 @@ impl Contents {
     }
 
     /// Logs the location of each setting whose key or quoted value occurs in the validation error `message`.
-    pub fn tell(&self, path: &str, refusal: &str) {
-        let words = refusal.replace(' ', "-");
+    pub fn log_locations(&self, path: &str, message: &str) {
+        let dashed = message.replace(' ', "-");
         for (key, text, line) in &self.found {
-            let named = key.contains('-') && words.contains(key);
-            if named || !text.is_empty() && refusal.contains(&quote(text)) {
-                tell(path, key, *line);
+            let named = key.contains('-') && dashed.contains(key);
+            if named || !text.is_empty() && message.contains(&quote(text)) {
+                log_invalid_setting(path, key, *line);
             }
         }
     }
@@ -169,11 +169,11 @@ fn contents(bytes: &[u8]) -> Result<Contents, FileError> {
         unknown: Vec::new(),
         rest: document.rest,
     };
-    let usual_cluster = contents.config.initial_cluster.clone();
-    let mut late = Late::default();
+    let default_cluster = contents.config.initial_cluster.clone();
+    let mut deferred = Deferred::default();
     match document.root.value {
         Value::Null => {}
-        Value::Map(map) => contents.section(&mut late, "", map)?,
+        Value::Map(map) => contents.section(&mut deferred, "", map)?,
         other => {
             let reason = Reason::Type {
                 found: kind(&other).to_owned(),
@@ -184,9 +184,9 @@ fn contents(bytes: &[u8]) -> Result<Contents, FileError> {
         }
     }
     let config = &mut contents.config;
-    late.apply(config)?;
+    deferred.apply(config)?;
     if (!config.discovery_srv.is_empty() || !config.discovery_endpoints.is_empty())
-        && config.initial_cluster == usual_cluster
+        && config.initial_cluster == default_cluster
     {
         config.initial_cluster.clear();
     }
@@ -201,11 +201,11 @@ fn contents(bytes: &[u8]) -> Result<Contents, FileError> {
 
 /// Strings that are parsed only after all types have been checked: gates first, then URLs, in etcd's order.
 #[derive(Default)]
-struct Late {
+struct Deferred {
     texts: BTreeMap<&'static str, (String, usize)>,
 }
 
-impl Late {
+impl Deferred {
     const URLS: &'static [(&'static str, &'static str)] = &[
         ("listen-peer-urls", "listen-peer-urls"),
         ("listen-client-urls", "listen-client-urls"),
@@ -273,35 +273,35 @@ const GO_FIELDS: &[(&str, &str)] = &[
 impl Contents {
     /// Applies one map of the file, in key order. `path` is the map's own key with a trailing dot, or empty at the
     /// root.
-    fn section(&mut self, late: &mut Late, path: &str, map: BTreeMap<String, Node>) -> Result<(), FileError> {
+    fn section(&mut self, deferred: &mut Deferred, path: &str, map: BTreeMap<String, Node>) -> Result<(), FileError> {
         for (key, node) in map {
-            let place = format!("{path}{key}");
+            let full_key = format!("{path}{key}");
             if node.value == Value::Null {
                 // etcd reads this section a second time, by its exact name, and rejects null.
-                if place == "peer-transport-security" {
-                    return Err(Reason::Section("peer-transport-security").at(&place, node.line));
+                if full_key == "peer-transport-security" {
+                    return Err(Reason::Section("peer-transport-security").at(&full_key, node.line));
                 }
                 continue;
             }
-            let same = |candidate: &str| candidate.eq_ignore_ascii_case(&place);
-            let go_field = GO_FIELDS.iter().find(|(name, _)| same(name) && place != "cors");
+            let same = |candidate: &str| candidate.eq_ignore_ascii_case(&full_key);
+            let go_field = GO_FIELDS.iter().find(|(name, _)| same(name) && full_key != "cors");
             if let Some((_, instead)) = go_field {
-                return Err(Reason::Field(key, instead).at(&place, node.line));
+                return Err(Reason::Field(key, instead).at(&full_key, node.line));
             } else if let Some(flag) = flags::in_file().find(|flag| flag.yaml_key().is_some_and(same)) {
-                self.setting(late, flag, node)?;
+                self.setting(deferred, flag, node)?;
             } else if let Some((section, _, type_name)) = SECTIONS.iter().find(|(section, ..)| same(section)) {
                 match node.value {
-                    Value::Map(map) => self.section(late, &format!("{section}."), map)?,
-                    _ => return Err(wrong(&node, section, type_name)),
+                    Value::Map(map) => self.section(deferred, &format!("{section}."), map)?,
+                    _ => return Err(type_error(&node, section, type_name)),
                 }
             } else {
-                self.unknown.push((place, node.line));
+                self.unknown.push((full_key, node.line));
             }
         }
         Ok(())
     }
 
-    fn setting(&mut self, late: &mut Late, flag: &'static Flag, node: Node) -> Result<(), FileError> {
+    fn setting(&mut self, deferred: &mut Deferred, flag: &'static Flag, node: Node) -> Result<(), FileError> {
         let name = flag.yaml_key().unwrap_or(flag.name);
         let shown = match &node.value {
             Value::Text(text) => text.clone(),
@@ -314,7 +314,7 @@ impl Contents {
             (_, YamlForm::Ignored) => drop(text(node, name, "config.V2DeprecationEnum")?),
             (Bind::Urls(_) | Bind::Origins(_) | Bind::Gates(_), _) | (_, YamlForm::Commas) => {
                 let line = node.line;
-                late.texts.insert(flag.name, (text(node, name, "string")?, line));
+                deferred.texts.insert(flag.name, (text(node, name, "string")?, line));
             }
             (Bind::Text(slot) | Bind::Choice(_, slot), _) => *slot(config) = text(node, name, "string")?,
             (Bind::Bool(slot), _) => *slot(config) = boolean(&node, name)?,

@@ -20,7 +20,7 @@ pub struct Scrape {
 
 impl Scrape {
     /// `None` if the text is not from a member's `/metrics`.
-    pub fn parse(page: &str, at_ms: u64) -> Option<Scrape> {
+    pub fn parse(text: &str, at_ms: u64) -> Option<Scrape> {
         let sample = |line: &str| {
             let (series, value) = line.trim_end().rsplit_once(' ')?;
             let value = value.parse().ok().filter(|value: &f64| value.is_finite())?;
@@ -31,7 +31,7 @@ impl Scrape {
         };
         let scrape = Scrape {
             at_ms,
-            series: page.lines().filter_map(sample).collect(),
+            series: text.lines().filter_map(sample).collect(),
         };
         scrape.label("etcd_server_id", "server_id").is_some().then_some(scrape)
     }

@@ -9,7 +9,7 @@ const NOW_SECONDS: i64 = 1_800_000_000;
 /// A member of three, of which 1 leads.
 fn probe(id: u64) -> Probe {
     let scrape = |n: u64| {
-        let mut page = format!(
+        let mut text = format!(
             "etcd_server_id{{server_id=\"{id}\"}} 1\netcd_server_has_leader 1\netcd_server_is_leader {}\n\
              etcd_server_proposals_committed_total {index}\netcd_server_proposals_applied_total {index}\n\
              etcd_server_quota_backend_bytes 1e+09\netcd_mvcc_db_total_size_in_bytes 1000\n",
@@ -17,9 +17,9 @@ fn probe(id: u64) -> Probe {
             index = 100 + 50 * n
         );
         for other in (1..=3).filter(|other| *other != id && (id == 1 || *other == 1)) {
-            page += &format!("etcd_network_peer_received_bytes_total{{From=\"{other}\"}} {n}\n");
+            text += &format!("etcd_network_peer_received_bytes_total{{From=\"{other}\"}} {n}\n");
         }
-        Scrape::parse(&page, 2000 * n).unwrap()
+        Scrape::parse(&text, 2000 * n).unwrap()
     };
     let flags = vec![Flag {
         name: "election-timeout".to_owned(),
@@ -203,7 +203,7 @@ fn a_paused_process_explains_its_slow_fsync() {
 }
 
 #[test]
-fn distance_is_no_fault_if_the_election_timeout_allows_for_it() {
+fn latency_is_no_finding_if_the_election_timeout_allows_for_it() {
     let with_round_trips = |ms: fn(usize, usize) -> u64| {
         let mut evidence = healthy();
         for from in 1..=3 {
@@ -225,7 +225,7 @@ fn distance_is_no_fault_if_the_election_timeout_allows_for_it() {
 }
 
 #[test]
-fn our_own_clock_does_not_count() {
+fn clock_skew_ignores_the_local_clock() {
     let mut evidence = healthy();
     evidence
         .probes

@@ -15,10 +15,10 @@ use crate::{Context, Run, terminal};
 const ROOT: &str = "root";
 
 /// Prints a response, as `line` in the `simple` format.
-fn say(session: &Session, answer: &impl Answer, line: &str) -> Result<(), Exit> {
+fn print_line(session: &Session, response: &impl Answer, line: &str) -> Result<(), Exit> {
     session
         .printer()
-        .answer(answer, |out| out.extend_from_slice(format!("{line}\n").as_bytes()))
+        .response(response, |out| out.extend_from_slice(format!("{line}\n").as_bytes()))
 }
 
 impl Context {
@@ -36,13 +36,13 @@ pub const STATUS: Run = |context| Box::pin(status(context));
 async fn status(mut context: Context) -> Result<(), Exit> {
     context.expect(0, "auth status command does not accept any arguments")?;
     let session = context.connect().await?;
-    let answer = session.quick().auth_status(&AuthStatusRequest {}).await?;
+    let response = session.timed_client().auth_status(&AuthStatusRequest {}).await?;
     let AuthStatusResponse {
         enabled, auth_revision, ..
-    } = answer;
-    say(
+    } = response;
+    print_line(
         &session,
-        &answer,
+        &response,
         &format!("Authentication Status: {enabled}\nAuthRevision: {auth_revision}"),
     )
 }
@@ -52,7 +52,7 @@ pub const ENABLE: Run = |context| Box::pin(enable(context));
 async fn enable(mut context: Context) -> Result<(), Exit> {
     context.expect(0, "auth enable command does not accept any arguments")?;
     let session = context.connect().await?;
-    let client = session.quick();
+    let client = session.timed_client();
     while let Err(error) = client.auth_enable(&AuthEnableRequest {}).await {
         if error.message != Error::RootRoleNotExist.message() {
             return Err(error.into());
@@ -74,7 +74,7 @@ pub const DISABLE: Run = |context| Box::pin(disable(context));
 async fn disable(mut context: Context) -> Result<(), Exit> {
     context.expect(0, "auth disable command does not accept any arguments")?;
     let session = context.connect().await?;
-    session.quick().auth_disable(&AuthDisableRequest {}).await?;
+    session.timed_client().auth_disable(&AuthDisableRequest {}).await?;
     print::out(b"Authentication Disabled\n");
     Ok(())
 }
@@ -84,11 +84,11 @@ fn new_password(user: &str, interactive: bool) -> Result<String, Exit> {
     if !interactive {
         return terminal::first_word();
     }
-    let first = terminal::ask_password(&format!("Password of {user}: "))?;
+    let first = terminal::prompt_password(&format!("Password of {user}: "))?;
     if first.is_empty() {
         return Err(Exit::arguments("empty password"));
     }
-    let second = terminal::ask_password(&format!("Type password of {user} again for confirmation: "))?;
+    let second = terminal::prompt_password(&format!("Type password of {user} again for confirmation: "))?;
     match first == second {
         true => Ok(first),
         false => Err(Exit::arguments("given passwords are different")),
@@ -99,14 +99,14 @@ pub const USER_ADD: Run = |context| Box::pin(user_add(context));
 
 async fn user_add(mut context: Context) -> Result<(), Exit> {
     context.expect(1, "user add command requires user name as its argument")?;
-    let (flags, given) = (&context.flags, context.text(0)?);
+    let (flags, argument) = (&context.flags, context.text(0)?);
     let no_password = flags.flag("no-password");
-    let (name, password) = match (flags.text("new-user-password"), given.split_once(':')) {
-        _ if no_password => (given.clone(), String::new()),
+    let (name, password) = match (flags.text("new-user-password"), argument.split_once(':')) {
+        _ if no_password => (argument.clone(), String::new()),
         ("", Some(("", _))) => return Err(Exit::arguments("empty user name is not allowed")),
         ("", Some((name, password))) => (name.to_owned(), password.to_owned()),
-        ("", None) => (given.clone(), new_password(&given, flags.flag("interactive"))?),
-        (password, _) => (given.clone(), password.to_owned()),
+        ("", None) => (argument.clone(), new_password(&argument, flags.flag("interactive"))?),
+        (password, _) => (argument.clone(), password.to_owned()),
     };
     let session = context.connect().await?;
     let request = AuthUserAddRequest {
@@ -115,8 +115,8 @@ async fn user_add(mut context: Context) -> Result<(), Exit> {
         options: Some(UserAddOptions { no_password }),
         hashed_password: String::new(),
     };
-    let answer = session.client.user_add(&request).await?;
-    say(&session, &answer, &format!("User {} created", request.name))
+    let response = session.client.user_add(&request).await?;
+    print_line(&session, &response, &format!("User {} created", request.name))
 }
 
 pub const USER_DELETE: Run = |context| Box::pin(user_delete(context));
@@ -125,8 +125,8 @@ async fn user_delete(mut context: Context) -> Result<(), Exit> {
     context.expect(1, "user delete command requires user name as its argument")?;
     let name = context.text(0)?;
     let session = context.connect().await?;
-    let answer = session.client.user_delete(&AuthUserDeleteRequest { name: name.clone() }).await?;
-    say(&session, &answer, &format!("User {name} deleted"))
+    let response = session.client.user_delete(&AuthUserDeleteRequest { name: name.clone() }).await?;
+    print_line(&session, &response, &format!("User {name} deleted"))
 }
 
 pub const USER_GET: Run = |context| Box::pin(user_get(context));
@@ -135,13 +135,13 @@ async fn user_get(mut context: Context) -> Result<(), Exit> {
     context.expect(1, "user get command requires user name as its argument")?;
     let name = context.text(0)?;
     let session = context.connect().await?;
-    let answer = session.client.user_get(&AuthUserGetRequest { name: name.clone() }).await?;
+    let response = session.client.user_get(&AuthUserGetRequest { name: name.clone() }).await?;
     if !context.flags.flag("detail") {
-        let roles: String = answer.roles.iter().map(|role| format!(" {role}")).collect();
-        return say(&session, &answer, &format!("User: {name}\nRoles:{roles}"));
+        let roles: String = response.roles.iter().map(|role| format!(" {role}")).collect();
+        return print_line(&session, &response, &format!("User: {name}\nRoles:{roles}"));
     }
     print::out(format!("User: {name}\n").as_bytes());
-    for role in answer.roles {
+    for role in response.roles {
         print::out(b"\n");
         show_role(&session.client, session.printer(), role).await?;
     }
@@ -153,8 +153,8 @@ pub const USER_LIST: Run = |context| Box::pin(user_list(context));
 async fn user_list(mut context: Context) -> Result<(), Exit> {
     context.expect(0, "user list command requires no arguments")?;
     let session = context.connect().await?;
-    let answer = session.client.user_list(&AuthUserListRequest {}).await?;
-    session.printer().answer(&answer, |out| push_lines(&answer.users, out))
+    let response = session.client.user_list(&AuthUserListRequest {}).await?;
+    session.printer().response(&response, |out| push_lines(&response.users, out))
 }
 
 fn push_lines(lines: &[String], out: &mut Vec<u8>) {
@@ -173,8 +173,8 @@ async fn user_passwd(mut context: Context) -> Result<(), Exit> {
         password,
         ..AuthUserChangePasswordRequest::default()
     };
-    let answer = session.client.user_change_password(&request).await?;
-    say(&session, &answer, "Password updated")
+    let response = session.client.user_change_password(&request).await?;
+    print_line(&session, &response, "Password updated")
 }
 
 pub const USER_GRANT_ROLE: Run = |context| Box::pin(user_grant_role(context));
@@ -187,8 +187,8 @@ async fn user_grant_role(mut context: Context) -> Result<(), Exit> {
         user: user.clone(),
         role: role.clone(),
     };
-    let answer = session.client.user_grant_role(&request).await?;
-    say(&session, &answer, &format!("Role {role} is granted to user {user}"))
+    let response = session.client.user_grant_role(&request).await?;
+    print_line(&session, &response, &format!("Role {role} is granted to user {user}"))
 }
 
 pub const USER_REVOKE_ROLE: Run = |context| Box::pin(user_revoke_role(context));
@@ -201,8 +201,8 @@ async fn user_revoke_role(mut context: Context) -> Result<(), Exit> {
         name: name.clone(),
         role: role.clone(),
     };
-    let answer = session.client.user_revoke_role(&request).await?;
-    say(&session, &answer, &format!("Role {role} is revoked from user {name}"))
+    let response = session.client.user_revoke_role(&request).await?;
+    print_line(&session, &response, &format!("Role {role} is revoked from user {name}"))
 }
 
 pub const ROLE_ADD: Run = |context| Box::pin(role_add(context));
@@ -211,8 +211,8 @@ async fn role_add(mut context: Context) -> Result<(), Exit> {
     context.expect(1, "role add command requires role name as its argument")?;
     let name = context.text(0)?;
     let session = context.connect().await?;
-    let answer = session.client.role_add(&AuthRoleAddRequest { name: name.clone() }).await?;
-    say(&session, &answer, &format!("Role {name} created"))
+    let response = session.client.role_add(&AuthRoleAddRequest { name: name.clone() }).await?;
+    print_line(&session, &response, &format!("Role {name} created"))
 }
 
 pub const ROLE_DELETE: Run = |context| Box::pin(role_delete(context));
@@ -221,8 +221,8 @@ async fn role_delete(mut context: Context) -> Result<(), Exit> {
     context.expect(1, "role delete command requires role name as its argument")?;
     let role = context.text(0)?;
     let session = context.connect().await?;
-    let answer = session.client.role_delete(&AuthRoleDeleteRequest { role: role.clone() }).await?;
-    say(&session, &answer, &format!("Role {role} deleted"))
+    let response = session.client.role_delete(&AuthRoleDeleteRequest { role: role.clone() }).await?;
+    print_line(&session, &response, &format!("Role {role} deleted"))
 }
 
 pub const ROLE_GET: Run = |context| Box::pin(role_get(context));
@@ -235,13 +235,13 @@ async fn role_get(mut context: Context) -> Result<(), Exit> {
 }
 
 async fn show_role(client: &Client, printer: &Printer, role: String) -> Result<(), Exit> {
-    let answer = client.role_get(&AuthRoleGetRequest { role: role.clone() }).await?;
-    printer.answer(&answer, |out| {
+    let response = client.role_get(&AuthRoleGetRequest { role: role.clone() }).await?;
+    printer.response(&response, |out| {
         out.extend_from_slice(format!("Role {role}\n").as_bytes());
         for (heading, kind) in [("KV Read:\n", permission::Type::Read), ("KV Write:\n", permission::Type::Write)] {
             out.extend_from_slice(heading.as_bytes());
             let allowed = [i32::from(kind), permission::Type::Readwrite.into()];
-            let granted = answer.perm.iter().filter(|permission| allowed.contains(&permission.perm_type));
+            let granted = response.perm.iter().filter(|permission| allowed.contains(&permission.perm_type));
             granted.for_each(|permission| push_permission(permission, out));
         }
     })
@@ -272,12 +272,12 @@ pub const ROLE_LIST: Run = |context| Box::pin(role_list(context));
 async fn role_list(mut context: Context) -> Result<(), Exit> {
     context.expect(0, "role list command requires no arguments")?;
     let session = context.connect().await?;
-    let answer = session.client.role_list(&AuthRoleListRequest {}).await?;
-    session.printer().answer(&answer, |out| push_lines(&answer.roles, out))
+    let response = session.client.role_list(&AuthRoleListRequest {}).await?;
+    session.printer().response(&response, |out| push_lines(&response.roles, out))
 }
 
 /// The key and range end of a permission. `first` is the index of the key among the arguments.
-fn permitted(context: &Context, first: usize) -> Result<(Bytes, Bytes), Exit> {
+fn permission_range(context: &Context, first: usize) -> Result<(Bytes, Bytes), Exit> {
     let (prefix, from_key) = (context.flags.flag("prefix"), context.flags.flag("from-key"));
     let key = context.bytes(first).unwrap_or_default();
     let all = Bytes::from_static(b"\0");
@@ -311,7 +311,7 @@ async fn role_grant_permission(mut context: Context) -> Result<(), Exit> {
     let Some(perm_type) = permission::Type::from_str_name(&kind.to_uppercase()) else {
         return Err(Exit::arguments(format!("invalid permission type: {kind}")));
     };
-    let (key, range_end) = permitted(&context, 2)?;
+    let (key, range_end) = permission_range(&context, 2)?;
     let session = context.connect().await?;
     let request = AuthRoleGrantPermissionRequest {
         name,
@@ -321,8 +321,8 @@ async fn role_grant_permission(mut context: Context) -> Result<(), Exit> {
             range_end,
         }),
     };
-    let answer = session.client.role_grant_permission(&request).await?;
-    say(&session, &answer, &format!("Role {} updated", request.name))
+    let response = session.client.role_grant_permission(&request).await?;
+    print_line(&session, &response, &format!("Role {} updated", request.name))
 }
 
 pub const ROLE_REVOKE_PERMISSION: Run = |context| Box::pin(role_revoke_permission(context));
@@ -332,20 +332,29 @@ async fn role_revoke_permission(mut context: Context) -> Result<(), Exit> {
         let text = "role revoke-permission command requires role name and key [endkey] as its argument";
         return Err(Exit::arguments(text));
     }
-    let (key, range_end) = permitted(&context, 1)?;
+    let (key, range_end) = permission_range(&context, 1)?;
     let session = context.connect().await?;
     let request = AuthRoleRevokePermissionRequest {
         role: context.text(0)?,
         key,
         range_end,
     };
-    let answer = session.client.role_revoke_permission(&request).await?;
-    session.printer().answer(&answer, |out| {
-        let what = match &request.range_end[..] {
+    let response = session.client.role_revoke_permission(&request).await?;
+    session.printer().response(&response, |out| {
+        let subject = match &request.range_end[..] {
             b"" => [b"key ", &request.key[..]].concat(),
             // Prints the argument, because the request has an unprintable zero byte in place of an empty key.
             end => [b"range ", &*range_text(&context.bytes(1).unwrap_or_default(), end)].concat(),
         };
-        out.extend([b"Permission of ", &*what, b" is revoked from role ", request.role.as_bytes(), b"\n"].concat());
+        out.extend(
+            [
+                b"Permission of ",
+                &*subject,
+                b" is revoked from role ",
+                request.role.as_bytes(),
+                b"\n",
+            ]
+            .concat(),
+        );
     })
 }

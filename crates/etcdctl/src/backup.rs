@@ -6,7 +6,7 @@ use api::{Code, Status};
 use compat::{fields, gojson, table};
 
 use crate::endpoint::endpoints;
-use crate::exit::{ERROR, Exit, say};
+use crate::exit::{ERROR, Exit, error_text};
 use crate::print::{self, Format, Printer};
 use crate::settings::Session;
 use crate::{Context, Run};
@@ -77,7 +77,7 @@ impl Row {
         ]
     }
 
-    fn sentence(&self) -> String {
+    fn simple_line(&self) -> String {
         let state = match &self.snapshot_time {
             Some(time) if self.restorable_revision > 0 => format!(
                 "{}/{} is restorable to revision {}, {} s behind; snapshot of revision {} at {time}",
@@ -99,7 +99,7 @@ fn print(printer: &Printer, rows: &[Row]) -> Result<(), Exit> {
     let cells: Vec<Vec<String>> = rows.iter().map(Row::cells).collect();
     let mut text = String::new();
     match printer.format {
-        Format::Simple => text.extend(rows.iter().map(Row::sentence)),
+        Format::Simple => text.extend(rows.iter().map(Row::simple_line)),
         Format::Json => text = gojson::encode(&rows) + "\n",
         Format::Table => text = table::draw(&COLUMNS.map(|(heading, _)| heading), &cells, printer.style),
         Format::Fields => {
@@ -112,21 +112,26 @@ fn print(printer: &Printer, rows: &[Row]) -> Result<(), Exit> {
     Ok(())
 }
 
-fn explain(error: &Status) -> String {
+fn backup_error_text(error: &Status) -> String {
     match error.code {
         Code::Unimplemented => "the member runs etcd or an earlier release, which cannot report a backup".to_owned(),
-        _ => say(error),
+        _ => error_text(error),
     }
 }
 
 /// Queries every endpoint. Endpoints that fail or have no backup are reported on stderr.
-async fn ask(context: &Context, session: &Session) -> Result<Vec<Row>, Exit> {
+async fn fetch_statuses(context: &Context, session: &Session) -> Result<Vec<Row>, Exit> {
     let mut rows = Vec::new();
     for endpoint in endpoints(context, &session.settings).await? {
-        match session.at(&endpoint)?.unobserved().backup_status(&BackupStatusRequest {}).await {
-            Ok(status) if status.target.is_empty() => print::complain(&format!("{endpoint}: no --backup-to\n")),
+        match session
+            .client_for(&endpoint)?
+            .unobserved()
+            .backup_status(&BackupStatusRequest {})
+            .await
+        {
+            Ok(status) if status.target.is_empty() => print::to_stderr(&format!("{endpoint}: no --backup-to\n")),
             Ok(status) => rows.push(Row::new(&endpoint, status)),
-            Err(error) => print::complain(&format!("{endpoint}: {}\n", explain(&error))),
+            Err(error) => print::to_stderr(&format!("{endpoint}: {}\n", backup_error_text(&error))),
         }
     }
     match rows.is_empty() {
@@ -137,11 +142,11 @@ async fn ask(context: &Context, session: &Session) -> Result<Vec<Row>, Exit> {
 
 async fn status(mut context: Context) -> Result<(), Exit> {
     let session = context.connect().await?;
-    let rows = ask(&context, &session).await?;
+    let rows = fetch_statuses(&context, &session).await?;
     print(session.printer(), &rows)?;
     let is_healthy = |row: &Row| row.restorable_revision > 0 && row.behind_seconds <= MAX_BEHIND_SECONDS;
-    let is_vouched_for = |row: &Row| rows.iter().any(|other| other.target == row.target && is_healthy(other));
-    match rows.iter().find(|row| !is_vouched_for(row)) {
+    let has_healthy_report = |row: &Row| rows.iter().any(|other| other.target == row.target && is_healthy(other));
+    match rows.iter().find(|row| !has_healthy_report(row)) {
         Some(row) => Err(Exit::new(
             ERROR,
             format!("the backup at {} is behind or not restorable", row.target),
@@ -156,12 +161,17 @@ async fn now(mut context: Context) -> Result<(), Exit> {
     if session.printer().format == Format::Protobuf {
         return Err(session.printer().unsupported());
     }
-    let mut rows = ask(&context, &session).await?;
+    let mut rows = fetch_statuses(&context, &session).await?;
     rows.sort_by_key(|row| (row.target.clone(), !row.error.is_empty(), !row.is_uploader));
     rows.dedup_by_key(|row| row.target.clone());
     for row in &mut rows {
-        let client = context.patient(session.at(&row.endpoint)?.unobserved());
-        let failed = |error| Exit::new(ERROR, format!("{}: the snapshot failed: {}", row.endpoint, explain(&error)));
+        let client = context.without_default_timeout(session.client_for(&row.endpoint)?.unobserved());
+        let failed = |error| {
+            Exit::new(
+                ERROR,
+                format!("{}: the snapshot failed: {}", row.endpoint, backup_error_text(&error)),
+            )
+        };
         *row = Row::new(
             &row.endpoint,
             client.backup_snapshot(&BackupSnapshotRequest {}).await.map_err(failed)?,

@@ -10,46 +10,46 @@ use bytes::Bytes;
 use client::Client;
 use compat::strconv::quote;
 
-use crate::exit::{ERROR, Exit, INPUT, UNSUPPORTED, say};
+use crate::exit::{ERROR, Exit, INPUT, UNSUPPORTED, error_text};
 use crate::kv::prefix_end;
 use crate::progress::Progress;
 use crate::settings::{Session, Settings};
 use crate::{Context, Run, print};
 
 /// A value of `--load`. `perf` writes at `puts_per_second` for a fixed time; `datascale` writes `puts` keys in total.
-struct Load {
+struct Workload {
     names: [&'static str; 2],
-    puts_a_second: u64,
+    puts_per_second: u64,
     puts: u64,
     perf_clients: usize,
     datascale_clients: usize,
 }
 
-const LOADS: [Load; 4] = [
-    Load {
+const WORKLOADS: [Workload; 4] = [
+    Workload {
         names: ["s", "small"],
-        puts_a_second: 150,
+        puts_per_second: 150,
         puts: 10_000,
         perf_clients: 50,
         datascale_clients: 50,
     },
-    Load {
+    Workload {
         names: ["m", "medium"],
-        puts_a_second: 1_000,
+        puts_per_second: 1_000,
         puts: 100_000,
         perf_clients: 200,
         datascale_clients: 200,
     },
-    Load {
+    Workload {
         names: ["l", "large"],
-        puts_a_second: 8_000,
+        puts_per_second: 8_000,
         puts: 1_000_000,
         perf_clients: 500,
         datascale_clients: 500,
     },
-    Load {
+    Workload {
         names: ["xl", "xLarge"],
-        puts_a_second: 15_000,
+        puts_per_second: 15_000,
         puts: 3_000_000,
         perf_clients: 1_000,
         datascale_clients: 1_000,
@@ -58,15 +58,15 @@ const LOADS: [Load; 4] = [
 const PERF_DURATION: Duration = Duration::from_secs(60);
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(30);
 /// `perf` must achieve more than this fraction of the workload's throughput.
-const LEAST_RATE: f64 = 0.9;
-const SLOWEST: f64 = 0.5;
-const LARGEST_DEVIATION: f64 = 0.1;
+const MIN_THROUGHPUT_RATIO: f64 = 0.9;
+const MAX_LATENCY_SECONDS: f64 = 0.5;
+const MAX_STDDEV_SECONDS: f64 = 0.1;
 
-fn load(context: &Context) -> Result<&'static Load, Exit> {
+fn workload(context: &Context) -> Result<&'static Workload, Exit> {
     let name = context.flags.text("load");
-    LOADS
+    WORKLOADS
         .iter()
-        .find(|load| load.names.contains(&name))
+        .find(|workload| workload.names.contains(&name))
         .ok_or_else(|| Exit::new(UNSUPPORTED, format!("unknown load option {name}")))
 }
 
@@ -83,7 +83,7 @@ struct Writers {
 /// The latencies of the successful puts in seconds, and a count per error message.
 #[derive(Default)]
 struct Report {
-    times: Vec<f64>,
+    latencies: Vec<f64>,
     errors: BTreeMap<String, u64>,
 }
 
@@ -96,13 +96,13 @@ impl Writers {
         value_bytes: usize,
     ) -> Result<Writers, Exit> {
         let settings = session.settings;
-        let any = RangeRequest {
+        let any_key = RangeRequest {
             key: Bytes::copy_from_slice(prefix.as_bytes()),
             range_end: prefix_end(prefix.as_bytes()),
             limit: 1,
             ..RangeRequest::default()
         };
-        if !session.client.range(&any).await?.kvs.is_empty() {
+        if !session.client.range(&any_key).await?.kvs.is_empty() {
             let text = format!(
                 "prefix {} has keys. Delete with 'etcdctl del --prefix {prefix}' first",
                 quote(prefix)
@@ -147,10 +147,10 @@ impl Writers {
                         value: value.clone(),
                         ..PutRequest::default()
                     };
-                    let begun = Instant::now();
+                    let started = Instant::now();
                     match client.put(&put).await {
-                        Ok(_) => report.times.push(begun.elapsed().as_secs_f64()),
-                        Err(error) => *report.errors.entry(say(&error)).or_default() += 1,
+                        Ok(_) => report.latencies.push(started.elapsed().as_secs_f64()),
+                        Err(error) => *report.errors.entry(error_text(&error)).or_default() += 1,
                     }
                 }
             });
@@ -158,7 +158,7 @@ impl Writers {
         let mut all = Report::default();
         while let Some(report) = tasks.join_next().await {
             let report = report.unwrap_or_default();
-            all.times.extend(report.times);
+            all.latencies.extend(report.latencies);
             for (error, count) in report.errors {
                 *all.errors.entry(error).or_default() += count;
             }
@@ -168,7 +168,7 @@ impl Writers {
 
     /// Deletes the test's keys, then compacts with `--auto-compact` and defragments with `--auto-defrag`.
     async fn clean_up(&self, context: &Context) -> Result<(), Exit> {
-        let client = self.clients[0].within(Some(CLEAN_UP_TIMEOUT));
+        let client = self.clients[0].with_timeout(Some(CLEAN_UP_TIMEOUT));
         let written = DeleteRangeRequest {
             key: Bytes::copy_from_slice(self.prefix.as_bytes()),
             range_end: prefix_end(self.prefix.as_bytes()),
@@ -178,17 +178,18 @@ impl Writers {
         if context.flags.flag("auto-compact") {
             print::out(format!("Compacting with revision {revision}\n").as_bytes());
             let request = CompactionRequest { revision, physical: true };
-            client.unhurried().compact(&request).await?;
+            client.without_timeout().compact(&request).await?;
             print::out(format!("Compacted with revision {revision}\n").as_bytes());
         }
         if context.flags.flag("auto-defrag") {
             for endpoint in &self.settings.endpoints {
                 let name = quote(endpoint);
                 print::out(format!("Defragmenting {name}\n").as_bytes());
-                let one = self.settings.client(std::slice::from_ref(endpoint), "etcd-client")?;
-                one.share_login(&client);
-                one.within(Some(CLEAN_UP_TIMEOUT))
-                    .unhurried()
+                let endpoint_client = self.settings.client(std::slice::from_ref(endpoint), "etcd-client")?;
+                endpoint_client.share_login(&client);
+                endpoint_client
+                    .with_timeout(Some(CLEAN_UP_TIMEOUT))
+                    .without_timeout()
                     .defragment(&DefragmentRequest {})
                     .await?;
                 print::out(format!("Defragmented {name}\n").as_bytes());
@@ -199,7 +200,7 @@ impl Writers {
 }
 
 /// Prints the failed puts, and returns whether there were any.
-fn failures(report: &Report) -> bool {
+fn print_errors(report: &Report) -> bool {
     if !report.errors.is_empty() {
         print::out(b"FAIL: too many errors\n");
     }
@@ -212,56 +213,56 @@ fn failures(report: &Report) -> bool {
 pub const PERF: Run = |context| Box::pin(perf(context));
 
 async fn perf(mut context: Context) -> Result<(), Exit> {
-    let load = load(&context)?;
+    let workload = workload(&context)?;
     let session = context.connect().await?;
-    let writers = Writers::new(session, load.perf_clients, context.flags.text("prefix"), 256, 1024).await?;
-    let begun = Instant::now();
-    let pace = load.puts_a_second;
-    let showing = tokio::spawn(async move {
+    let writers = Writers::new(session, workload.perf_clients, context.flags.text("prefix"), 256, 1024).await?;
+    let started = Instant::now();
+    let target_throughput = workload.puts_per_second;
+    let progress_task = tokio::spawn(async move {
         let mut progress = Progress::new();
         loop {
-            progress.show(|| format!("{} of {} seconds", begun.elapsed().as_secs(), PERF_DURATION.as_secs()));
+            progress.show(|| format!("{} of {} seconds", started.elapsed().as_secs(), PERF_DURATION.as_secs()));
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     });
     let report = tokio::select! {
         report = writers.write(move |number| async move {
-            let due = Duration::from_secs_f64(number as f64 / pace as f64);
-            tokio::time::sleep(due.min(PERF_DURATION).saturating_sub(begun.elapsed())).await;
-            due < PERF_DURATION && begun.elapsed() < PERF_DURATION
+            let due = Duration::from_secs_f64(number as f64 / target_throughput as f64);
+            tokio::time::sleep(due.min(PERF_DURATION).saturating_sub(started.elapsed())).await;
+            due < PERF_DURATION && started.elapsed() < PERF_DURATION
         }) => report,
         _ = tokio::signal::ctrl_c() => {
             writers.clean_up(&context).await?;
             return Err(Exit::silent(ERROR));
         }
     };
-    let seconds = begun.elapsed().as_secs_f64();
-    showing.abort();
-    let _ = showing.await;
+    let seconds = started.elapsed().as_secs_f64();
+    progress_task.abort();
+    let _ = progress_task.await;
     writers.clean_up(&context).await?;
-    let mut passed = !failures(&report);
-    let mut judge = |good: bool, pass: String, fail: String| {
-        passed &= good;
-        print::out((if good { pass } else { fail } + "\n").as_bytes());
+    let mut passed = !print_errors(&report);
+    let mut check = |is_ok: bool, pass: String, fail: String| {
+        passed &= is_ok;
+        print::out((if is_ok { pass } else { fail } + "\n").as_bytes());
     };
-    let count = report.times.len() as f64;
-    let mean = report.times.iter().sum::<f64>() / count.max(1.0);
-    let deviation = (report.times.iter().map(|time| (time - mean).powi(2)).sum::<f64>() / count.max(1.0)).sqrt();
-    let slowest = report.times.iter().copied().fold(0.0, f64::max);
-    let rate = count / seconds;
-    let whole = rate as u64 + 1;
-    judge(
-        rate / pace as f64 > LEAST_RATE,
-        format!("PASS: Throughput is {whole} writes/s"),
-        format!("FAIL: Throughput too low: {whole} writes/s"),
+    let count = report.latencies.len() as f64;
+    let mean = report.latencies.iter().sum::<f64>() / count.max(1.0);
+    let deviation = (report.latencies.iter().map(|time| (time - mean).powi(2)).sum::<f64>() / count.max(1.0)).sqrt();
+    let slowest = report.latencies.iter().copied().fold(0.0, f64::max);
+    let throughput = count / seconds;
+    let rounded_throughput = throughput as u64 + 1;
+    check(
+        throughput / target_throughput as f64 > MIN_THROUGHPUT_RATIO,
+        format!("PASS: Throughput is {rounded_throughput} writes/s"),
+        format!("FAIL: Throughput too low: {rounded_throughput} writes/s"),
     );
-    judge(
-        slowest <= SLOWEST,
+    check(
+        slowest <= MAX_LATENCY_SECONDS,
         format!("PASS: Slowest request took {slowest:.6}s"),
         format!("Slowest request took too long: {slowest:.6}s"),
     );
-    judge(
-        deviation <= LARGEST_DEVIATION,
+    check(
+        deviation <= MAX_STDDEV_SECONDS,
         format!("PASS: Stddev is {deviation:.6}s"),
         format!("Stddev too high: {deviation:.6}s"),
     );
@@ -272,18 +273,19 @@ async fn perf(mut context: Context) -> Result<(), Exit> {
 pub const DATASCALE: Run = |context| Box::pin(datascale(context));
 
 async fn datascale(mut context: Context) -> Result<(), Exit> {
-    let load = load(&context)?;
+    let workload = workload(&context)?;
     let session = context.connect().await?;
-    let writers = Writers::new(session, load.datascale_clients, context.flags.text("prefix"), 512, 512).await?;
+    let writers = Writers::new(session, workload.datascale_clients, context.flags.text("prefix"), 512, 512).await?;
     let memory = async |when: &str| {
-        resident_bytes(&writers.settings).await.map_err(|why| {
-            let text = format!("FAIL: Could not read process_resident_memory_bytes {when} the put operations: {why}\n");
+        resident_bytes(&writers.settings).await.map_err(|reason| {
+            let text =
+                format!("FAIL: Could not read process_resident_memory_bytes {when} the put operations: {reason}\n");
             print::out(text.as_bytes());
             Exit::silent(ERROR)
         })
     };
     let before = memory("before").await?;
-    let (puts, clients) = (load.puts, writers.clients.len());
+    let (puts, clients) = (workload.puts, writers.clients.len());
     print::out(
         format!(
             "Start data scale check for work load [{puts} key-value pairs, 1024 bytes per key-value, {clients} \
@@ -292,7 +294,7 @@ async fn datascale(mut context: Context) -> Result<(), Exit> {
         .as_bytes(),
     );
     let next = writers.next.clone();
-    let showing = tokio::spawn(async move {
+    let progress_task = tokio::spawn(async move {
         let mut progress = Progress::new();
         loop {
             progress.show(|| format!("{} of {puts} keys", next.load(Ordering::Relaxed).min(puts)));
@@ -300,11 +302,11 @@ async fn datascale(mut context: Context) -> Result<(), Exit> {
         }
     });
     let report = writers.write(move |number| std::future::ready(number < puts)).await;
-    showing.abort();
-    let _ = showing.await;
+    progress_task.abort();
+    let _ = progress_task.await;
     let after = memory("after").await?;
     writers.clean_up(&context).await?;
-    if failures(&report) {
+    if print_errors(&report) {
         return Err(Exit::silent(ERROR));
     }
     let used = (after - before) / f64::from(1 << 20);
@@ -316,7 +318,7 @@ async fn datascale(mut context: Context) -> Result<(), Exit> {
 async fn resident_bytes(settings: &Settings) -> Result<f64, String> {
     const NAME: &str = "process_resident_memory_bytes ";
     let text = settings.endpoints.first().map_or("", String::as_str);
-    let page = crate::metrics::fetch(settings, text).await?;
-    let value = page.lines().find_map(|line| line.strip_prefix(NAME)).ok_or("no such metric")?;
+    let metrics = crate::metrics::fetch(settings, text).await?;
+    let value = metrics.lines().find_map(|line| line.strip_prefix(NAME)).ok_or("no such metric")?;
     value.trim().parse().map_err(|_| format!("{value} is not a number"))
 }

@@ -16,8 +16,8 @@ pub const MEMBER_LIST: Run = |context| Box::pin(member_list(context));
 async fn member_list(mut context: Context) -> Result<(), Exit> {
     let linearizable = !kv::serializable(context.flags.text("consistency"))?;
     let session = context.connect().await?;
-    let answer = session.quick().member_list(&MemberListRequest { linearizable }).await?;
-    session.printer().members(&answer)
+    let response = session.timed_client().member_list(&MemberListRequest { linearizable }).await?;
+    session.printer().members(&response)
 }
 
 /// Validates `--peer-urls` locally, before any request is sent.
@@ -64,12 +64,12 @@ async fn member_add(mut context: Context) -> Result<(), Exit> {
         is_learner: context.flags.flag("learner"),
     };
     let session = context.connect().await?;
-    let answer = session.quick().member_add(&request).await?;
-    let new = answer.member.clone().unwrap_or_default();
+    let response = session.timed_client().member_add(&request).await?;
+    let new = response.member.clone().unwrap_or_default();
     let role = if request.is_learner { "as learner to" } else { "to" };
-    changed(&session, &answer, new.id, &format!("added {role}"))?;
-    if quorum_needs(&answer.members, new.id) && io::stderr().is_terminal() {
-        print::complain(&format!(
+    print_member_change(&session, &response, new.id, &format!("added {role}"))?;
+    if quorum_needs(&response.members, new.id) && io::stderr().is_terminal() {
+        print::to_stderr(&format!(
             "The cluster has no quorum without {name}: writes are blocked until it starts. Next time, add it with \
              --learner and promote it once it has caught up.\n"
         ));
@@ -77,12 +77,12 @@ async fn member_add(mut context: Context) -> Result<(), Exit> {
     if session.printer().format != Format::Simple {
         return Ok(());
     }
-    print::out(settings_of(&new, &name, &answer.members).as_bytes());
+    print::out(startup_settings(&new, &name, &response.members).as_bytes());
     Ok(())
 }
 
 /// The environment variables with which to start the new member under this name.
-pub fn settings_of(new: &Member, name: &str, members: &[Member]) -> String {
+pub fn startup_settings(new: &Member, name: &str, members: &[Member]) -> String {
     let urls = members.iter().flat_map(|member| {
         let name = if member.id == new.id { name } else { &*member.name };
         member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
@@ -95,10 +95,15 @@ pub fn settings_of(new: &Member, name: &str, members: &[Member]) -> String {
 }
 
 /// Prints a line such as `Member ID removed from cluster ID`.
-fn changed(session: &crate::settings::Session, answer: &impl print::Answer, id: u64, what: &str) -> Result<(), Exit> {
-    let cluster = answer.header().map_or(0, |header| header.cluster_id);
-    session.printer().answer(answer, |out| {
-        out.extend_from_slice(format!("Member {id:>16x} {what} cluster {cluster:>16x}\n").as_bytes());
+fn print_member_change(
+    session: &crate::settings::Session,
+    response: &impl print::Answer,
+    id: u64,
+    verb: &str,
+) -> Result<(), Exit> {
+    let cluster = response.header().map_or(0, |header| header.cluster_id);
+    session.printer().response(response, |out| {
+        out.extend_from_slice(format!("Member {id:>16x} {verb} cluster {cluster:>16x}\n").as_bytes());
     })
 }
 
@@ -107,8 +112,8 @@ pub const MEMBER_REMOVE: Run = |context| Box::pin(member_remove(context));
 async fn member_remove(mut context: Context) -> Result<(), Exit> {
     let id = id(&context)?;
     let session = context.connect().await?;
-    let answer = session.quick().member_remove(&MemberRemoveRequest { id }).await?;
-    changed(&session, &answer, id, "removed from")
+    let response = session.timed_client().member_remove(&MemberRemoveRequest { id }).await?;
+    print_member_change(&session, &response, id, "removed from")
 }
 
 pub const MEMBER_UPDATE: Run = |context| Box::pin(member_update(context));
@@ -120,8 +125,8 @@ async fn member_update(mut context: Context) -> Result<(), Exit> {
         peer_ur_ls: peer_urls(&context)?,
     };
     let session = context.connect().await?;
-    let answer = session.quick().member_update(&request).await?;
-    changed(&session, &answer, id, "updated in")
+    let response = session.timed_client().member_update(&request).await?;
+    print_member_change(&session, &response, id, "updated in")
 }
 
 pub const MEMBER_PROMOTE: Run = |context| Box::pin(member_promote(context));
@@ -129,8 +134,8 @@ pub const MEMBER_PROMOTE: Run = |context| Box::pin(member_promote(context));
 async fn member_promote(mut context: Context) -> Result<(), Exit> {
     let id = id(&context)?;
     let session = context.connect().await?;
-    let answer = session.quick().member_promote(&MemberPromoteRequest { id }).await?;
-    changed(&session, &answer, id, "promoted in")
+    let response = session.timed_client().member_promote(&MemberPromoteRequest { id }).await?;
+    print_member_change(&session, &response, id, "promoted in")
 }
 
 pub const MOVE_LEADER: Run = |context| Box::pin(move_leader(context));
@@ -142,7 +147,7 @@ async fn move_leader(mut context: Context) -> Result<(), Exit> {
     let endpoints = &session.settings.endpoints;
     let mut leader = None;
     for endpoint in endpoints {
-        let client = session.at(endpoint)?;
+        let client = session.client_for(endpoint)?;
         let status = client.status(&StatusRequest {}).await?;
         if status.header.as_ref().is_some_and(|header| header.member_id == status.leader) {
             leader = Some((client, status.leader));
@@ -152,8 +157,8 @@ async fn move_leader(mut context: Context) -> Result<(), Exit> {
     let Some((client, old)) = leader else {
         return Err(Exit::arguments(format!("no leader endpoint given at [{}]", endpoints.join(" "))));
     };
-    let answer = client.move_leader(&MoveLeaderRequest { target_id }).await?;
-    session.printer().answer(&answer, |out| {
+    let response = client.move_leader(&MoveLeaderRequest { target_id }).await?;
+    session.printer().response(&response, |out| {
         let (old, new) = (member_id(old), member_id(target_id));
         out.extend_from_slice(format!("Leadership transferred from {old} to {new}\n").as_bytes());
     })
@@ -175,10 +180,10 @@ async fn downgrade(mut context: Context, action: DowngradeAction) -> Result<(), 
         action: action.into(),
         version,
     };
-    let answer = session.quick().downgrade(&request).await?;
-    let what = action.as_str_name().to_lowercase();
-    session.printer().answer(&answer, |out| {
-        out.extend_from_slice(format!("Downgrade {what} success, cluster version {}\n", answer.version).as_bytes());
+    let response = session.timed_client().downgrade(&request).await?;
+    let verb = action.as_str_name().to_lowercase();
+    session.printer().response(&response, |out| {
+        out.extend_from_slice(format!("Downgrade {verb} success, cluster version {}\n", response.version).as_bytes());
     })
 }
 
@@ -196,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_voter_is_needed_and_a_fourth_is_not() {
+    fn quorum_needs_a_second_voter_but_not_a_fourth() {
         let mut members = vec![member(1, "a", false), member(9, "", false)];
         assert!(quorum_needs(&members, 9));
         members[1].is_learner = true;

@@ -23,9 +23,9 @@ pub struct Candidate {
     prefix: Bytes,
     /// `name/` followed by the lease ID in hexadecimal.
     pub key: Bytes,
-    revision: i64,
+    create_revision: i64,
     /// The revision in the response header of the transaction that put the key.
-    pub answer_revision: i64,
+    pub header_revision: i64,
 }
 
 fn prefix(name: &[u8]) -> Bytes {
@@ -41,7 +41,7 @@ impl Candidate {
     ///
     /// # Errors
     /// The transaction failed.
-    pub async fn stand(client: &Client, name: &[u8], lease: i64, value: Bytes) -> Result<Candidate, Status> {
+    pub async fn enqueue(client: &Client, name: &[u8], lease: i64, value: Bytes) -> Result<Candidate, Status> {
         let prefix = prefix(name);
         let key: Bytes = [&prefix, format!("{lease:x}").as_bytes()].concat().into();
         let get = Request::RequestRange(RangeRequest {
@@ -61,23 +61,23 @@ impl Candidate {
             target_union: Some(TargetUnion::CreateRevision(0)),
             ..Compare::default()
         };
-        let answer = client
+        let response = client
             .txn(&TxnRequest {
                 compare: vec![is_new],
                 success: vec![operation(put)],
                 failure: vec![operation(get)],
             })
             .await?;
-        let answer_revision = answer.header.map_or(0, |header| header.revision);
-        let found = answer.responses.into_iter().find_map(|op| match op.response {
+        let header_revision = response.header.map_or(0, |header| header.revision);
+        let found = response.responses.into_iter().find_map(|op| match op.response {
             Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
             _ => None,
         });
         Ok(Candidate {
             prefix,
             key,
-            revision: found.map_or(answer_revision, |kv| kv.create_revision),
-            answer_revision,
+            create_revision: found.map_or(header_revision, |kv| kv.create_revision),
+            header_revision,
         })
     }
 
@@ -87,22 +87,22 @@ impl Candidate {
     /// A request failed.
     pub async fn wait_for_turn(&self, client: &Client) -> Result<(), Status> {
         loop {
-            let answer = client
+            let response = client
                 .range(&RangeRequest {
                     key: self.prefix.clone(),
                     range_end: prefix_end(&self.prefix),
                     limit: 1,
                     sort_order: SortOrder::Descend.into(),
                     sort_target: SortTarget::Create.into(),
-                    max_create_revision: self.revision - 1,
+                    max_create_revision: self.create_revision - 1,
                     ..RangeRequest::default()
                 })
                 .await?;
-            let Some(before) = answer.kvs.into_iter().next() else {
+            let Some(predecessor) = response.kvs.into_iter().next() else {
                 return Ok(());
             };
-            let revision = answer.header.map_or(0, |header| header.revision);
-            wait_for_delete(client, before.key, revision + 1).await?;
+            let revision = response.header.map_or(0, |header| header.revision);
+            wait_for_delete(client, predecessor.key, revision + 1).await?;
         }
     }
 
@@ -110,18 +110,18 @@ impl Candidate {
     ///
     /// # Errors
     /// A request failed.
-    pub async fn deleted(&self, client: &Client) -> Result<(), Status> {
+    pub async fn wait_until_deleted(&self, client: &Client) -> Result<(), Status> {
         loop {
-            let answer = client.range(&self.own_key()).await?;
-            if answer.kvs.is_empty() {
+            let response = client.range(&self.key_request()).await?;
+            if response.kvs.is_empty() {
                 return Ok(());
             }
-            let revision = answer.header.map_or(0, |header| header.revision);
+            let revision = response.header.map_or(0, |header| header.revision);
             wait_for_delete(client, self.key.clone(), revision + 1).await?;
         }
     }
 
-    pub fn own_key(&self) -> RangeRequest {
+    pub fn key_request(&self) -> RangeRequest {
         RangeRequest {
             key: self.key.clone(),
             ..RangeRequest::default()
@@ -141,10 +141,10 @@ async fn wait_for_delete(client: &Client, key: Bytes, start_revision: i64) -> Re
     };
     let mut watch = Watch::new(client, request);
     loop {
-        let answer = watch.next().await?;
-        let deleted = answer.events.iter().any(|event| event.r#type == i32::from(EventType::Delete));
+        let response = watch.next().await?;
+        let deleted = response.events.iter().any(|event| event.r#type == i32::from(EventType::Delete));
         // A cancelled watch may have missed the deletion, so the caller reads again.
-        if deleted || answer.canceled {
+        if deleted || response.canceled {
             return Ok(());
         }
     }
@@ -176,11 +176,11 @@ impl Observer {
             let Some(watch) = &mut self.leader else {
                 return self.find_leader().await;
             };
-            let answer = watch.next().await?;
-            let deleted = answer.events.iter().any(|event| event.r#type == i32::from(EventType::Delete));
-            if deleted || answer.canceled {
+            let response = watch.next().await?;
+            let deleted = response.events.iter().any(|event| event.r#type == i32::from(EventType::Delete));
+            if deleted || response.canceled {
                 self.leader = None;
-            } else if let Some(kv) = answer.events.into_iter().next_back().and_then(|event| event.kv) {
+            } else if let Some(kv) = response.events.into_iter().next_back().and_then(|event| event.kv) {
                 return Ok(kv);
             }
         }
@@ -196,9 +196,9 @@ impl Observer {
             ..RangeRequest::default()
         };
         loop {
-            let answer = self.client.range(&first).await?;
-            let revision = answer.header.map_or(0, |header| header.revision);
-            if let Some(kv) = answer.kvs.into_iter().next() {
+            let response = self.client.range(&first).await?;
+            let revision = response.header.map_or(0, |header| header.revision);
+            if let Some(kv) = response.kvs.into_iter().next() {
                 self.leader = Some(Watch::new(
                     &self.client,
                     WatchCreateRequest {
@@ -210,7 +210,7 @@ impl Observer {
                 return Ok(kv);
             }
             // There is no candidate. Wait for the first, which becomes the leader.
-            let mut anybody = Watch::new(
+            let mut candidates = Watch::new(
                 &self.client,
                 WatchCreateRequest {
                     key: self.prefix.clone(),
@@ -219,7 +219,7 @@ impl Observer {
                     ..WatchCreateRequest::default()
                 },
             );
-            anybody.next().await?;
+            candidates.next().await?;
         }
     }
 }

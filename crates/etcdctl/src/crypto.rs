@@ -18,15 +18,15 @@ pub fn provider() -> CryptoProvider {
     }
     CryptoProvider {
         secure_random: seeded_by_kernel.secure_random,
-        key_provider: &Keys,
+        key_provider: &KeyLoader,
         ..provider
     }
 }
 
 #[derive(Debug)]
-struct Keys;
+struct KeyLoader;
 
-impl KeyProvider for Keys {
+impl KeyProvider for KeyLoader {
     fn load_private_key(&self, key: PrivateKeyDer<'static>) -> Result<Arc<dyn SigningKey>, rustls::Error> {
         // ring has neither P-521 nor RSA beyond 4096 bits.
         ring::sign::any_supported_type(&key).or_else(|_| aws_lc_rs::sign::any_supported_type(&key))
@@ -38,10 +38,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_key_share_is_rings_and_no_group_is_lost() {
-        let (ours, usual) = (provider(), aws_lc_rs::default_provider());
+    fn first_key_share_uses_ring_and_all_groups_remain() {
+        let (ours, default) = (provider(), aws_lc_rs::default_provider());
         let names = |provider: &CryptoProvider| provider.kx_groups.iter().map(|group| group.name()).collect::<Vec<_>>();
-        assert_eq!(names(&ours), names(&usual));
+        assert_eq!(names(&ours), names(&default));
         assert!(std::ptr::addr_eq(ours.kx_groups[0], ring::kx_group::X25519));
     }
 }

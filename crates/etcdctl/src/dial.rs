@@ -18,13 +18,13 @@ pub fn endpoint(text: &str, use_tls: bool) -> Endpoint {
         return socket;
     }
     let (is_tls, address) = Endpoint::of_url(text).unwrap_or((use_tls, text));
-    let target = tcp(address);
+    let target = tcp_target(address);
     Endpoint { target, is_tls }
 }
 
 /// Parses `host:port`. An empty host means localhost.
-fn tcp(address: &str) -> Target {
-    let unusable = |why: String| Target::Unusable(format!("dial tcp: {why}"));
+fn tcp_target(address: &str) -> Target {
+    let unusable = |reason: String| Target::Unusable(format!("dial tcp: {reason}"));
     if address.is_empty() {
         return unusable("missing address".to_owned());
     }
@@ -49,7 +49,7 @@ fn tcp(address: &str) -> Target {
 
 /// Commands without a timeout wait for an endpoint indefinitely. After this long they warn once, if stderr is a
 /// terminal.
-const SILENCE: Duration = Duration::from_secs(3);
+const UNREACHABLE_WARNING_DELAY: Duration = Duration::from_secs(3);
 
 /// Opens connections, with TLS if the endpoint uses it.
 #[derive(Clone)]
@@ -57,8 +57,8 @@ pub struct Dialler {
     timeout: Duration,
     /// `None` if no endpoint uses TLS.
     tls: Option<TlsConnector>,
-    begun: Instant,
-    said: Arc<AtomicBool>,
+    started: Instant,
+    has_warned: Arc<AtomicBool>,
 }
 
 impl Dialler {
@@ -66,14 +66,14 @@ impl Dialler {
         Dialler {
             timeout,
             tls,
-            begun: Instant::now(),
-            said: Arc::default(),
+            started: Instant::now(),
+            has_warned: Arc::default(),
         }
     }
 
     /// Disables the warning, for commands that report unreachable endpoints themselves.
     pub fn quiet(self) -> Dialler {
-        self.said.store(true, Ordering::Relaxed);
+        self.has_warned.store(true, Ordering::Relaxed);
         self
     }
 
@@ -83,9 +83,12 @@ impl Dialler {
         tls.server_expiry(endpoint, client::open(&endpoint.target).await.ok()?).await.ok()?
     }
 
-    fn say_that_it_takes_long(&self, endpoint: &Endpoint, why: &str) {
-        if self.begun.elapsed() > SILENCE && io::stderr().is_terminal() && !self.said.swap(true, Ordering::Relaxed) {
-            print::complain(&format!("{endpoint} can't be reached ({why}); still trying\n"));
+    fn warn_unreachable(&self, endpoint: &Endpoint, reason: &str) {
+        if self.started.elapsed() > UNREACHABLE_WARNING_DELAY
+            && io::stderr().is_terminal()
+            && !self.has_warned.swap(true, Ordering::Relaxed)
+        {
+            print::to_stderr(&format!("{endpoint} can't be reached ({reason}); still trying\n"));
         }
     }
 }
@@ -94,12 +97,12 @@ impl Connector for Dialler {
     fn connect(&self, endpoint: &Endpoint) -> BoxFuture<io::Result<Box<dyn Io>>> {
         let (endpoint, this) = (endpoint.clone(), self.clone());
         Box::pin(async move {
-            let (tls, patience) = (this.tls.clone(), this.timeout);
-            let failed = |what: &str, why: String| {
-                this.say_that_it_takes_long(&endpoint, &why);
-                io::Error::other(format!("connection error: desc = \"transport: {what}: {why}\""))
+            let (tls, dial_timeout) = (this.tls.clone(), this.timeout);
+            let failed = |stage: &str, reason: String| {
+                this.warn_unreachable(&endpoint, &reason);
+                io::Error::other(format!("connection error: desc = \"transport: {stage}: {reason}\""))
             };
-            let io = match timeout(patience, client::open(&endpoint.target)).await {
+            let io = match timeout(dial_timeout, client::open(&endpoint.target)).await {
                 Ok(Ok(io)) => io,
                 Ok(Err(error)) => return Err(failed("Error while dialing", dial_text(&endpoint.target, &error))),
                 Err(_) => {
@@ -112,7 +115,7 @@ impl Connector for Dialler {
             let Some(tls) = tls.filter(|_| endpoint.is_tls) else {
                 return Ok(io);
             };
-            match timeout(patience, tls.shake_hands(&endpoint, io)).await {
+            match timeout(dial_timeout, tls.start_tls(&endpoint, io)).await {
                 Ok(Ok(io)) => Ok(io),
                 Ok(Err(error)) => Err(failed("authentication handshake failed", handshake_text(&error))),
                 Err(_) => Err(failed("authentication handshake failed", "context deadline exceeded".to_owned())),
@@ -123,7 +126,7 @@ impl Connector for Dialler {
 
 fn dial_text(target: &Target, error: &io::Error) -> String {
     match target {
-        Target::Unusable(why) => why.clone(),
+        Target::Unusable(reason) => reason.clone(),
         Target::Unix(path) => format!("dial unix {}: connect: {}", path.display(), errno::reason(error)),
         // Names both the proxy's failure and the direct one.
         Target::Tcp { .. } if error.kind() == io::ErrorKind::HostUnreachable && error.raw_os_error().is_none() => {
@@ -147,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_as_go_dials_them() {
+    fn endpoints_parse_as_in_go() {
         for (text, want) in [
             ("127.0.0.1:2379", Ok("http://127.0.0.1:2379")),
             ("https://etcd-1:2379", Ok("https://etcd-1:2379")),
@@ -165,7 +168,7 @@ mod tests {
         ] {
             let endpoint = endpoint(text, false);
             let got = match &endpoint.target {
-                Target::Unusable(why) => Err(why.clone()),
+                Target::Unusable(reason) => Err(reason.clone()),
                 _ => Ok(endpoint.to_string()),
             };
             assert_eq!(got.as_deref().map_err(String::as_str), want, "{text}");

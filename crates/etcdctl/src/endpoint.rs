@@ -8,17 +8,17 @@ use bytes::Bytes;
 use client::Client;
 use compat::duration::GoDuration;
 
-use crate::exit::{ERROR, Exit, say};
+use crate::exit::{ERROR, Exit, error_text};
 use crate::print::{self, HashKv, Health, MemberStatus};
 use crate::settings::{Login, Session, Settings};
 use crate::{Context, Run};
 
 impl Session {
     /// A client for one endpoint, with this session's login and the command timeout.
-    pub fn at(&self, endpoint: &str) -> Result<Client, Exit> {
+    pub fn client_for(&self, endpoint: &str) -> Result<Client, Exit> {
         let client = self.settings.client(&[endpoint.to_owned()], "etcd-client")?;
         client.share_login(&self.client);
-        Ok(client.within(Some(self.settings.command_timeout)))
+        Ok(client.with_timeout(Some(self.settings.command_timeout)))
     }
 }
 
@@ -32,19 +32,19 @@ pub async fn endpoints(context: &Context, settings: &Settings) -> Result<Vec<Str
     }
     let client = settings.client(&settings.endpoints, "etcd-client")?;
     let failed = |error: Status| {
-        let text = format!("failed to fetch endpoints from etcd cluster member list: {}", say(&error));
+        let text = format!("failed to fetch endpoints from etcd cluster member list: {}", error_text(&error));
         Exit::new(ERROR, text)
     };
     // Without credentials, do not prompt for any: a cluster that requires them rejects the request below.
-    if !matches!(settings.login, Login::Nobody) {
+    if !matches!(settings.login, Login::Anonymous) {
         settings.log_in(&client).await.map_err(failed)?;
     }
-    let client = client.within(Some(settings.command_timeout));
-    let answer = client
+    let client = client.with_timeout(Some(settings.command_timeout));
+    let response = client
         .member_list(&MemberListRequest { linearizable: true })
         .await
         .map_err(failed)?;
-    Ok(answer.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
+    Ok(response.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
 }
 
 pub const HEALTH: Run = |context| Box::pin(health(context));
@@ -73,24 +73,24 @@ async fn check(settings: Settings, client: Client, endpoint: String) -> Health {
         return Health {
             endpoint,
             took: String::new(),
-            error: say(&error),
+            error: error_text(&error),
         };
     }
-    let client = client.within(Some(settings.command_timeout));
-    let begun = Instant::now();
+    let client = client.with_timeout(Some(settings.command_timeout));
+    let started = Instant::now();
     let any_key = RangeRequest {
         key: Bytes::from_static(b"health"),
         ..RangeRequest::default()
     };
-    let answer = client.range(&any_key).await;
-    let took = took(begun.elapsed());
-    let error = match answer {
+    let response = client.range(&any_key).await;
+    let took = duration_text(started.elapsed());
+    let error = match response {
         // A permission error also shows that the cluster is serving.
-        Err(error) if error.message != Error::PermissionDenied.message() => say(&error),
+        Err(error) if error.message != Error::PermissionDenied.message() => error_text(&error),
         _ => match client.alarm(&AlarmRequest::default()).await {
-            Ok(answer) if answer.alarms.is_empty() => String::new(),
-            Ok(answer) => {
-                let names = answer.alarms.iter().map(|alarm| match AlarmType::try_from(alarm.alarm) {
+            Ok(response) if response.alarms.is_empty() => String::new(),
+            Ok(response) => {
+                let names = response.alarms.iter().map(|alarm| match AlarmType::try_from(alarm.alarm) {
                     Ok(AlarmType::Nospace) => "NOSPACE ",
                     Ok(AlarmType::Corrupt) => "CORRUPT ",
                     _ => "UNKNOWN ",
@@ -104,7 +104,7 @@ async fn check(settings: Settings, client: Client, endpoint: String) -> Health {
 }
 
 /// Formats a duration as Go does.
-pub fn took(duration: Duration) -> String {
+pub fn duration_text(duration: Duration) -> String {
     GoDuration::from(duration).to_string()
 }
 
@@ -115,11 +115,14 @@ async fn status(mut context: Context) -> Result<(), Exit> {
     let mut list = Vec::new();
     let mut failed = false;
     for endpoint in endpoints(&context, &session.settings).await? {
-        match session.at(&endpoint)?.status(&StatusRequest {}).await {
+        match session.client_for(&endpoint)?.status(&StatusRequest {}).await {
             Ok(status) => list.push(MemberStatus { endpoint, status }),
             Err(error) => {
                 failed = true;
-                print::complain(&format!("Failed to get the status of endpoint {endpoint} ({})\n", say(&error)));
+                print::to_stderr(&format!(
+                    "Failed to get the status of endpoint {endpoint} ({})\n",
+                    error_text(&error)
+                ));
             }
         }
     }
@@ -135,11 +138,11 @@ async fn hashkv(mut context: Context) -> Result<(), Exit> {
     let mut list = Vec::new();
     let mut failure = None;
     for endpoint in endpoints(&context, &session.settings).await? {
-        let client = context.patient(session.at(&endpoint)?);
+        let client = context.without_default_timeout(session.client_for(&endpoint)?);
         match client.hash_kv(&HashKvRequest { revision }).await {
             Ok(hash) => list.push(HashKv { endpoint, hash }),
             Err(error) => {
-                print::complain(&format!("Failed to get the hash of endpoint {endpoint} ({})\n", say(&error)));
+                print::to_stderr(&format!("Failed to get the hash of endpoint {endpoint} ({})\n", error_text(&error)));
                 failure = Some(error);
             }
         }

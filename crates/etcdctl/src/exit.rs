@@ -31,9 +31,9 @@ impl Exit {
     }
 
     /// For input on which etcd's etcdctl panics.
-    pub fn crash(last_words: &'static str, message: impl Into<String>) -> Exit {
+    pub fn crash(panic_message: &'static str, message: impl Into<String>) -> Exit {
         Exit {
-            crash: Some(last_words),
+            crash: Some(panic_message),
             ..Exit::new(CRASHED, message)
         }
     }
@@ -51,12 +51,12 @@ impl Exit {
 
 impl From<Status> for Exit {
     fn from(status: Status) -> Exit {
-        Exit::new(ERROR, say(&status))
+        Exit::new(ERROR, error_text(&status))
     }
 }
 
 /// Formats a failed call as etcd's client does: etcd's own errors by their message alone, others with their gRPC code.
-pub fn say(status: &Status) -> String {
+pub fn error_text(status: &Status) -> String {
     match status.code {
         _ if Error::ALL.iter().any(|error| error.message() == status.message) => status.message.to_string(),
         Code::DeadlineExceeded => "context deadline exceeded".to_owned(),

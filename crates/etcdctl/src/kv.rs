@@ -15,20 +15,22 @@ use crate::print::{self, Format};
 use crate::{Context, Run};
 
 /// How long `del` waits before it deletes a range that may have been meant as two keys.
-const SECOND_THOUGHTS: Duration = Duration::from_secs(2);
+const RANGE_DELETE_DELAY: Duration = Duration::from_secs(2);
 
 impl Context {
-    pub fn bytes(&self, at: usize) -> Option<Bytes> {
-        self.arguments.get(at).map(|argument| Bytes::copy_from_slice(argument.as_bytes()))
+    pub fn bytes(&self, index: usize) -> Option<Bytes> {
+        self.arguments
+            .get(index)
+            .map(|argument| Bytes::copy_from_slice(argument.as_bytes()))
     }
 
     /// An argument that must be valid UTF-8, because a lossy conversion would change a name. Empty if it is missing.
-    pub fn text(&self, at: usize) -> Result<String, Exit> {
-        let Some(argument) = self.arguments.get(at) else {
+    pub fn text(&self, index: usize) -> Result<String, Exit> {
+        let Some(argument) = self.arguments.get(index) else {
             return Ok(String::new());
         };
-        let no_text = || Exit::new(ERROR, format!("{} is not valid UTF-8", quote_bytes(argument.as_bytes())));
-        argument.to_str().map(str::to_owned).ok_or_else(no_text)
+        let not_utf8 = || Exit::new(ERROR, format!("{} is not valid UTF-8", quote_bytes(argument.as_bytes())));
+        argument.to_str().map(str::to_owned).ok_or_else(not_utf8)
     }
 }
 
@@ -131,25 +133,25 @@ async fn get(mut context: Context) -> Result<(), Exit> {
     }
     if context.flags.flag("stream") {
         let timeout = session.settings.command_timeout;
-        let answer = tokio::time::timeout(timeout, range_stream(&session.client, &request)).await;
-        return printer.range(&answer.map_err(|_| Exit::new(ERROR, "context deadline exceeded"))??);
+        let response = tokio::time::timeout(timeout, range_stream(&session.client, &request)).await;
+        return printer.range(&response.map_err(|_| Exit::new(ERROR, "context deadline exceeded"))??);
     }
-    printer.range(&session.quick().range(&request).await?)
+    printer.range(&session.timed_client().range(&request).await?)
 }
 
 /// Calls RangeStream, and merges its chunks into one response.
 async fn range_stream(client: &client::Client, request: &RangeRequest) -> Result<RangeResponse, Exit> {
-    let mut pieces = client.range_stream(request).await?;
-    let mut whole = RangeResponse::default();
-    while let Some(piece) = pieces.message().await? {
-        let Some(piece) = piece.range_response else { continue };
-        whole.kvs.extend(piece.kvs);
+    let mut chunks = client.range_stream(request).await?;
+    let mut merged = RangeResponse::default();
+    while let Some(chunk) = chunks.message().await? {
+        let Some(chunk) = chunk.range_response else { continue };
+        merged.kvs.extend(chunk.kvs);
         // Only the last chunk has these fields.
-        whole.header = piece.header.or(whole.header);
-        whole.more |= piece.more;
-        whole.count = whole.count.max(piece.count);
+        merged.header = chunk.header.or(merged.header);
+        merged.more |= chunk.more;
+        merged.count = merged.count.max(chunk.count);
     }
-    Ok(whole)
+    Ok(merged)
 }
 
 /// `input` supplies the value if it is not an argument.
@@ -187,7 +189,7 @@ async fn put(mut context: Context) -> Result<(), Exit> {
         std::io::stdin().read_to_end(&mut value).map_or_else(|_| Vec::new(), |_| value)
     })?;
     let session = context.connect().await?;
-    session.printer().put(&session.quick().put(&request).await?)
+    session.printer().put(&session.timed_client().put(&request).await?)
 }
 
 pub fn delete_request(context: &Context) -> Result<DeleteRangeRequest, Exit> {
@@ -209,16 +211,16 @@ pub const DEL: Run = |context| Box::pin(del(context));
 async fn del(mut context: Context) -> Result<(), Exit> {
     let request = delete_request(&context)?;
     if context.arguments.len() == 2 && !context.flags.flag("range") {
-        print::complain(&format!(
+        print::to_stderr(&format!(
             "Warning: Keys between {} and {} will be deleted. Please interrupt the command within next 2 seconds to \
              cancel. You can provide `--range` flag to avoid the delay.\n",
             quote_bytes(&request.key),
             quote_bytes(&request.range_end)
         ));
-        tokio::time::sleep(SECOND_THOUGHTS).await;
+        tokio::time::sleep(RANGE_DELETE_DELAY).await;
     }
     let session = context.connect().await?;
-    session.printer().deleted(&session.quick().delete_range(&request).await?)
+    session.printer().deleted(&session.timed_client().delete_range(&request).await?)
 }
 
 pub const COMPACTION: Run = |context| Box::pin(compaction(context));
@@ -232,8 +234,8 @@ async fn compaction(mut context: Context) -> Result<(), Exit> {
     let session = context.connect().await?;
     let client = match physical {
         // A physical compaction of a long history can take longer than the default timeout.
-        true => context.patient(session.quick()),
-        false => session.quick(),
+        true => context.without_default_timeout(session.timed_client()),
+        false => session.timed_client(),
     };
     client.compact(&CompactionRequest { revision, physical }).await?;
     print::out(format!("compacted revision {revision}\n").as_bytes());

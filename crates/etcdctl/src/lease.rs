@@ -10,14 +10,14 @@ use client::Client;
 use compat::strconv::parse_int;
 use tokio::time::Instant;
 
-use crate::exit::{CONNECTION, ERROR, Exit, say};
+use crate::exit::{CONNECTION, ERROR, Exit, error_text};
 use crate::print::{self, Format, lease_id};
 use crate::{Context, Run};
 
 /// A renewal may take a quarter of the TTL, within these bounds, before the next endpoint is tried.
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_TIMEOUT: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 fn id(text: &str) -> Result<i64, Exit> {
     parse_int(text, 16, 64).map_err(|error| Exit::arguments(format!("bad lease ID arg ({error}), expecting ID in Hex")))
@@ -31,9 +31,10 @@ async fn grant(mut context: Context) -> Result<(), Exit> {
     }
     let ttl = parse_int(&context.text(0)?, 10, 64).map_err(|error| Exit::arguments(format!("bad TTL ({error})")))?;
     let session = context.connect().await?;
-    let answer = session.quick().lease_grant(&LeaseGrantRequest { ttl, id: 0 }).await;
-    let answer = answer.map_err(|error| Exit::new(ERROR, format!("failed to grant lease ({})", say(&error))))?;
-    session.printer().lease_granted(&answer)
+    let response = session.timed_client().lease_grant(&LeaseGrantRequest { ttl, id: 0 }).await;
+    let response =
+        response.map_err(|error| Exit::new(ERROR, format!("failed to grant lease ({})", error_text(&error))))?;
+    session.printer().lease_granted(&response)
 }
 
 pub const REVOKE: Run = |context| Box::pin(revoke(context));
@@ -44,12 +45,13 @@ async fn revoke(mut context: Context) -> Result<(), Exit> {
     }
     let id = id(&context.text(0)?)?;
     let session = context.connect().await?;
-    let answer = session.quick().lease_revoke(&LeaseRevokeRequest { id }).await;
-    let answer = answer.map_err(|error| Exit::new(ERROR, format!("failed to revoke lease ({})", say(&error))))?;
+    let response = session.timed_client().lease_revoke(&LeaseRevokeRequest { id }).await;
+    let response =
+        response.map_err(|error| Exit::new(ERROR, format!("failed to revoke lease ({})", error_text(&error))))?;
     if session.printer().format == Format::Protobuf {
         return Err(session.printer().unsupported());
     }
-    session.printer().answer(&answer, |out| {
+    session.printer().response(&response, |out| {
         out.extend_from_slice(format!("lease {} revoked\n", lease_id(id)).as_bytes());
     })
 }
@@ -65,20 +67,24 @@ async fn time_to_live(mut context: Context) -> Result<(), Exit> {
         keys: context.flags.flag("keys"),
     };
     let session = context.connect().await?;
-    let answer = session.client.lease_time_to_live(&request).await.map_err(unreachable)?;
-    session.printer().lease_time(&answer, request.keys)
+    let response = session.client.lease_time_to_live(&request).await.map_err(connection_error)?;
+    session.printer().lease_time_to_live(&response, request.keys)
 }
 
 pub const LIST: Run = |context| Box::pin(list(context));
 
 async fn list(mut context: Context) -> Result<(), Exit> {
     let session = context.connect().await?;
-    let answer = session.client.lease_leases(&LeaseLeasesRequest {}).await.map_err(unreachable)?;
-    session.printer().leases(&answer)
+    let response = session
+        .client
+        .lease_leases(&LeaseLeasesRequest {})
+        .await
+        .map_err(connection_error)?;
+    session.printer().leases(&response)
 }
 
-fn unreachable(error: Status) -> Exit {
-    Exit::new(CONNECTION, say(&error))
+fn connection_error(error: Status) -> Exit {
+    Exit::new(CONNECTION, error_text(&error))
 }
 
 pub const KEEP_ALIVE: Run = |context| Box::pin(keep_alive(context));
@@ -91,20 +97,20 @@ async fn keep_alive(mut context: Context) -> Result<(), Exit> {
     let session = context.connect().await?;
     if context.flags.flag("once") {
         return match keep_alive_once(&session.client, id).await {
-            Ok(answer) => session.printer().lease_kept(&answer),
-            Err(error) => Err(unreachable(error)),
+            Ok(response) => session.printer().lease_renewed(&response),
+            Err(error) => Err(connection_error(error)),
         };
     }
     let mut failure = None;
-    let ended = keep(&session.client, id, |answer, _| {
-        failure = session.printer().lease_kept(answer).err();
+    let result = keep_alive_loop(&session.client, id, |response, _| {
+        failure = session.printer().lease_renewed(response).err();
         failure.is_none()
     })
     .await;
     if let Some(failure) = failure {
         return Err(failure);
     }
-    ended.map_err(unreachable)?;
+    result.map_err(connection_error)?;
     if session.printer().format == Format::Simple {
         print::out(format!("lease {} expired or revoked.\n", lease_id(id)).as_bytes());
     }
@@ -116,9 +122,9 @@ async fn keep_alive(mut context: Context) -> Result<(), Exit> {
 /// # Errors
 /// The call failed, or the lease does not exist.
 async fn keep_alive_once(client: &Client, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
-    let answer = client.lease_keep_alive_once(id).await?;
-    if answer.ttl > 0 {
-        Ok(answer)
+    let response = client.lease_keep_alive_once(id).await?;
+    if response.ttl > 0 {
+        Ok(response)
     } else {
         Err(Error::LeaseNotFound.into())
     }
@@ -129,17 +135,17 @@ async fn keep_alive_once(client: &Client, id: i64) -> Result<LeaseKeepAliveRespo
 ///
 /// # Errors
 /// The server denies the renewal, and a new login does not help.
-pub async fn keep(
+pub async fn keep_alive_loop(
     client: &Client,
     id: i64,
-    mut kept: impl FnMut(&LeaseKeepAliveResponse, Instant) -> bool,
+    mut on_renewal: impl FnMut(&LeaseKeepAliveResponse, Instant) -> bool,
 ) -> Result<(), Status> {
     let mut timeout = MAX_TIMEOUT / 2;
     loop {
         let sent = Instant::now();
         match tokio::time::timeout(timeout, keep_alive_once(client, id)).await {
-            Ok(Ok(answer)) if kept(&answer, sent) => {
-                let ttl = Duration::from_secs(answer.ttl.unsigned_abs());
+            Ok(Ok(response)) if on_renewal(&response, sent) => {
+                let ttl = Duration::from_secs(response.ttl.unsigned_abs());
                 timeout = (ttl / 4).clamp(MIN_TIMEOUT, MAX_TIMEOUT);
                 tokio::time::sleep(ttl / 3).await;
             }
@@ -151,7 +157,7 @@ pub async fn keep(
                 | Code::Unauthenticated
                 | Code::FailedPrecondition
                 | Code::Unimplemented => return Err(error),
-                _ => tokio::time::sleep(PAUSE).await,
+                _ => tokio::time::sleep(RETRY_INTERVAL).await,
             },
             // The connection to a paused or partitioned member can stay open for longer than the TTL.
             Err(_) => {

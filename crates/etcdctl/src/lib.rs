@@ -18,6 +18,7 @@ mod dial;
 mod endpoint;
 mod exit;
 mod import;
+mod input;
 mod kv;
 mod lease;
 mod lines;
@@ -36,8 +37,8 @@ mod terminal;
 mod txn;
 mod utility;
 mod watch;
-mod words;
 
+mod deprecated;
 #[cfg(test)]
 mod tests;
 
@@ -46,7 +47,7 @@ use std::future::Future;
 use std::io::Write as _;
 use std::pin::Pin;
 
-use compat::cobra::{Call, Said, Values};
+use compat::cobra::{Call, Printout, Values};
 
 pub use commands::ROOT;
 pub use exit::Exit;
@@ -78,9 +79,9 @@ pub fn main() -> ! {
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     let status = match ROOT.call(&arguments) {
         Ok(call) => run(call),
-        Err(Said { stdout, stderr, failed }) => {
+        Err(Printout { stdout, stderr, failed }) => {
             print::out(stdout.as_bytes());
-            print::complain(&stderr);
+            print::to_stderr(&stderr);
             i32::from(failed)
         }
     };
@@ -93,7 +94,7 @@ fn run(call: Call<Run>) -> i32 {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            print::complain(&format!("Error: {error}\n"));
+            print::to_stderr(&format!("Error: {error}\n"));
             return exit::ERROR;
         }
     };
@@ -101,7 +102,7 @@ fn run(call: Call<Run>) -> i32 {
         Ok(()) => 0,
         Err(exit) => {
             if !exit.message.is_empty() {
-                print::complain(&format!("Error: {}\n", exit.message));
+                print::to_stderr(&format!("Error: {}\n", exit.message));
             }
             exit.status
         }

@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use client::{Ends, FailedTry};
+use client::{ConnectionInfo, FailedAttempt};
 use compat::zap::{self, Entry, Field, Level, field};
 
 pub fn log(level: Level, logger: &str, line: u32, message: &str, fields: &[Field<'_>]) {
@@ -18,17 +18,17 @@ pub fn log(level: Level, logger: &str, line: u32, message: &str, fields: &[Field
     };
     let mut text = String::new();
     zap::json_line(&entry, &mut text);
-    crate::print::complain(&text);
+    crate::print::to_stderr(&text);
 }
 
 /// Logs a failed attempt of a call. Only the first is logged, because the retries would repeat it.
-pub fn failed_try(logger: &str, endpoint: &str, failed: &FailedTry<'_>) {
+pub fn log_failed_attempt(logger: &str, endpoint: &str, failed: &FailedAttempt<'_>) {
     if failed.attempt > 0 {
         return;
     }
     let peer = match failed.ends {
         None => "Peer{Addr: <nil>, LocalAddr: <nil>, AuthInfo: <nil>}".to_owned(),
-        Some(Ends { local, remote, is_tls }) => {
+        Some(ConnectionInfo { local, remote, is_tls }) => {
             let auth = if *is_tls { "tls" } else { "insecure" };
             format!("Peer{{Addr: '{remote}', LocalAddr: '{local}', AuthInfo: '{auth}'}}")
         }

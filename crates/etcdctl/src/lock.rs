@@ -9,9 +9,9 @@ use compat::zap::{Level, field};
 use tokio::time::Instant;
 
 use crate::concurrency::{Candidate, Observer};
-use crate::exit::{ERROR, Exit, INTERRUPTED, say};
+use crate::exit::{ERROR, Exit, INTERRUPTED, error_text};
 use crate::settings::Session;
-use crate::signals::{INTERRUPTIONS, any_of};
+use crate::signals::{INTERRUPT_SIGNALS, any_of};
 use crate::{Context, Run, lease, lines, print, watch};
 
 /// The default TTL of the session's lease, in seconds.
@@ -20,7 +20,7 @@ const SESSION_TTL: i64 = 60;
 /// A lease, and the background task that renews it.
 struct Lease {
     id: i64,
-    keeper: tokio::task::JoinHandle<Result<(), api::Status>>,
+    keep_alive_task: tokio::task::JoinHandle<Result<(), api::Status>>,
     /// The earliest time at which the server may expire it.
     valid_until: tokio::sync::watch::Receiver<Instant>,
 }
@@ -31,54 +31,59 @@ impl Lease {
         let (client, id) = (session.client.clone(), granted.id);
         let seconds = |ttl: i64| Duration::from_secs(ttl.unsigned_abs());
         let (extend, valid_until) = tokio::sync::watch::channel(Instant::now() + seconds(granted.ttl));
-        let keeper = tokio::spawn(async move {
-            lease::keep(&client, id, |answer, sent| extend.send(sent + seconds(answer.ttl)).is_ok()).await
+        let keep_alive_task = tokio::spawn(async move {
+            lease::keep_alive_loop(&client, id, |response, sent| extend.send(sent + seconds(response.ttl)).is_ok())
+                .await
         });
-        Ok(Lease { id, keeper, valid_until })
+        Ok(Lease {
+            id,
+            keep_alive_task,
+            valid_until,
+        })
     }
 
     /// Waits until the key is known to be lost, and returns why. While the cluster is unreachable it only warns: a new
     /// leader extends every lease, so the lease may well survive.
-    async fn lost(&mut self, session: &Session, mine: &Candidate) -> String {
+    async fn lost(&mut self, session: &Session, candidate: &Candidate) -> String {
         let client = session.client.unobserved();
         let deleted = async {
-            while mine.deleted(&client).await.is_err() {
+            while candidate.wait_until_deleted(&client).await.is_err() {
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
         };
         tokio::select! {
-            ended = &mut self.keeper => match ended {
-                Ok(Err(error)) => { print::complain(&format!("Warning: failed to renew the lease: {}\n", say(&error))); "the lease cannot be renewed".to_owned() }
+            result = &mut self.keep_alive_task => match result {
+                Ok(Err(error)) => { print::to_stderr(&format!("Warning: failed to renew the lease: {}\n", error_text(&error))); "the lease cannot be renewed".to_owned() }
                 _ => "the lease expired or was revoked".to_owned(),
             },
             () = deleted => "the lease expired or was revoked, or the key was deleted".to_owned(),
-            Some(never) = warn_when_overdue(self.valid_until.clone(), mine) => match never {},
+            Some(never) = warn_when_overdue(self.valid_until.clone(), candidate) => match never {},
         }
     }
 
     /// Stops the renewals and revokes the lease, which deletes its keys.
-    async fn end(self, session: &Session) {
-        self.keeper.abort();
+    async fn revoke(self, session: &Session) {
+        self.keep_alive_task.abort();
         // If the cluster is unreachable, the lease expires instead.
-        let _ = session.quick().lease_revoke(&LeaseRevokeRequest { id: self.id }).await;
+        let _ = session.timed_client().lease_revoke(&LeaseRevokeRequest { id: self.id }).await;
     }
 }
 
 async fn warn_when_overdue(
     mut valid_until: tokio::sync::watch::Receiver<Instant>,
-    mine: &Candidate,
+    candidate: &Candidate,
 ) -> Option<std::convert::Infallible> {
-    let key = mine.key_text();
+    let key = candidate.key_text();
     loop {
         let deadline = *valid_until.borrow_and_update();
         match tokio::time::timeout_at(deadline, valid_until.changed()).await {
             Ok(renewed) => renewed.ok()?,
             Err(_) => {
-                print::complain(&format!(
+                print::to_stderr(&format!(
                     "Warning: the lease of {key:?} was not renewed within its TTL and may be lost; retrying\n"
                 ));
                 valid_until.changed().await.ok()?;
-                print::complain(&format!("The lease of {key:?} was renewed; it was not lost\n"));
+                print::to_stderr(&format!("The lease of {key:?} was renewed; it was not lost\n"));
             }
         }
     }
@@ -93,24 +98,24 @@ async fn acquire(
     lease: &mut Lease,
 ) -> Result<(Candidate, RangeResponse), Exit> {
     let expired = || Exit::new(ERROR, "session expired while waiting: the lease expired or was revoked");
-    let mine = Candidate::stand(&session.client, name, lease.id, value).await?;
+    let candidate = Candidate::enqueue(&session.client, name, lease.id, value).await?;
     tokio::select! {
-        turn = mine.wait_for_turn(&session.client) => turn?,
-        _ = lease.lost(session, &mine) => return Err(expired()),
+        turn = candidate.wait_for_turn(&session.client) => turn?,
+        _ = lease.lost(session, &candidate) => return Err(expired()),
     }
-    let answer = session.client.range(&mine.own_key()).await?;
-    if answer.kvs.is_empty() {
+    let response = session.client.range(&candidate.key_request()).await?;
+    if response.kvs.is_empty() {
         Err(expired())
     } else {
-        Ok((mine, answer))
+        Ok((candidate, response))
     }
 }
 
 /// Runs `work`, and fails if SIGINT or SIGTERM arrives first.
 async fn unless_interrupted<T>(work: impl Future<Output = Result<T, Exit>>) -> Result<T, Exit> {
     tokio::select! {
-        done = work => done,
-        _ = any_of(INTERRUPTIONS) => Err(Exit::new(ERROR, "context canceled")),
+        outcome = work => outcome,
+        _ = any_of(INTERRUPT_SIGNALS) => Err(Exit::new(ERROR, "context canceled")),
     }
 }
 
@@ -136,37 +141,37 @@ async fn lock(mut context: Context) -> Result<(), Exit> {
         ttl = SESSION_TTL;
     }
     let mut lease = Lease::new(&session, ttl).await?;
-    let done = hold(&session, &context, &name, &mut lease).await;
-    lease.end(&session).await;
-    done
+    let outcome = hold(&session, &context, &name, &mut lease).await;
+    lease.revoke(&session).await;
+    outcome
 }
 
 /// Acquires the lock. With a command, holds it until that exits, even if interrupted. Otherwise holds it until
 /// interrupted.
 async fn hold(session: &Session, context: &Context, name: &[u8], lease: &mut Lease) -> Result<(), Exit> {
-    let (mine, answer) = unless_interrupted(acquire(session, name, Bytes::new(), lease)).await?;
+    let (candidate, response) = unless_interrupted(acquire(session, name, Bytes::new(), lease)).await?;
     let Some((program, arguments)) = context.arguments[1..].split_first() else {
-        session.printer().range(&answer)?;
+        session.printer().range(&response)?;
         return tokio::select! {
-            _ = lease.lost(session, &mine) => Err(Exit::new(INTERRUPTED, "session expired")),
-            _ = any_of(INTERRUPTIONS) => Ok(()),
+            _ = lease.lost(session, &candidate) => Err(Exit::new(INTERRUPTED, "session expired")),
+            _ = any_of(INTERRUPT_SIGNALS) => Ok(()),
         };
     };
     let mut process = Process::new(program);
     process
         .args(arguments)
-        .env("ETCD_LOCK_KEY", mine.key_text())
-        .env("ETCD_LOCK_REV", mine.answer_revision.to_string());
-    let mut running = std::pin::pin!(watch::run(process));
-    let ended = tokio::select! {
-        ended = &mut running => ended,
-        reason = lease.lost(session, &mine) => {
-            let key = mine.key_text();
-            print::complain(&format!("Warning: lost the lock {key:?}: {reason}; the command is still running\n"));
+        .env("ETCD_LOCK_KEY", candidate.key_text())
+        .env("ETCD_LOCK_REV", candidate.header_revision.to_string());
+    let mut running = std::pin::pin!(watch::run_process(process));
+    let result = tokio::select! {
+        result = &mut running => result,
+        reason = lease.lost(session, &candidate) => {
+            let key = candidate.key_text();
+            print::to_stderr(&format!("Warning: lost the lock {key:?}: {reason}; the command is still running\n"));
             running.await
         }
     };
-    ended.map_err(|(why, status)| Exit::new(status, why))
+    result.map_err(|(message, status)| Exit::new(status, message))
 }
 
 pub const ELECT: Run = |context| Box::pin(elect(context));
@@ -183,8 +188,8 @@ async fn elect(mut context: Context) -> Result<(), Exit> {
         }
         let session = context.connect().await?;
         return tokio::select! {
-            ended = observe(&session, &name) => ended,
-            _ = any_of(INTERRUPTIONS) => Ok(()),
+            result = observe(&session, &name) => result,
+            _ = any_of(INTERRUPT_SIGNALS) => Ok(()),
         };
     }
     let Some(proposal) = context.bytes(1) else {
@@ -192,9 +197,9 @@ async fn elect(mut context: Context) -> Result<(), Exit> {
     };
     let session = context.connect().await?;
     let mut lease = Lease::new(&session, SESSION_TTL).await?;
-    let done = lead(&session, &name, proposal, &mut lease).await;
-    lease.end(&session).await;
-    done
+    let outcome = lead(&session, &name, proposal, &mut lease).await;
+    lease.revoke(&session).await;
+    outcome
 }
 
 async fn observe(session: &Session, name: &[u8]) -> Result<(), Exit> {
@@ -210,10 +215,10 @@ async fn observe(session: &Session, name: &[u8]) -> Result<(), Exit> {
 
 /// Campaigns, then leads until interrupted or until the lease is lost.
 async fn lead(session: &Session, name: &[u8], proposal: Bytes, lease: &mut Lease) -> Result<(), Exit> {
-    let (mine, answer) = unless_interrupted(acquire(session, name, proposal, lease)).await?;
-    session.printer().range(&answer)?;
+    let (candidate, response) = unless_interrupted(acquire(session, name, proposal, lease)).await?;
+    session.printer().range(&response)?;
     tokio::select! {
-        _ = lease.lost(session, &mine) => Err(Exit::new(INTERRUPTED, "elect: session expired")),
-        _ = any_of(INTERRUPTIONS) => Ok(()),
+        _ = lease.lost(session, &candidate) => Err(Exit::new(INTERRUPTED, "elect: session expired")),
+        _ = any_of(INTERRUPT_SIGNALS) => Ok(()),
     }
 }

@@ -5,8 +5,8 @@ use std::time::Instant;
 use api::pb::etcdserverpb::alarm_request::AlarmAction;
 use api::pb::etcdserverpb::{AlarmRequest, AlarmResponse, DefragmentRequest};
 
-use crate::endpoint::{endpoints, took};
-use crate::exit::{ERROR, Exit, say};
+use crate::endpoint::{duration_text, endpoints};
+use crate::exit::{ERROR, Exit, error_text};
 use crate::progress::Progress;
 use crate::{Context, Run, print};
 
@@ -15,8 +15,8 @@ pub const ALARM_LIST: Run = |context| Box::pin(alarm_list(context));
 async fn alarm_list(mut context: Context) -> Result<(), Exit> {
     context.expect(0, "alarm list command accepts no arguments")?;
     let session = context.connect().await?;
-    let answer = session.quick().alarm(&AlarmRequest::default()).await?;
-    session.printer().alarms(&answer)
+    let response = session.timed_client().alarm(&AlarmRequest::default()).await?;
+    session.printer().alarms(&response)
 }
 
 pub const ALARM_DISARM: Run = |context| Box::pin(alarm_disarm(context));
@@ -24,7 +24,7 @@ pub const ALARM_DISARM: Run = |context| Box::pin(alarm_disarm(context));
 async fn alarm_disarm(mut context: Context) -> Result<(), Exit> {
     context.expect(0, "alarm disarm command accepts no arguments")?;
     let session = context.connect().await?;
-    let client = session.quick();
+    let client = session.timed_client();
     let mut disarmed = AlarmResponse::default();
     for alarm in client.alarm(&AlarmRequest::default()).await?.alarms {
         let request = AlarmRequest {
@@ -44,19 +44,19 @@ async fn defrag(mut context: Context) -> Result<(), Exit> {
     let endpoints = endpoints(&context, &session.settings).await?;
     let mut failed = false;
     for (done, endpoint) in endpoints.iter().enumerate() {
-        let client = context.patient(session.at(endpoint)?);
+        let client = context.without_default_timeout(session.client_for(endpoint)?);
         let mut progress = Progress::new();
         progress.show(|| format!("defragmenting {endpoint} ({} of {})", done + 1, endpoints.len()));
-        let begun = Instant::now();
-        let answer = client.defragment(&DefragmentRequest {}).await;
+        let started = Instant::now();
+        let response = client.defragment(&DefragmentRequest {}).await;
         drop(progress);
-        let took = took(begun.elapsed());
-        match answer {
+        let took = duration_text(started.elapsed());
+        match response {
             Ok(_) => print::out(format!("Finished defragmenting etcd member[{endpoint}]. took {took}\n").as_bytes()),
             Err(error) => {
                 failed = true;
-                let error = say(&error);
-                print::complain(&format!("Failed to defragment etcd member[{endpoint}]. took {took}. ({error})\n"));
+                let error = error_text(&error);
+                print::to_stderr(&format!("Failed to defragment etcd member[{endpoint}]. took {took}. ({error})\n"));
             }
         }
     }

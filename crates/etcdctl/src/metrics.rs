@@ -12,6 +12,6 @@ pub async fn fetch(settings: &Settings, endpoint: &str) -> Result<String, String
     let request = request.body(String::new()).map_err(|error| error.to_string())?;
     let pool = client::http1::Pool::new(0, move || dialler.connect(&endpoint));
     let response = pool.send(request).await.map_err(|error| error.to_string())?;
-    let page = response.collect().await.map_err(|error| error.to_string())?.to_bytes();
-    Ok(String::from_utf8_lossy(&page).into_owned())
+    let body = response.collect().await.map_err(|error| error.to_string())?.to_bytes();
+    Ok(String::from_utf8_lossy(&body).into_owned())
 }

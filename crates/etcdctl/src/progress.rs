@@ -3,21 +3,21 @@
 use std::io::{IsTerminal as _, stderr};
 use std::time::{Duration, Instant};
 
-use crate::print::complain;
+use crate::print::to_stderr;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 
 /// A terminal line that is overwritten with each update.
 pub struct Progress {
     on_terminal: bool,
-    written: Option<Instant>,
+    last_shown: Option<Instant>,
 }
 
 impl Progress {
     pub fn new() -> Progress {
         Progress {
             on_terminal: stderr().is_terminal(),
-            written: None,
+            last_shown: None,
         }
     }
 
@@ -28,19 +28,19 @@ impl Progress {
 
     /// Updates the line, at most once per `INTERVAL`.
     pub fn show(&mut self, text: impl FnOnce() -> String) {
-        if !self.on_terminal || self.written.is_some_and(|written| written.elapsed() < INTERVAL) {
+        if !self.on_terminal || self.last_shown.is_some_and(|last_shown| last_shown.elapsed() < INTERVAL) {
             return;
         }
-        self.written = Some(Instant::now());
-        complain(&format!("\r\x1b[K{}", text()));
+        self.last_shown = Some(Instant::now());
+        to_stderr(&format!("\r\x1b[K{}", text()));
     }
 }
 
 impl Drop for Progress {
     /// Clears the line.
     fn drop(&mut self) {
-        if self.written.is_some() {
-            complain("\r\x1b[K");
+        if self.last_shown.is_some() {
+            to_stderr("\r\x1b[K");
         }
     }
 }

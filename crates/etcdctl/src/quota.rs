@@ -100,7 +100,7 @@ fn print_rows(printer: &Printer, rows: &[Row]) {
                 fields::plain(&mut text, "Warn", row.warn);
             }
         }
-        _ if rows.is_empty() => print::complain("No quotas. Add one with: etcdctl quota set PREFIX --bytes=SIZE\n"),
+        _ if rows.is_empty() => print::to_stderr("No quotas. Add one with: etcdctl quota set PREFIX --bytes=SIZE\n"),
         _ => {
             for mut line in [HEADINGS.map(str::to_owned).to_vec()].into_iter().chain(cells()) {
                 let prefix = line.pop().unwrap_or_default();
@@ -213,9 +213,9 @@ async fn edit<T>(client: &Client, change: impl Fn(&mut Settings) -> Result<T, Ex
 }
 
 /// Waits until each member has the current settings, and warns of those that cannot enforce them. Returns their usage.
-async fn ask_members(context: &Context, session: &Session) -> Result<HashMap<String, PrefixQuota>, Exit> {
+async fn query_members(context: &Context, session: &Session) -> Result<HashMap<String, PrefixQuota>, Exit> {
     let members = Members::new(context, session.settings.clone())?;
-    let ask = async |(name, client): (String, Result<Client, String>)| {
+    let query = async |(name, client): (String, Result<Client, String>)| {
         let unknown = |reason: String| format!("cannot check whether {name} enforces quotas: {reason}");
         match client.map_err(unknown)?.quotas(&QuotasRequest { linearizable: true }).await {
             Ok(found) if found.error.is_empty() => Ok(found.quotas),
@@ -229,16 +229,16 @@ async fn ask_members(context: &Context, session: &Session) -> Result<HashMap<Str
             Err(error) => Err(unknown(members.explain(&error))),
         }
     };
-    let listed = members.each().await.into_iter().filter(|(name, _)| !name.is_empty());
-    let results = join_all(listed.map(ask)).await;
+    let listed = members.clients().await.into_iter().filter(|(name, _)| !name.is_empty());
+    let results = join_all(listed.map(query)).await;
     if results.is_empty() {
-        print::complain("Warning: cannot check which members enforce quotas: no endpoint listed the members\n");
+        print::to_stderr("Warning: cannot check which members enforce quotas: no endpoint listed the members\n");
     }
     let mut usage = HashMap::new();
     for result in results {
         match result {
             Ok(quotas) => usage.extend(quotas.into_iter().map(|quota| (quota.prefix.clone(), quota))),
-            Err(warning) => print::complain(&format!("Warning: {}\n", printable(&warning))),
+            Err(warning) => print::to_stderr(&format!("Warning: {}\n", printable(&warning))),
         }
     }
     Ok(usage)
@@ -285,20 +285,20 @@ async fn set(mut context: Context) -> Result<(), Exit> {
     let prefix = context.arguments[0].as_bytes().to_vec();
     let limits = limits(&context)?;
     let session = connect(&mut context).await?;
-    let previous = edit(&session.quick(), |settings| {
+    let previous = edit(&session.timed_client(), |settings| {
         settings.set(prefix.clone(), limits).map_err(Exit::arguments)
     })
     .await?;
-    let row = Row::new(&prefix, &limits, &ask_members(&context, &session).await?);
+    let row = Row::new(&prefix, &limits, &query_members(&context, &session).await?);
     match row.used_percent {
         Some(100..) if !limits.warn => {
-            print::complain("Warning: the prefix has reached the limit, so new keys are rejected now\n")
+            print::to_stderr("Warning: the prefix has reached the limit, so new keys are rejected now\n")
         }
-        _ if row.keys == Some(0) => print::complain("Note: no key has this prefix yet\n"),
+        _ if row.keys == Some(0) => print::to_stderr("Note: no key has this prefix yet\n"),
         _ => {}
     }
-    if !limits.warn && covers_api_servers(&session.quick(), &prefix).await {
-        print::complain(
+    if !limits.warn && covers_api_servers(&session.timed_client(), &prefix).await {
+        print::to_stderr(
             "Warning: the prefix covers the Kubernetes API servers' own keys under masterleases/. Once it is full, an \
              API server that restarts drops out of the kubernetes Service. Set quotas on single resources instead\n",
         );
@@ -318,11 +318,11 @@ async fn set(mut context: Context) -> Result<(), Exit> {
 
 async fn list(mut context: Context) -> Result<(), Exit> {
     let session = connect(&mut context).await?;
-    let (Settings(quotas), _) = read(&session.quick()).await?;
+    let (Settings(quotas), _) = read(&session.timed_client()).await?;
     let usage = if quotas.is_empty() {
         HashMap::new()
     } else {
-        ask_members(&context, &session).await?
+        query_members(&context, &session).await?
     };
     let rows: Vec<Row> = quotas.iter().map(|(prefix, limits)| Row::new(prefix, limits, &usage)).collect();
     print_rows(session.printer(), &rows);
@@ -341,7 +341,7 @@ async fn remove(mut context: Context) -> Result<(), Exit> {
             Exit::new(ERROR, text)
         })
     };
-    let (prefix, limits) = edit(&session.quick(), take).await?;
+    let (prefix, limits) = edit(&session.timed_client(), take).await?;
     match session.printer().format {
         Format::Simple => {
             print::out(format!("Quota of {} removed (was {})\n", escape(&prefix), describe(&limits)).as_bytes())

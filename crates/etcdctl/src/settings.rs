@@ -12,7 +12,7 @@ use compat::zap::{Level, field};
 use compat::{errno, table};
 
 use crate::dial::Dialler;
-use crate::exit::{CONNECTION, ERROR, Exit, say};
+use crate::exit::{CONNECTION, ERROR, Exit, error_text};
 use crate::print::{Format, Printer};
 use crate::{Context, dial, lines, print, terminal};
 
@@ -52,7 +52,7 @@ pub struct Security {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Login {
     #[default]
-    Nobody,
+    Anonymous,
     Password(String, String),
     /// `--auth-jwt-token`.
     Token(String),
@@ -67,8 +67,8 @@ pub struct Session {
 
 impl Session {
     /// A client with `--command-timeout` as its request timeout.
-    pub fn quick(&self) -> Client {
-        self.client.within(Some(self.settings.command_timeout))
+    pub fn timed_client(&self) -> Client {
+        self.client.with_timeout(Some(self.settings.command_timeout))
     }
 
     pub fn printer(&self) -> &Printer {
@@ -87,11 +87,11 @@ impl Context {
 
     /// Removes the client's request timeout unless `--command-timeout` was given. For requests that scan the whole
     /// database, which can take longer than the default.
-    pub fn patient(&self, client: Client) -> Client {
+    pub fn without_default_timeout(&self, client: Client) -> Client {
         if self.flags.given("command-timeout") {
             client
         } else {
-            client.unhurried()
+            client.without_timeout()
         }
     }
 }
@@ -104,7 +104,7 @@ impl Settings {
     /// A setting is invalid. They are checked in the same order as in etcd's etcdctl.
     pub fn read(context: &mut Context, variables: &[&str]) -> Result<Settings, Exit> {
         let flags = &mut context.flags;
-        environment(flags, variables)?;
+        apply_environment(flags, variables)?;
         if flags.flag("debug") {
             print_settings(flags, variables);
         }
@@ -156,7 +156,9 @@ impl Settings {
     /// As `client` and `log_in`.
     pub async fn connect(self) -> Result<Session, Exit> {
         let client = self.client(&self.endpoints, "etcd-client")?;
-        self.log_in(&client).await.map_err(|error| Exit::new(CONNECTION, say(&error)))?;
+        self.log_in(&client)
+            .await
+            .map_err(|error| Exit::new(CONNECTION, error_text(&error)))?;
         Ok(Session { client, settings: self })
     }
 
@@ -201,7 +203,7 @@ impl Settings {
                     None => {
                         let read = files
                             .config_with(crate::crypto::provider())
-                            .map_err(|error| Exit::arguments(file_text(&error)))?;
+                            .map_err(|error| Exit::arguments(file_error_text(&error)))?;
                         config.get_or_init(|| read).clone()
                     }
                 };
@@ -209,7 +211,7 @@ impl Settings {
                     "" => None,
                     name => Some(client::tls::name(name).map_err(Exit::arguments)?),
                 };
-                Some(TlsConnector::speaking(protocol, config, name))
+                Some(TlsConnector::with_alpn(protocol, config, name))
             }
         };
         let timeout = if self.dial_timeout.is_zero() {
@@ -238,7 +240,7 @@ impl Settings {
             max_receive_message_bytes: self.max_receive_bytes,
             keepalive_interval: Some(self.keepalive.0),
             keepalive_timeout: self.keepalive.1,
-            observer: Some(Observer(Arc::new(move |failed| lines::failed_try(logger, &target, failed)))),
+            observer: Some(Observer(Arc::new(move |failed| lines::log_failed_attempt(logger, &target, failed)))),
             ..Options::default()
         };
         Ok(Client::with_connector(options, dialler))
@@ -250,11 +252,11 @@ impl Settings {
     /// The Authenticate call failed.
     pub async fn log_in(&self, client: &Client) -> Result<(), Status> {
         match &self.login {
-            Login::Nobody => {}
+            Login::Anonymous => {}
             Login::Token(token) => client.set_token(Some(token)),
             Login::Password(name, password) => {
                 let timeout = Some(self.dial_timeout).filter(|timeout| !timeout.is_zero());
-                match client.within(timeout).login(name, password).await {
+                match client.with_timeout(timeout).login(name, password).await {
                     Err(error) if error.is(Error::AuthNotEnabled) => {}
                     other => return other,
                 }
@@ -269,22 +271,22 @@ impl Settings {
 ///
 /// # Errors
 /// The password cannot be read.
-pub fn login(user: &str, password: &str, question: &str) -> Result<Login, Exit> {
+pub fn login(user: &str, password: &str, prompt: &str) -> Result<Login, Exit> {
     let (name, password) = match (user, password) {
-        ("", _) => return Ok(Login::Nobody),
+        ("", _) => return Ok(Login::Anonymous),
         (user, "") => match user.split_once(':') {
             Some((name, password)) => (name.to_owned(), password.to_owned()),
-            None => (user.to_owned(), terminal::ask_password(question)?),
+            None => (user.to_owned(), terminal::prompt_password(prompt)?),
         },
         (user, password) => (user.to_owned(), password.to_owned()),
     };
     Ok(match name.is_empty() || password.is_empty() {
-        true => Login::Nobody,
+        true => Login::Anonymous,
         false => Login::Password(name, password),
     })
 }
 
-pub fn file_text(error: &FileError) -> String {
+pub fn file_error_text(error: &FileError) -> String {
     match error {
         FileError::Open(path, error) => errno::at_path("open", path.as_ref(), error),
         FileError::Content(text) => text.clone(),
@@ -315,7 +317,7 @@ fn check_endpoints(endpoints: &[String]) -> Result<(), Exit> {
 
 /// Sets flags from `ETCDCTL_*` variables. A variable whose flag is also given is an error; an unknown one logs a
 /// warning.
-pub fn environment(flags: &mut Values, further: &[&str]) -> Result<(), Exit> {
+pub fn apply_environment(flags: &mut Values, extra_variables: &[&str]) -> Result<(), Exit> {
     let inherited: Vec<(&'static str, Kind, String)> = flags
         .inherited()
         .iter()
@@ -342,13 +344,13 @@ pub fn environment(flags: &mut Values, further: &[&str]) -> Result<(), Exit> {
             }
             // An invalid endpoint list must not fall back to the default, where another cluster may be listening.
             Some((flag, Kind::List, _)) if !value.is_empty() => {
-                let refused = |why| Exit::arguments(format!("invalid value {} for {name}: {why}", quote(value)));
+                let refused = |reason| Exit::arguments(format!("invalid value {} for {name}: {reason}", quote(value)));
                 flags.preset(flag, value).map_err(refused)?;
             }
             // As in etcd's etcdctl, a variable that is empty or invalid for the flag's type is ignored.
             Some((flag, ..)) if !value.is_empty() => drop(flags.preset(flag, value)),
             Some(_) => {}
-            None if further.contains(&name.as_str()) || name == table::STYLE_VARIABLE => {}
+            None if extra_variables.contains(&name.as_str()) || name == table::STYLE_VARIABLE => {}
             None => {
                 let fields = [field("environment-variable", format!("{name}={value}"))];
                 lines::log(Level::Warn, "", line!(), "unrecognized environment variable", &fields);
@@ -363,15 +365,15 @@ fn variable(flag: &str) -> String {
 }
 
 /// Prints the effective settings for `--debug`.
-fn print_settings(flags: &Values, further: &[&str]) {
+fn print_settings(flags: &Values, extra_variables: &[&str]) {
     let mut lines: Vec<String> = flags
         .inherited()
         .iter()
         .map(|(flag, value)| format!("{}={value}\n", variable(flag.name)))
-        .chain(further.iter().map(|variable| format!("{variable}=\n")))
+        .chain(extra_variables.iter().map(|variable| format!("{variable}=\n")))
         .collect();
     lines.sort();
-    print::complain(&lines.concat());
+    print::to_stderr(&lines.concat());
 }
 
 /// The endpoints, from DNS SRV records if `--discovery-srv` is given, and the name that their certificates must match.
@@ -392,7 +394,7 @@ fn endpoints(flags: &Values) -> Result<(Vec<String>, String), Exit> {
     urls.retain(|url| {
         let secure = !url.starts_with("http://");
         if !secure {
-            print::complain(&format!("ignoring discovered insecure endpoint {}\n", quote(url)));
+            print::to_stderr(&format!("ignoring discovered insecure endpoint {}\n", quote(url)));
         }
         secure
     });

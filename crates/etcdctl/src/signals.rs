@@ -5,10 +5,11 @@ use std::task::Poll;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The signals with which users and supervisors stop a command.
-pub const INTERRUPTIONS: &[SignalKind] = &[SignalKind::interrupt(), SignalKind::terminate()];
+pub const INTERRUPT_SIGNALS: &[SignalKind] = &[SignalKind::interrupt(), SignalKind::terminate()];
 
 /// Those, and SIGHUP from a closing terminal.
-pub const ENDINGS: &[SignalKind] = &[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
+pub const TERMINATION_SIGNALS: &[SignalKind] =
+    &[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
 
 /// Waits for one of these signals.
 pub async fn any_of(kinds: &[SignalKind]) -> SignalKind {

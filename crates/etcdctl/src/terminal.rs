@@ -9,21 +9,21 @@ use crate::exit::{ERROR, Exit};
 use crate::print;
 
 /// The exit status of etcd's etcdctl when the user cancels a prompt.
-const GIVEN_UP: i32 = 255;
+const PROMPT_CANCELLED: i32 = 255;
 
 /// Prompts for a password without echo. Surrounding whitespace is trimmed, because the user cannot see it.
 ///
 /// # Errors
 /// Stdin cannot be read, the input is not UTF-8, or the user cancels.
-pub fn ask_password(question: &str) -> Result<String, Exit> {
-    print::out(question.as_bytes());
-    let hidden = Hidden::new();
-    let line = read_until(|_, byte| byte == b'\n' || hidden.gives_up(byte));
-    let given_up = hidden.was_given_up.get();
-    drop(hidden);
+pub fn prompt_password(prompt: &str) -> Result<String, Exit> {
+    print::out(prompt.as_bytes());
+    let echo_guard = EchoGuard::new();
+    let line = read_until(|_, byte| byte == b'\n' || echo_guard.check_cancel_key(byte));
+    let is_cancelled = echo_guard.was_cancelled.get();
+    drop(echo_guard);
     print::out(b"\n");
-    if given_up {
-        return Err(Exit::silent(GIVEN_UP));
+    if is_cancelled {
+        return Err(Exit::silent(PROMPT_CANCELLED));
     }
     let line = line.map_err(|error| Exit::new(ERROR, error.to_string()))?;
     Ok(password(line)?.trim().to_owned())
@@ -55,40 +55,41 @@ fn read_until(is_end: impl Fn(&[u8], u8) -> bool) -> std::io::Result<Vec<u8>> {
 
 /// Turns the terminal's echo off until dropped. The interrupt and quit keys end the line instead of sending a signal,
 /// so that the terminal is restored before the process exits.
-struct Hidden {
-    before: Option<Termios>,
-    was_given_up: Cell<bool>,
+struct EchoGuard {
+    saved: Option<Termios>,
+    was_cancelled: Cell<bool>,
 }
 
-impl Hidden {
-    fn new() -> Hidden {
-        let before = tcgetattr(stdin()).ok().filter(|_| stdin().is_terminal());
-        if let Some(before) = &before {
-            let mut silent = before.clone();
+impl EchoGuard {
+    fn new() -> EchoGuard {
+        let saved = tcgetattr(stdin()).ok().filter(|_| stdin().is_terminal());
+        if let Some(saved) = &saved {
+            let mut silent = saved.clone();
             silent.local_modes.remove(LocalModes::ECHO | LocalModes::ISIG);
-            silent.special_codes[SpecialCodeIndex::VEOL] = before.special_codes[SpecialCodeIndex::VINTR];
-            silent.special_codes[SpecialCodeIndex::VEOL2] = before.special_codes[SpecialCodeIndex::VQUIT];
+            silent.special_codes[SpecialCodeIndex::VEOL] = saved.special_codes[SpecialCodeIndex::VINTR];
+            silent.special_codes[SpecialCodeIndex::VEOL2] = saved.special_codes[SpecialCodeIndex::VQUIT];
             let _ = tcsetattr(stdin(), OptionalActions::Flush, &silent);
         }
-        Hidden {
-            before,
-            was_given_up: Cell::new(false),
+        EchoGuard {
+            saved,
+            was_cancelled: Cell::new(false),
         }
     }
 
     /// Records and returns whether `byte` is the terminal's interrupt or quit key.
-    fn gives_up(&self, byte: u8) -> bool {
-        let ending = [SpecialCodeIndex::VINTR, SpecialCodeIndex::VQUIT];
-        let is_one = |before: &Termios| byte != 0 && ending.iter().any(|key| before.special_codes[*key] == byte);
-        self.was_given_up.set(self.before.as_ref().is_some_and(is_one));
-        self.was_given_up.get()
+    fn check_cancel_key(&self, byte: u8) -> bool {
+        let cancel_keys = [SpecialCodeIndex::VINTR, SpecialCodeIndex::VQUIT];
+        let is_cancel_key =
+            |saved: &Termios| byte != 0 && cancel_keys.iter().any(|key| saved.special_codes[*key] == byte);
+        self.was_cancelled.set(self.saved.as_ref().is_some_and(is_cancel_key));
+        self.was_cancelled.get()
     }
 }
 
-impl Drop for Hidden {
+impl Drop for EchoGuard {
     fn drop(&mut self) {
-        if let Some(before) = &self.before {
-            let _ = tcsetattr(stdin(), OptionalActions::Now, before);
+        if let Some(saved) = &self.saved {
+            let _ = tcsetattr(stdin(), OptionalActions::Now, saved);
         }
     }
 }

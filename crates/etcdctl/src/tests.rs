@@ -18,10 +18,10 @@ fn table(name: &str) -> Vec<Vec<String>> {
 /// Every command by its path.
 fn commands() -> BTreeMap<String, &'static Command<Run>> {
     fn add(path: &str, command: &'static Command<Run>, all: &mut BTreeMap<String, &'static Command<Run>>) {
-        for below in command.commands {
-            let path = format!("{path} {}", below.name());
-            add(&path, below, all);
-            all.insert(path, below);
+        for subcommand in command.commands {
+            let path = format!("{path} {}", subcommand.name());
+            add(&path, subcommand, all);
+            all.insert(path, subcommand);
         }
     }
     let mut all = BTreeMap::new();
@@ -30,9 +30,9 @@ fn commands() -> BTreeMap<String, &'static Command<Run>> {
 }
 
 #[test]
-fn commands_are_the_contracts() {
+fn commands_match_etcd() {
     let ours = commands();
-    let mut left: BTreeSet<&String> = ours.keys().collect();
+    let mut unmatched: BTreeSet<&String> = ours.keys().collect();
     for row in table("etcdctl-commands.tsv") {
         let [path, usage, group, hidden, ..] = &row[..] else {
             panic!("{row:?}")
@@ -51,14 +51,14 @@ fn commands_are_the_contracts() {
             other => other[..1].to_uppercase() + &other[1..] + " commands:",
         };
         assert_eq!(command.group, heading, "{path}");
-        left.remove(path);
+        unmatched.remove(path);
     }
     // Quorate's own commands, and those that runbooks use but 3.7 has removed.
-    let more: Vec<&String> = left.into_iter().collect();
-    assert_eq!(more, MORE, "commands that etcdctl does not have");
+    let extra: Vec<&String> = unmatched.into_iter().collect();
+    assert_eq!(extra, EXTRA_COMMANDS, "commands that etcd's etcdctl does not have");
 }
 
-const MORE: &[&str] = &[
+const EXTRA_COMMANDS: &[&str] = &[
     "etcdctl backup",
     "etcdctl backup now",
     "etcdctl backup status",
@@ -76,7 +76,7 @@ const MORE: &[&str] = &[
 ];
 
 #[test]
-fn added_commands_take_no_abbreviation_away() {
+fn added_commands_keep_etcd_abbreviations() {
     for (word, path) in [("t", "etcdctl txn"), ("top", "etcdctl top")] {
         assert_eq!(ROOT.call(&[word.into()]).ok().map(|call| call.path).as_deref(), Some(path));
     }
@@ -84,16 +84,16 @@ fn added_commands_take_no_abbreviation_away() {
 }
 
 #[test]
-fn flags_are_the_contracts() {
+fn flags_match_etcd() {
     let ours = commands();
-    let mut wanted: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    let mut expected: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for row in table("etcdctl-flags.tsv") {
         let [command, name, letter, kind, default, required, scope, ..] = &row[..] else {
             panic!("{row:?}")
         };
         if !scope.starts_with("env") {
             let line = format!("{name} {letter} {kind} {default} {required} {scope}");
-            wanted.entry(command.clone()).or_default().insert(line);
+            expected.entry(command.clone()).or_default().insert(line);
         }
     }
     let line = |scope: &'static str| {
@@ -104,10 +104,10 @@ fn flags_are_the_contracts() {
         }
     };
     let global: BTreeSet<String> = ROOT.persistent.iter().map(line("persistent")).collect();
-    assert_eq!(Some(&global), wanted.get("(global)"));
-    for (path, command) in ours.iter().filter(|(path, _)| !MORE.contains(&path.as_str())) {
+    assert_eq!(Some(&global), expected.get("(global)"));
+    for (path, command) in ours.iter().filter(|(path, _)| !EXTRA_COMMANDS.contains(&path.as_str())) {
         let flags = command.flags.iter().map(line("local"));
         let flags: BTreeSet<String> = flags.chain(command.persistent.iter().map(line("persistent"))).collect();
-        assert_eq!(flags, wanted.get(path).cloned().unwrap_or_default(), "{path}");
+        assert_eq!(flags, expected.get(path).cloned().unwrap_or_default(), "{path}");
     }
 }

@@ -7,7 +7,7 @@ use compat::cobra::Command;
 use compat::strconv::{parse_int, quote_bytes};
 
 use crate::exit::{Exit, INPUT};
-use crate::words::{self, Compared, Lines};
+use crate::input::{self, Comparison, Lines};
 use crate::{Context, Run, commands, kv, print};
 
 /// The commands that an operation can use.
@@ -24,50 +24,50 @@ async fn txn(mut context: Context) -> Result<(), Exit> {
     }
     let interactive = context.flags.flag("interactive");
     let session = context.connect().await?;
-    let ask = |question: &str| {
+    let prompt = |heading: &str| {
         if interactive {
-            print::out(format!("{question}\n").as_bytes());
+            print::out(format!("{heading}\n").as_bytes());
         }
     };
     let mut lines = Lines::default();
-    ask("compares:");
+    prompt("compares:");
     let compare = read_lines(&mut lines, "compares", parse_compare)?;
-    ask("success requests (get, put, del):");
+    prompt("success requests (get, put, del):");
     let success = read_lines(&mut lines, "success requests", parse_operation)?;
-    ask("failure requests (get, put, del):");
+    prompt("failure requests (get, put, del):");
     let failure = read_lines(&mut lines, "failure requests", parse_operation)?;
     // As in etcd's etcdctl, the command timeout applies neither to the input nor to this request.
-    let answer = session.client.txn(&TxnRequest { compare, success, failure }).await?;
-    session.printer().txn(&answer)
+    let response = session.client.txn(&TxnRequest { compare, success, failure }).await?;
+    session.printer().txn(&response)
 }
 
 /// Reads one section, up to an empty line. Input that ends earlier is an error, so that a truncated transaction never
 /// runs.
-fn read_lines<T>(lines: &mut Lines, what: &str, parse: impl Fn(&[u8]) -> Result<T, Exit>) -> Result<Vec<T>, Exit> {
+fn read_lines<T>(lines: &mut Lines, section: &str, parse: impl Fn(&[u8]) -> Result<T, Exit>) -> Result<Vec<T>, Exit> {
     let mut all = Vec::new();
     while let Some(line) = lines.next().map_err(|error| Exit::new(INPUT, error.to_string()))? {
-        match words::trim(&line) {
+        match input::trim(&line) {
             b"" => return Ok(all),
             line => all.push(parse(line)?),
         }
     }
     // Empty input needs no hint.
-    let why = match lines.were_given() {
-        true => format!("EOF: an empty line must follow the {what}"),
+    let detail = match lines.had_input() {
+        true => format!("EOF: an empty line must follow the {section}"),
         false => "EOF".to_owned(),
     };
-    Err(Exit::new(INPUT, why))
+    Err(Exit::new(INPUT, detail))
 }
 
 fn parse_operation(line: &[u8]) -> Result<RequestOp, Exit> {
-    let words = words::split(line)?;
+    let words = input::split(line)?;
     let line = String::from_utf8_lossy(line);
     if words.len() < 2 {
         return Err(Exit::new(INPUT, format!("invalid txn compare request: {line}")));
     }
-    let call = OPERATIONS.call(&words).map_err(|said| {
-        let usage = said.stderr.find("Usage:").filter(|_| !said.stderr.contains("unknown command"));
-        print::complain(usage.map_or("", |at| &said.stderr[at..]));
+    let call = OPERATIONS.call(&words).map_err(|output| {
+        let usage = output.stderr.find("Usage:").filter(|_| !output.stderr.contains("unknown command"));
+        print::to_stderr(usage.map_or("", |at| &output.stderr[at..]));
         Exit::new(INPUT, format!("invalid txn request: {line}"))
     })?;
     let path = call.path.clone();
@@ -83,12 +83,12 @@ fn parse_operation(line: &[u8]) -> Result<RequestOp, Exit> {
 /// Parses a comparison such as `mod("key") > "0"`.
 fn parse_compare(bytes: &[u8]) -> Result<Compare, Exit> {
     let line = String::from_utf8_lossy(bytes);
-    let malformed = |why: String| Exit::new(INPUT, format!("malformed comparison: {line}{why}"));
+    let malformed = |detail: String| Exit::new(INPUT, format!("malformed comparison: {line}{detail}"));
     let Some(parenthesis) = bytes.iter().position(|byte| *byte == b'(') else {
         return Err(malformed(String::new()));
     };
     let target = String::from_utf8_lossy(&bytes[..parenthesis]);
-    let Compared { key, operator, value } = words::compared(&bytes[parenthesis + 1..]);
+    let Comparison { key, operator, value } = input::parse_comparison(&bytes[parenthesis + 1..]);
     let operator = String::from_utf8_lossy(&operator);
     let Some(value) = value else {
         return Err(malformed(format!("; got {target}({}) {operator} \"\"", quote_bytes(&key))));
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn compares() {
+    fn parses_comparisons() {
         let compare = parse_compare(br#"mod("k") > "5""#).unwrap();
         assert_eq!(
             (compare.key.as_ref(), compare.result),

@@ -16,24 +16,24 @@ use compat::output::to_stderr;
 use compat::strconv::{quote, quote_bytes};
 use tokio::sync::mpsc;
 
-use crate::exit::{ARGUMENTS, ERROR, Exit, INPUT, INTERRUPTED, say};
+use crate::exit::{ARGUMENTS, ERROR, Exit, INPUT, INTERRUPTED, error_text};
+use crate::input::{self, Lines};
 use crate::print::{self, Printer};
 use crate::settings::{Settings, WATCH_VARIABLES};
-use crate::words::{self, Lines};
 use crate::{Context, Run, commands, kv};
 
 /// The exit status when a signal has killed the child process, as in Go.
 const SIGNALLED: i32 = 255;
 
 /// The command with which a line of the interactive mode starts a watch.
-static LINES: Command<Run> = Command {
+static INTERACTIVE_COMMANDS: Command<Run> = Command {
     commands: &[commands::WATCH],
     ..Command::new("", "")
 };
 
 /// A watch request, and the command to run for each event (empty for none).
 #[derive(Clone, Debug)]
-struct Wanted {
+struct WatchSpec {
     request: WatchCreateRequest,
     command: Vec<OsString>,
 }
@@ -55,7 +55,7 @@ fn from_environment() -> Result<Vec<OsString>, Exit> {
 
 /// Builds the watch from arguments and flags. An error with the status `ARGUMENTS` ends an interactive session; others
 /// do not.
-fn wanted(context: &Context, environment: &[OsString]) -> Result<Wanted, Exit> {
+fn parse_spec(context: &Context, environment: &[OsString]) -> Result<WatchSpec, Exit> {
     let split = context.before_dashes.unwrap_or(context.arguments.len());
     let (mut keys, command) = context.arguments.split_at(split);
     if context.before_dashes.is_some() && command.is_empty() {
@@ -76,7 +76,7 @@ fn wanted(context: &Context, environment: &[OsString]) -> Result<Wanted, Exit> {
         _ if prefix => kv::prefix_end(&key),
         _ => Bytes::new(),
     };
-    Ok(Wanted {
+    Ok(WatchSpec {
         request: WatchCreateRequest {
             // Keys cannot be empty, so the smallest key is one zero byte.
             key: if key.is_empty() && prefix { Bytes::from_static(b"\0") } else { key },
@@ -98,55 +98,60 @@ async fn watch(mut context: Context) -> Result<(), Exit> {
         let session = Settings::read(&mut context, &WATCH_VARIABLES)?.connect().await?;
         return interactive(&session.client, *session.printer(), &environment).await;
     }
-    let wanted = wanted(&context, &environment).map_err(|exit| Exit::arguments(exit.message))?;
+    let spec = parse_spec(&context, &environment).map_err(|exit| Exit::arguments(exit.message))?;
     let session = Settings::read(&mut context, &WATCH_VARIABLES)?.connect().await?;
-    let (_asks, asked) = mpsc::channel(1);
-    follow(&session.client, *session.printer(), wanted, asked).await?;
+    let (_progress_sender, progress_requests) = mpsc::channel(1);
+    follow(&session.client, *session.printer(), spec, progress_requests).await?;
     Err(Exit::new(INTERRUPTED, "watch is canceled by the server"))
 }
 
 /// Prints a watch's responses until the server cancels it. Each message on `progress_requests` requests a progress
 /// notification.
-async fn follow(client: &Client, printer: Printer, wanted: Wanted, mut asked: mpsc::Receiver<()>) -> Result<(), Exit> {
-    let mut watch = Watch::new(&client.requiring_leader(), wanted.request);
+async fn follow(
+    client: &Client,
+    printer: Printer,
+    spec: WatchSpec,
+    mut progress_requests: mpsc::Receiver<()>,
+) -> Result<(), Exit> {
+    let mut watch = Watch::new(&client.requiring_leader(), spec.request);
     loop {
-        let answer = tokio::select! {
-            answer = watch.next() => answer,
-            Some(()) = asked.recv() => {
+        let response = tokio::select! {
+            response = watch.next() => response,
+            Some(()) = progress_requests.recv() => {
                 watch.request_progress().await;
                 continue;
             }
         };
-        let answer = answer.unwrap_or_else(|error| WatchResponse {
+        let response = response.unwrap_or_else(|error| WatchResponse {
             canceled: true,
-            cancel_reason: say(&error),
+            cancel_reason: error_text(&error),
             ..WatchResponse::default()
         });
-        if answer.canceled {
-            print::complain(&format!("watch was canceled ({})\n", reason(&answer)));
+        if response.canceled {
+            print::to_stderr(&format!("watch was canceled ({})\n", cancel_reason(&response)));
         }
-        printer.watch(&answer)?;
-        if !wanted.command.is_empty() {
-            run_for_each(&answer, &wanted.command).await?;
+        printer.watch(&response)?;
+        if !spec.command.is_empty() {
+            run_for_each(&response, &spec.command).await?;
         }
-        if answer.canceled {
+        if response.canceled {
             return Ok(());
         }
     }
 }
 
-fn reason(answer: &WatchResponse) -> &str {
-    match answer.cancel_reason.as_str() {
-        _ if answer.compact_revision != 0 => Error::Compacted.message(),
+fn cancel_reason(response: &WatchResponse) -> &str {
+    match response.cancel_reason.as_str() {
+        _ if response.compact_revision != 0 => Error::Compacted.message(),
         "" => Error::FutureRev.message(),
         reason => reason,
     }
 }
 
 /// Runs the command for each event, in order. The first failure ends the watch.
-async fn run_for_each(answer: &WatchResponse, command: &[OsString]) -> Result<(), Exit> {
-    let revision = answer.header.as_ref().map_or(0, |header| header.revision);
-    for event in &answer.events {
+async fn run_for_each(response: &WatchResponse, command: &[OsString]) -> Result<(), Exit> {
+    let revision = response.header.as_ref().map_or(0, |header| header.revision);
+    for event in &response.events {
         let kind = EventType::try_from(event.r#type).map_or("UNKNOWN", |kind| kind.as_str_name());
         let kv = event.kv.clone().unwrap_or_default();
         let mut process = Process::new(&command[0]);
@@ -156,9 +161,9 @@ async fn run_for_each(answer: &WatchResponse, command: &[OsString]) -> Result<()
             .env("ETCD_WATCH_EVENT_TYPE", quote(kind))
             .env("ETCD_WATCH_KEY", quote_bytes(&kv.key))
             .env("ETCD_WATCH_VALUE", quote_bytes(&kv.value));
-        if let Err((why, _)) = run(process).await {
+        if let Err((message, _)) = run_process(process).await {
             let words: Vec<String> = command.iter().map(|word| quote_bytes(word.as_bytes())).collect();
-            print::complain(&format!("command [{}] error ({why})\n", words.join(" ")));
+            print::to_stderr(&format!("command [{}] error ({message})\n", words.join(" ")));
             return Err(Exit::silent(ERROR));
         }
     }
@@ -170,11 +175,11 @@ async fn run_for_each(answer: &WatchResponse, command: &[OsString]) -> Result<()
 ///
 /// # Errors
 /// Go's error text, and the exit status.
-pub async fn run(mut process: Process) -> Result<(), (String, i32)> {
+pub async fn run_process(mut process: Process) -> Result<(), (String, i32)> {
     let name = process.get_program().to_string_lossy().into_owned();
     process.stdin(Stdio::null());
-    let ended = tokio::task::spawn_blocking(move || process.status()).await;
-    let status = match ended {
+    let result = tokio::task::spawn_blocking(move || process.status()).await;
+    let status = match result {
         Ok(Ok(status)) => status,
         Ok(Err(error)) if error.kind() == std::io::ErrorKind::NotFound => {
             let name = quote(&name);
@@ -203,8 +208,9 @@ async fn interactive(client: &Client, printer: Printer, environment: &[OsString]
         let Some(line) = line else {
             return Err(Exit::new(INPUT, "error reading watch request line: EOF"));
         };
-        let words = words::split(&line)?;
-        let invalid = |why: &str| to_stderr(&[b"Invalid command ", &line[..], b" (", why.as_bytes(), b")\n"].concat());
+        let words = input::split(&line)?;
+        let invalid =
+            |message: &str| to_stderr(&[b"Invalid command ", &line[..], b" (", message.as_bytes(), b")\n"].concat());
         match words.first().map(|word| word.to_string_lossy()).as_deref() {
             None => to_stderr(&[b"Invalid command: ", &line[..], b" (watch and progress supported)\n"].concat()),
             Some("progress") => {
@@ -217,19 +223,19 @@ async fn interactive(client: &Client, printer: Printer, environment: &[OsString]
                 invalid("command type or key is not provided")
             }
             Some("watch") => {
-                let wanted = match parse_line(&words, environment) {
-                    Ok(wanted) => wanted,
+                let spec = match parse_line(&words, environment) {
+                    Ok(spec) => spec,
                     Err(exit) if exit.status == ARGUMENTS => return Err(exit),
                     Err(exit) => {
                         invalid(&exit.message);
                         continue;
                     }
                 };
-                let (asks, asked) = mpsc::channel(1);
-                watches.push(asks);
+                let (progress_sender, progress_requests) = mpsc::channel(1);
+                watches.push(progress_sender);
                 let (client, failures) = (client.clone(), failures.clone());
                 tokio::spawn(async move {
-                    if let Err(exit) = follow(&client, printer, wanted, asked).await {
+                    if let Err(exit) = follow(&client, printer, spec, progress_requests).await {
                         let _ = failures.send(exit).await;
                     }
                 });
@@ -239,12 +245,12 @@ async fn interactive(client: &Client, printer: Printer, environment: &[OsString]
     }
 }
 
-fn parse_line(words: &[OsString], environment: &[OsString]) -> Result<Wanted, Exit> {
-    let call = LINES.call(words).map_err(|said| {
-        let first = said.stderr.lines().next().unwrap_or_default();
+fn parse_line(words: &[OsString], environment: &[OsString]) -> Result<WatchSpec, Exit> {
+    let call = INTERACTIVE_COMMANDS.call(words).map_err(|output| {
+        let first = output.stderr.lines().next().unwrap_or_default();
         Exit::arguments(first.trim_start_matches("Error: "))
     })?;
-    wanted(&call.into(), environment)
+    parse_spec(&call.into(), environment)
 }
 
 /// Reads stdin on its own thread. A last line without a newline is dropped.

@@ -256,35 +256,35 @@ pub static ETCDUTL: Command<Run> = Command {
 pub fn main(arguments: &[OsString]) -> u8 {
     match ETCDUTL.call(arguments) {
         Ok(call) => match (call.run)(&call.arguments, &call.flags) {
-            Ok(said) => say(&said),
+            Ok(outcome) => print_stdout(&outcome),
             Err(failure) => {
                 // Scripts may compare the whole stderr of `status` and `hashkv`, so those add advice only on a
                 // terminal. The other commands write log lines there anyway.
                 let logs = !call.path.ends_with("status") && !call.path.ends_with("hashkv");
-                complain(&failure.to_stderr(logs || stderr().is_terminal()));
+                print_stderr(&failure.to_stderr(logs || stderr().is_terminal()));
                 failure.status
             }
         },
-        Err(said) => {
-            complain(&said.stderr);
-            let status = say(&said.stdout);
+        Err(outcome) => {
+            print_stderr(&outcome.stderr);
+            let status = print_stdout(&outcome.stdout);
             // etcd's etcdutl repeats the error at the end.
-            if said.failed
-                && let Some(error) = said.stderr.lines().next()
+            if outcome.failed
+                && let Some(error) = outcome.stderr.lines().next()
             {
-                complain(&format!("{error}\n"));
+                print_stderr(&format!("{error}\n"));
             }
-            status.max(u8::from(said.failed))
+            status.max(u8::from(outcome.failed))
         }
     }
 }
 
 /// Returns exit status 1 if the write fails, so that a script never takes partial output for success.
-fn say(text: &str) -> u8 {
+fn print_stdout(text: &str) -> u8 {
     u8::from(output::to_stdout(text.as_bytes()).is_err())
 }
 
-fn complain(text: &str) {
+fn print_stderr(text: &str) {
     output::to_stderr(text.as_bytes());
 }
 
@@ -301,7 +301,7 @@ pub fn run_restore(arguments: &[OsString], flags: &Values) -> Result<String, Fai
     let [snapshot] = arguments else {
         return Err(Failure::arguments("snapshot restore requires exactly one argument"));
     };
-    let what = Restore {
+    let request = Restore {
         snapshot: snapshot.into(),
         until: backups::until(flags)?,
         name: flags.text("name").to_owned(),
@@ -315,9 +315,9 @@ pub fn run_restore(arguments: &[OsString], flags: &Values) -> Result<String, Fai
         mark_compacted: flags.flag("mark-compacted"),
     };
     match snapshot.to_str().is_some_and(Target::is_url) {
-        true => backups::run_restore(what, flags),
+        true => backups::run_restore(request, flags),
         false if flags.given("start-revision") => Err(Failure::arguments("--start-revision needs a backup's URL")),
-        false => restore(&disk(), &what, log::line).map(drop),
+        false => restore(&disk(), &request, log::line).map(drop),
     }?;
     Ok(String::new())
 }
@@ -343,7 +343,7 @@ fn run_usage(arguments: &[OsString], flags: &Values) -> Result<String, Failure> 
 
 fn wait_for_lock(database: &Path, flags: &Values) {
     let timeout = flags.duration("timeout").to_std();
-    files::wait_until_free(&disk(), database, timeout, || {
+    files::wait_until_unlocked(&disk(), database, timeout, || {
         log::line(
             Level::Info,
             "waiting for the database lock",
@@ -378,7 +378,7 @@ fn run_recover(arguments: &[OsString], flags: &Values) -> Result<String, Failure
         let text = format!("unexpected argument {extra:?}: give further data directories with --compare");
         return Err(Failure::arguments(text));
     }
-    let what = Recover {
+    let request = Recover {
         // Drops a trailing slash, so that a suffix can be appended to the name.
         data_dir: Path::new(flags.text("data-dir")).components().collect(),
         compare: flags.list("compare").iter().map(PathBuf::from).collect(),
@@ -393,7 +393,7 @@ fn run_recover(arguments: &[OsString], flags: &Values) -> Result<String, Failure
         backup: Some(flags.text("backup").to_owned()).filter(|url| !url.is_empty()),
         ignores_backup: flags.flag("ignore-backup"),
     };
-    recover_with(&disk(), &what, &options, log::line)
+    recover_with(&disk(), &request, &options, log::line)
 }
 
 fn run_version(_: &[OsString], _: &Values) -> Result<String, Failure> {

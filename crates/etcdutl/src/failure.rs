@@ -65,12 +65,12 @@ impl Failure {
     /// The text for stderr. Without advice it equals that of etcd's etcdutl, for scripts that compare all of it. A
     /// panic always has its advice.
     pub fn to_stderr(&self, with_advice: bool) -> String {
-        let word = if self.status == PANIC { "panic" } else { "Error" };
-        let mut said = format!("{word}: {}\n", self.text);
+        let prefix = if self.status == PANIC { "panic" } else { "Error" };
+        let mut output = format!("{prefix}: {}\n", self.text);
         if let Some(advice) = self.advice.as_ref().filter(|_| with_advice || self.status == PANIC) {
             // Writing into a String cannot fail.
-            let _ = writeln!(said, "{advice}");
+            let _ = writeln!(output, "{advice}");
         }
-        said
+        output
     }
 }

@@ -15,7 +15,7 @@ use crate::Failure;
 /// bbolt's error for a file that is not a database.
 const INVALID: &str = "invalid database";
 /// A shorter file cannot hold both meta pages.
-const TWO_PAGES: u64 = 8192;
+const META_PAGES_BYTES: u64 = 8192;
 
 /// The database of a data directory.
 pub fn database_of(data_dir: &Path) -> PathBuf {
@@ -47,28 +47,28 @@ pub fn open_to_read(disk: &DynDisk, path: &Path) -> Result<Db, Failure> {
         read_only: true,
         ..Options::default()
     };
-    Db::open(disk, path, options).map_err(|error| refused(&error, path))
+    Db::open(disk, path, options).map_err(|error| open_failure(&error, path))
 }
 
 /// Fails if a member holds the database's lock.
-pub fn check_free(disk: &DynDisk, path: &Path) -> Result<(), Failure> {
+pub fn check_unlocked(disk: &DynDisk, path: &Path) -> Result<(), Failure> {
     let options = Options {
         read_only: true,
         ..Options::default()
     };
     match Db::open(disk, path, options) {
-        Err(error @ OpenError::Locked) => Err(refused(&error, path)),
+        Err(error @ OpenError::Locked) => Err(open_failure(&error, path)),
         _ => Ok(()),
     }
 }
 
 /// Waits while a member holds the database, as one that is shutting down does. A zero timeout waits forever, as in
 /// bbolt. The command's own open reports a lock that remains.
-pub fn wait_until_free(disk: &DynDisk, path: &Path, timeout: Duration, waiting: impl FnOnce()) {
+pub fn wait_until_unlocked(disk: &DynDisk, path: &Path, timeout: Duration, on_wait: impl FnOnce()) {
     const POLL_INTERVAL: Duration = Duration::from_millis(50);
-    let (started, mut waiting) = (Instant::now(), Some(waiting));
-    while check_free(disk, path).is_err() && (timeout.is_zero() || started.elapsed() < timeout) {
-        if let Some(report) = waiting.take() {
+    let (started, mut on_wait) = (Instant::now(), Some(on_wait));
+    while check_unlocked(disk, path).is_err() && (timeout.is_zero() || started.elapsed() < timeout) {
+        if let Some(report) = on_wait.take() {
             report();
         }
         std::thread::sleep(POLL_INTERVAL);
@@ -76,7 +76,7 @@ pub fn wait_until_free(disk: &DynDisk, path: &Path, timeout: Duration, waiting: 
 }
 
 /// Converts an error from opening a database to etcd's message, with advice.
-pub fn refused(error: &OpenError, path: &Path) -> Failure {
+pub fn open_failure(error: &OpenError, path: &Path) -> Failure {
     let file = path.display();
     match error {
         OpenError::Locked => in_use(path),
@@ -86,7 +86,7 @@ pub fn refused(error: &OpenError, path: &Path) -> Failure {
         OpenError::VersionMismatch { found, .. } => Failure::new("version mismatch")
             .advise(format!("{file} has database format version {found}; only version 2 is supported")),
         OpenError::Checksum { .. } => Failure::new("checksum error").advise(format!("{file} has a corrupt meta page")),
-        OpenError::TooSmall { size, needed, .. } if *needed <= TWO_PAGES => {
+        OpenError::TooSmall { size, needed, .. } if *needed <= META_PAGES_BYTES => {
             Failure::new(format!("file size too small {size}")).advise(format!("{file} is truncated"))
         }
         // Go's tools die of SIGBUS here.
@@ -102,9 +102,9 @@ pub fn refused(error: &OpenError, path: &Path) -> Failure {
 }
 
 /// As [`open_failure`], for an error of `Backend::open`.
-pub fn refused_backend(error: &BackendError, path: &Path) -> Failure {
+pub fn backend_open_failure(error: &BackendError, path: &Path) -> Failure {
     match error {
-        BackendError::Open(error) => refused(error, path),
+        BackendError::Open(error) => open_failure(error, path),
         error => Failure::new(format!("{}: {error}", path.display())),
     }
 }
@@ -120,13 +120,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waiting_ends_with_the_lock_or_with_the_timeout() {
-        let folder = tempfile::tempdir().unwrap();
-        let (disk, path): (DynDisk, _) = (std::sync::Arc::new(world::os::OsDisk::default()), folder.path().join("db"));
+    fn waits_until_unlocked_or_timed_out() {
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, path): (DynDisk, _) = (std::sync::Arc::new(world::os::OsDisk::default()), dir.path().join("db"));
         let member = backend::Backend::open(&disk, &path, backend::Options::default()).unwrap();
-        wait_until_free(&disk, &path, Duration::from_millis(1), || {});
-        assert!(check_free(&disk, &path).is_err());
-        wait_until_free(&disk, &path, Duration::ZERO, || drop(std::thread::spawn(|| drop(member))));
-        assert!(check_free(&disk, &path).is_ok());
+        wait_until_unlocked(&disk, &path, Duration::from_millis(1), || {});
+        assert!(check_unlocked(&disk, &path).is_err());
+        wait_until_unlocked(&disk, &path, Duration::ZERO, || drop(std::thread::spawn(|| drop(member))));
+        assert!(check_unlocked(&disk, &path).is_ok());
     }
 }

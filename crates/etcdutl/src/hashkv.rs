@@ -21,7 +21,7 @@ pub fn hashkv(disk: &DynDisk, path: &Path, revision: i64) -> Result<HashKv, Fail
         ..Options::default()
     };
     let (backend, _committer) = Backend::open(disk, path, options).map_err(|error| {
-        let failure = files::refused_backend(&error, path);
+        let failure = files::backend_open_failure(&error, path);
         if error.is_locked() {
             return failure;
         }

@@ -30,7 +30,7 @@ impl Keys {
             ..Options::default()
         };
         let (backend, committer) =
-            Backend::open(&disk, path, options).map_err(|error| files::refused_backend(&error, path))?;
+            Backend::open(&disk, path, options).map_err(|error| files::backend_open_failure(&error, path))?;
         let (store, writer) = Store::open(backend, StoreOptions::default(), &mut |_, _| {}).map_err(failed)?;
         let _open = (writer, committer);
         Ok(Keys { store, _open })
@@ -51,7 +51,7 @@ impl Keys {
         };
         match self.store.txn(&read).map_err(failed)?.responses.pop().and_then(|op| op.response) {
             Some(response_op::Response::ResponseRange(range)) => Ok(range.kvs),
-            _ => unreachable!("a range is answered by a range"),
+            _ => unreachable!("a range request has a range response"),
         }
     }
 }

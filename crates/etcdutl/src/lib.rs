@@ -18,6 +18,7 @@
 pub mod backup;
 pub mod commands;
 pub mod defrag;
+mod deprecated;
 mod failure;
 mod files;
 pub mod hashkv;

@@ -6,21 +6,23 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use compat::zap::{Entry, Field, Level, console_line};
 
+pub use crate::deprecated::log::*;
+
 /// Receives the library's log lines: [`line`] or [`nowhere`].
-pub type Tell = compat::initial_cluster::Tell;
+pub type Logger = compat::initial_cluster::LogFn;
 
 /// Writes a log line to stderr.
 pub fn line(level: Level, message: &str, fields: &[Field<'_>]) {
     let now = SystemTime::now();
     let seconds = now.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-    let place = Location::caller();
+    let caller = Location::caller();
     let entry = Entry {
         level,
         time: now,
         offset_seconds: world::os::local_offset_seconds(i64::try_from(seconds).unwrap_or(0)),
         logger: "",
-        file: place.file(),
-        line: place.line(),
+        file: caller.file(),
+        line: caller.line(),
         message,
         fields,
     };

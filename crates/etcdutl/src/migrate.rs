@@ -13,7 +13,7 @@ use prost::Message;
 use wal::{SnapError, snap};
 use world::DynDisk;
 
-use crate::log::Tell;
+use crate::log::Logger;
 use crate::{Failure, files};
 
 /// Migrates a data directory to `target`, such as `3.6`. With `force`, it sets the version even if that is unsupported
@@ -21,14 +21,14 @@ use crate::{Failure, files};
 ///
 /// # Errors
 /// The target is invalid or cannot read the WAL, or the data directory is unusable. The database is unchanged.
-pub fn migrate(disk: &DynDisk, data_dir: &Path, target: &str, force: bool, tell: Tell) -> Result<(), Failure> {
+pub fn migrate(disk: &DynDisk, data_dir: &Path, target: &str, force: bool, logger: Logger) -> Result<(), Failure> {
     let target = parse(target)?;
     let path = files::database_of(data_dir);
     files::stat(disk, &path)?;
     let opened = Backend::open(disk, &path, Options::default());
-    let (backend, mut committer) = opened.map_err(|error| files::refused_backend(&error, &path))?;
+    let (backend, mut committer) = opened.map_err(|error| files::backend_open_failure(&error, &path))?;
     let failed = |error: &dyn std::fmt::Display| Failure::new(error.to_string());
-    let oldest = oldest_reader(disk, data_dir)?;
+    let min_version = min_wal_version(disk, data_dir)?;
     let current = schema::detect(&backend.view()).map_err(|error| failed(&error))?;
     let current = current.ok_or_else(|| {
         Failure::new("missing term information").advise(format!(
@@ -38,7 +38,7 @@ pub fn migrate(disk: &DynDisk, data_dir: &Path, target: &str, force: bool, tell:
         ))
     })?;
     if current == target {
-        tell(
+        logger(
             Level::Info,
             "storage version up-to-date",
             &[field("storage-version", short(target))],
@@ -46,10 +46,12 @@ pub fn migrate(disk: &DynDisk, data_dir: &Path, target: &str, force: bool, tell:
         return Ok(());
     }
     let mut batch = Batch::new();
-    let planned = plan(current, target, oldest);
+    let planned = plan(current, target, min_version);
     match &planned {
         Ok(_) => {}
-        Err(failure) if force => tell(Level::Info, "normal migrate failed, trying with force", &[error_field(failure)]),
+        Err(failure) if force => {
+            logger(Level::Info, "normal migrate failed, trying with force", &[error_field(failure)])
+        }
         Err(failure) => return Err(failure.clone()),
     }
     match target {
@@ -61,13 +63,13 @@ pub fn migrate(disk: &DynDisk, data_dir: &Path, target: &str, force: bool, tell:
     committer.commit().map_err(|error| failed(&error))?;
     match planned {
         Ok(steps) => steps.iter().for_each(|step| {
-            tell(
+            logger(
                 Level::Info,
                 "updated storage version",
                 &[field("new-storage-version", step.to_string())],
             )
         }),
-        Err(_) => tell(
+        Err(_) => logger(
             Level::Warn,
             "forcefully set storage version",
             &[field("storage-version", short(target))],
@@ -108,14 +110,14 @@ fn short(version: StorageVersion) -> String {
 fn plan(
     current: StorageVersion,
     target: StorageVersion,
-    oldest: Option<StorageVersion>,
+    min_version: Option<StorageVersion>,
 ) -> Result<Vec<StorageVersion>, Failure> {
     if target > StorageVersion::OWN {
         return Err(Failure::new(format!(
             "cannot create migration plan: version \"{target}\" is not supported"
         )));
     }
-    if target < current && oldest.is_some_and(|oldest| target < oldest) {
+    if target < current && min_version.is_some_and(|min_version| target < min_version) {
         return Err(Failure::new("cannot downgrade storage, WAL contains newer entries").advise(
             "Enable the downgrade in the running cluster first (etcdctl downgrade enable): that takes a snapshot, \
              after which the WAL holds only entries that the older version can read",
@@ -130,10 +132,11 @@ fn plan(
 }
 
 /// The oldest version that can read the WAL after its newest snapshot; `None` if all can.
-fn oldest_reader(disk: &DynDisk, data_dir: &Path) -> Result<Option<StorageVersion>, Failure> {
+fn min_wal_version(disk: &DynDisk, data_dir: &Path) -> Result<Option<StorageVersion>, Failure> {
     let member = data_dir.join("member");
     let (wal_dir, snap_dir) = (member.join("wal"), member.join("snap"));
-    let failed = |what: &str, error: &dyn std::fmt::Display| Failure::arguments(format!("failed to {what}: {error}"));
+    let failed =
+        |action: &str, error: &dyn std::fmt::Display| Failure::arguments(format!("failed to {action}: {error}"));
     let valid = wal::valid_snapshots(disk, &wal_dir).map_err(|error| failed("get the lastest snapshot", &error))?;
     let start = match snap::load_newest(disk, &snap_dir, &valid) {
         Ok(loaded) => {
@@ -148,11 +151,11 @@ fn oldest_reader(disk: &DynDisk, data_dir: &Path) -> Result<Option<StorageVersio
         Err(error) => return Err(failed("get the lastest snapshot", &error)),
     };
     let log = wal::read(disk, &wal_dir, &start).map_err(|error| failed("read wal", &error))?;
-    Ok(log.entries.iter().filter_map(entry_reader).max())
+    Ok(log.entries.iter().filter_map(min_entry_version).max())
 }
 
 /// The version that an entry requires. The only request added since 3.5 is `DowngradeVersionTest`, which names it.
-fn entry_reader(entry: &Entry) -> Option<StorageVersion> {
+fn min_entry_version(entry: &Entry) -> Option<StorageVersion> {
     if entry.r#type.unwrap_or(0) != EntryType::EntryNormal as i32 {
         return None;
     }

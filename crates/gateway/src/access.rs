@@ -9,14 +9,14 @@ pub struct Access {
     pub hosts: BTreeSet<String>,
 }
 
-fn listed(list: &BTreeSet<String>, name: &str) -> bool {
+fn allows(list: &BTreeSet<String>, name: &str) -> bool {
     list.is_empty() || list.contains("*") || list.contains(name)
 }
 
 impl Access {
     /// The value of `Access-Control-Allow-Origin` for a request, if it gets one.
     pub fn allowed_origin(&self, origin: Option<&str>) -> Option<String> {
-        if listed(&self.origins, "*") {
+        if allows(&self.origins, "*") {
             return Some("*".to_owned());
         }
         origin.filter(|o| self.origins.contains(*o)).map(str::to_owned)
@@ -24,7 +24,7 @@ impl Access {
 
     /// Whether a plaintext request for `host` is allowed. `host` is the `Host` header, which may include a port.
     pub fn host_allowed(&self, host: &str) -> bool {
-        listed(&self.hosts, host_name(host))
+        allows(&self.hosts, host_name(host))
     }
 }
 
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_lose_their_port() {
+    fn host_name_strips_the_port() {
         for (host, name) in [
             ("a.example", "a.example"),
             ("a.example:1", "a.example"),
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_with_a_star_lets_in_all() {
+    fn wildcard_allows_everything() {
         let set = |list: &[&str]| list.iter().map(|o| (*o).to_owned()).collect();
         let access = Access {
             origins: set(&["a"]),

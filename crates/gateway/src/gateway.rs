@@ -14,7 +14,7 @@ use http2::Encoded;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{Body, Call, Http, Metadata, Peer, long, stream, timeout, websocket};
+use super::{Body, Call, Http, Metadata, Peer, large_response, stream, timeout, websocket};
 
 /// HTTP paths and their gRPC methods, sorted by path for binary search. All take the request message as a POST body.
 #[rustfmt::skip]
@@ -73,7 +73,7 @@ pub(super) const PATHS: &[(&str, &str)] = &[
 ];
 
 /// How many times larger than its message a JSON text may be, to allow for base64, field names and quotes.
-const JSON_GROWTH: usize = 8;
+const MAX_JSON_EXPANSION: usize = 8;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
@@ -105,7 +105,7 @@ pub(super) fn status_json(status: &Status, escape: Escape, out: &mut Vec<u8>) {
     out.push(b'}');
 }
 
-fn failure(status: &Status) -> Response<Body> {
+fn error_response(status: &Status) -> Response<Body> {
     let mut json = Vec::new();
     status_json(status, Escape::Plain, &mut json);
     let mut response = Response::new(Body::full(json));
@@ -120,7 +120,7 @@ fn failure(status: &Status) -> Response<Body> {
 }
 
 /// Sets the headers of a response that carries a message, including the gRPC header that grpc-gateway forwards.
-pub(super) fn succeed(response: &mut Response<Body>) {
+pub(super) fn set_success_headers(response: &mut Response<Body>) {
     response.headers_mut().insert(header::CONTENT_TYPE, JSON);
     response
         .headers_mut()
@@ -128,115 +128,117 @@ pub(super) fn succeed(response: &mut Response<Body>) {
 }
 
 pub(super) async fn handle(http: &Arc<Http>, peer: &Peer, path: &str, request: Request<Body>) -> Response<Body> {
-    if websocket::is_asked_for(&request) {
+    if websocket::is_upgrade_request(&request) {
         return websocket::accept(http, peer, path, request);
     }
     call(http, peer, path, request).await
 }
 
-pub(super) fn find(path: &str) -> Option<&'static str> {
+pub(super) fn find_method(path: &str) -> Option<&'static str> {
     let found = PATHS.binary_search_by_key(&path, |(path, _)| path).ok()?;
     Some(PATHS[found].1)
 }
 
-pub(super) fn takes_many(path: &str) -> bool {
-    find(path).and_then(protojson::method).is_some_and(|types| types.client_streams)
+pub(super) fn is_client_streaming(path: &str) -> bool {
+    find_method(path)
+        .and_then(protojson::method)
+        .is_some_and(|types| types.client_streams)
 }
 
 pub(super) async fn call(http: &Arc<Http>, peer: &Peer, path: &str, request: Request<Body>) -> Response<Body> {
     let headers = request.headers();
-    let Some(method) = find(path) else {
-        return failure(&Status::new(Code::NotFound, "Not Found"));
+    let Some(method) = find_method(path) else {
+        return error_response(&Status::new(Code::NotFound, "Not Found"));
     };
-    let form = headers
+    let is_form = headers
         .get(header::CONTENT_TYPE)
         .is_some_and(|t| t == "application/x-www-form-urlencoded");
-    let other = headers.get("x-http-method-override").filter(|m| form && !m.is_empty());
-    let post = other.map_or(request.method() == Method::POST, |m| m.as_bytes().eq_ignore_ascii_case(b"POST"));
+    let method_override = headers.get("x-http-method-override").filter(|m| is_form && !m.is_empty());
+    let post = method_override.map_or(request.method() == Method::POST, |m| m.as_bytes().eq_ignore_ascii_case(b"POST"));
     if !post || request.method() != Method::POST {
-        return failure(&Status::new(Code::Unimplemented, "Method Not Allowed"));
+        return error_response(&Status::new(Code::Unimplemented, "Method Not Allowed"));
     }
     let types = protojson::method(method).expect("every path's method is described");
     let call = match annotate(method, headers, request.uri(), peer) {
         Ok(call) => call,
-        Err(status) => return failure(&status),
+        Err(status) => return error_response(&status),
     };
     let limit = http.options.max_message_bytes;
-    let cut = Cut::new(&call, types, peer);
+    let cancellation = Cancellation::new(&call, types, peer);
     let body = request.into_body();
     if types.client_streams {
-        return stream::run(http, call, types, stream::Input::Many(body), cut).await;
+        return stream::run(http, call, types, stream::Input::Many(body), cancellation).await;
     }
-    let message = match one(body, types.request, limit).await {
+    let message = match read_message(body, types.request, limit).await {
         Ok(message) => message,
-        Err(status) => return failure(&status),
+        Err(status) => return error_response(&status),
     };
     if types.server_streams {
-        return stream::run(http, call, types, stream::Input::One(message), cut).await;
+        return stream::run(http, call, types, stream::Input::One(message), cancellation).await;
     }
-    let body = match unary(http, call, message, cut).await {
-        Ok(answer) => long::body(http, types, answer).await,
+    let body = match unary(http, call, message, cancellation).await {
+        Ok(encoded) => large_response::body(http, types, encoded).await,
         Err(status) => Err(status),
     };
     match body {
         Ok(body) => {
             let mut response = Response::new(body);
-            succeed(&mut response);
+            set_success_headers(&mut response);
             response
         }
-        Err(status) => failure(&status),
+        Err(status) => error_response(&status),
     }
 }
 
 /// Unary methods that can wait indefinitely for other clients.
-const WAITING: &[&str] = &["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"];
+const BLOCKING_METHODS: &[&str] = &["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"];
 
 /// Cancels a call at its deadline, or when the client closes its write side.
 ///
 /// A client may half-close and still read the response, so that cancels only streams and [`BLOCKING_METHODS`].
-pub(super) struct Cut {
+pub(super) struct Cancellation {
     deadline: Option<Instant>,
     hung_up: Option<watch::Receiver<bool>>,
 }
 
-impl Cut {
-    fn new(call: &Call, types: protojson::Method, peer: &Peer) -> Cut {
+impl Cancellation {
+    fn new(call: &Call, types: protojson::Method, peer: &Peer) -> Cancellation {
         const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
-        let may_last = types.client_streams || types.server_streams || WAITING.contains(&call.path);
-        Cut {
+        let is_long_lived = types.client_streams || types.server_streams || BLOCKING_METHODS.contains(&call.path);
+        Cancellation {
             deadline: call.timeout.map(|timeout| Instant::now() + timeout.min(YEAR)),
-            hung_up: peer.hung_up.clone().filter(|_| may_last),
+            hung_up: peer.hung_up.clone().filter(|_| is_long_lived),
         }
     }
 
     /// Waits until the call must be cancelled, and returns its status.
-    pub async fn made(&mut self) -> Status {
-        let over = async {
+    pub async fn wait(&mut self) -> Status {
+        let expired = async {
             match self.deadline {
                 Some(deadline) => tokio::time::sleep_until(deadline).await,
                 None => std::future::pending().await,
             }
         };
         let hung_up = async {
-            let told = match &mut self.hung_up {
+            let has_hung_up = match &mut self.hung_up {
                 Some(hung_up) => hung_up.wait_for(|hung_up| *hung_up).await.is_ok(),
                 None => false,
             };
-            if !told {
+            if !has_hung_up {
                 std::future::pending::<()>().await;
             }
         };
         tokio::select! {
-            () = over => Status::new(Code::DeadlineExceeded, "context deadline exceeded"),
+            () = expired => Status::new(Code::DeadlineExceeded, "context deadline exceeded"),
             () = hung_up => Status::new(Code::Canceled, "context canceled"),
         }
     }
 }
 
-async fn unary(http: &Http, call: Call, message: Bytes, mut cut: Cut) -> Result<Encoded, Status> {
+async fn unary(http: &Http, call: Call, message: Bytes, mut cancellation: Cancellation) -> Result<Encoded, Status> {
     tokio::select! {
-        answer = http.rpc.unary(call, message) => answer,
-        status = cut.made() => Err(status),
+        result = http.rpc.unary(call, message) => result,
+        status = cancellation.wait() => Err(status),
     }
 }
 
@@ -248,16 +250,16 @@ pub(super) fn too_large(size: usize, limit: usize) -> Status {
 }
 
 /// The JSON size limit that corresponds to a message size limit.
-pub(super) fn longest_text(limit: usize) -> usize {
-    limit.saturating_mul(JSON_GROWTH)
+pub(super) fn max_json_bytes(limit: usize) -> usize {
+    limit.saturating_mul(MAX_JSON_EXPANSION)
 }
 
-pub(super) fn values(limit: usize) -> Values {
-    Values::new(longest_text(limit))
+pub(super) fn json_scanner(limit: usize) -> Values {
+    Values::new(max_json_bytes(limit))
 }
 
 /// Converts one JSON value to a protobuf message of at most `limit` bytes.
-pub(super) fn message(
+pub(super) fn decode_message(
     value: protojson::Value<'_>,
     kind: protojson::MessageType,
     limit: usize,
@@ -277,8 +279,8 @@ pub(super) fn scan_status(error: &ScanError, limit: usize) -> Status {
 }
 
 /// Decodes the body's first JSON value and discards the rest. A body without a value is the empty message.
-async fn one(mut body: Body, kind: protojson::MessageType, limit: usize) -> Result<Bytes, Status> {
-    let mut values = values(limit);
+async fn read_message(mut body: Body, kind: protojson::MessageType, limit: usize) -> Result<Bytes, Status> {
+    let mut values = json_scanner(limit);
     let mut found = None;
     while let Some(chunk) = body.chunk().await {
         let chunk = chunk.map_err(|_| Status::new(Code::InvalidArgument, "unexpected EOF"))?;
@@ -287,7 +289,7 @@ async fn one(mut body: Body, kind: protojson::MessageType, limit: usize) -> Resu
         }
         values.push(&chunk);
         if let Next::Value(value) = values.next().map_err(|e| scan_status(&e, limit))? {
-            found = Some(message(value, kind, limit)?);
+            found = Some(decode_message(value, kind, limit)?);
         }
     }
     if let Some(found) = found {
@@ -295,13 +297,13 @@ async fn one(mut body: Body, kind: protojson::MessageType, limit: usize) -> Resu
     }
     values.end();
     match values.next().map_err(|e| scan_status(&e, limit))? {
-        Next::Value(value) => message(value, kind, limit),
+        Next::Value(value) => decode_message(value, kind, limit),
         Next::NeedMore | Next::End => Ok(Bytes::new()),
     }
 }
 
 /// grpc-gateway's "permanent" HTTP headers, which become gRPC metadata with the prefix `grpcgateway-`.
-const PERMANENT: &[&str] = &[
+const PERMANENT_HEADERS: &[&str] = &[
     "accept",
     "accept-charset",
     "accept-language",
@@ -329,13 +331,13 @@ const PERMANENT: &[&str] = &[
 
 /// Derives a call's metadata and timeout from the HTTP headers.
 fn annotate(path: &'static str, headers: &HeaderMap, uri: &http::Uri, peer: &Peer) -> Result<Call, Status> {
-    let wait = match headers.get("grpc-timeout").map(HeaderValue::as_bytes) {
+    let timeout = match headers.get("grpc-timeout").map(HeaderValue::as_bytes) {
         None | Some(b"") => None,
         Some(text) => {
             let text = String::from_utf8_lossy(text);
             // As in Go, zero means no timeout. It is filtered out below.
-            let wait = timeout::parse(&text);
-            Some(wait.ok_or_else(|| Status::new(Code::InvalidArgument, format!("invalid grpc-timeout: {text}")))?)
+            let timeout = timeout::parse(&text);
+            Some(timeout.ok_or_else(|| Status::new(Code::InvalidArgument, format!("invalid grpc-timeout: {text}")))?)
         }
     };
     let mut metadata = Metadata::of(peer);
@@ -347,7 +349,7 @@ fn annotate(path: &'static str, headers: &HeaderMap, uri: &http::Uri, peer: &Pee
         }
         let key = match name.strip_prefix("grpc-metadata-") {
             Some(rest) => rest.to_owned(),
-            None if PERMANENT.contains(&name) => format!("grpcgateway-{name}"),
+            None if PERMANENT_HEADERS.contains(&name) => format!("grpcgateway-{name}"),
             None => continue,
         };
         if !key.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_')) {
@@ -370,19 +372,19 @@ fn annotate(path: &'static str, headers: &HeaderMap, uri: &http::Uri, peer: &Pee
     if let Some(host) = text("x-forwarded-host").or(uri.authority().map(|a| a.as_str())).or(text("host")) {
         metadata.push("x-forwarded-host", host.as_bytes().to_vec());
     }
-    let mut from: Vec<String> = headers
+    let mut forwarded_for: Vec<String> = headers
         .get_all("x-forwarded-for")
         .iter()
         .filter_map(|v| v.to_str().ok().map(str::to_owned))
         .collect();
-    from.extend(peer.address.map(|a| a.ip().to_string()));
-    if !from.is_empty() {
-        metadata.push("x-forwarded-for", from.join(", "));
+    forwarded_for.extend(peer.address.map(|a| a.ip().to_string()));
+    if !forwarded_for.is_empty() {
+        metadata.push("x-forwarded-for", forwarded_for.join(", "));
     }
     Ok(Call {
         path,
         metadata,
-        timeout: wait.filter(|w| !w.is_zero()),
+        timeout: timeout.filter(|w| !w.is_zero()),
     })
 }
 

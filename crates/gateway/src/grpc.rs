@@ -30,8 +30,8 @@ pub fn route(service: &str, method: &str) -> Route {
 }
 
 /// Records an event of a gRPC or JSON gateway call. `index` is the method's position in `METHODS`.
-pub fn count(metrics: &Metrics, number: usize, event: CallEvent) {
-    let counters = metrics.grpc.at(number);
+pub fn count(metrics: &Metrics, index: usize, event: CallEvent) {
+    let counters = metrics.grpc.at(index);
     match event {
         CallEvent::Started => counters.started(),
         CallEvent::Received { bytes } => {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use http::{Request, Response, StatusCode};
 use telemetry::log::{self, field};
 
-use super::{Body, Http, answer};
+use super::{Body, Http, response};
 
 const NOSPACE: i32 = 1;
 const CORRUPT: i32 = 2;
@@ -30,20 +30,20 @@ impl Check {
 
     async fn run(self, http: &Http) -> Result<(), String> {
         match self {
-            Check::DataCorruption if http.pages.alarms().iter().any(|a| a.kind == CORRUPT) => {
+            Check::DataCorruption if http.member.alarms().iter().any(|a| a.kind == CORRUPT) => {
                 Err("alarm activated: CORRUPT".to_owned())
             }
-            Check::NonLearner if http.pages.is_learner() => Err("not supported for learner".to_owned()),
+            Check::NonLearner if http.member.is_learner() => Err("not supported for learner".to_owned()),
             Check::DataCorruption | Check::NonLearner => Ok(()),
-            Check::LinearizableRead => http.pages.read(false).await,
-            Check::SerializableRead => http.pages.read(true).await,
+            Check::LinearizableRead => http.member.read(false).await,
+            Check::SerializableRead => http.member.read(true).await,
         }
     }
 }
 
 /// The checks of an endpoint. etcd runs them in random order.
-fn checks(page: &str) -> Option<&'static [Check]> {
-    match page {
+fn checks(endpoint: &str) -> Option<&'static [Check]> {
+    match endpoint {
         "livez" => Some(&[Check::SerializableRead]),
         "readyz" => Some(&[
             Check::DataCorruption,
@@ -56,7 +56,7 @@ fn checks(page: &str) -> Option<&'static [Check]> {
 }
 
 fn excluded(request: &Request<()>) -> BTreeSet<String> {
-    answer::query(request, "exclude")
+    response::query(request, "exclude")
         .into_iter()
         .filter(|name| !name.is_empty())
         .collect()
@@ -64,12 +64,12 @@ fn excluded(request: &Request<()>) -> BTreeSet<String> {
 
 /// `/health`: checks the alarms, the leader and a read, in that order, and reports the first failure.
 pub(super) async fn health(http: &Http, request: &Request<()>) -> Response<Body> {
-    if let Some(refused) = answer::only_get(request) {
+    if let Some(rejection) = response::reject_unless_get(request) {
         log::warn("/health error", &[field("status-code", 405i64)]);
-        return refused;
+        return rejection;
     }
-    let serializable = answer::query(request, "serializable").first().is_some_and(|v| v == "true");
-    let reason = unhealthy(http, &excluded(request), serializable).await;
+    let serializable = response::query(request, "serializable").first().is_some_and(|v| v == "true");
+    let reason = failure_reason(http, &excluded(request), serializable).await;
     match reason {
         None => http.metrics.server_health_success.inc(),
         Some(_) => http.metrics.server_health_failures.inc(),
@@ -85,14 +85,14 @@ pub fn verdict(reason: Option<&str>) -> Response<Body> {
     // `json` is valid UTF-8, so nothing is replaced.
     let json = String::from_utf8_lossy(&json).into_owned();
     if reason.is_none() {
-        return answer::text(json);
+        return response::text(json);
     }
     log::warn("/health error", &[field("output", &json), field("status-code", 503i64)]);
-    answer::error(StatusCode::SERVICE_UNAVAILABLE, &json)
+    response::error(StatusCode::SERVICE_UNAVAILABLE, &json)
 }
 
-async fn unhealthy(http: &Http, excluded: &BTreeSet<String>, serializable: bool) -> Option<String> {
-    for alarm in http.pages.alarms() {
+async fn failure_reason(http: &Http, excluded: &BTreeSet<String>, serializable: bool) -> Option<String> {
+    for alarm in http.member.alarms() {
         let name = match alarm.kind {
             0 => "NONE".to_owned(),
             NOSPACE => "NOSPACE".to_owned(),
@@ -113,11 +113,11 @@ async fn unhealthy(http: &Http, excluded: &BTreeSet<String>, serializable: bool)
         };
         return Some(reason.to_owned());
     }
-    if !serializable && !http.pages.has_leader() {
+    if !serializable && !http.member.has_leader() {
         log::warn("serving /health false; no leader", &[]);
         return Some("RAFT NO LEADER".to_owned());
     }
-    if let Err(error) = http.pages.read(serializable).await {
+    if let Err(error) = http.member.read(serializable).await {
         log::warn("serving /health false; Range fails", &[log::error_field(&error)]);
         return Some(format!("RANGE ERROR:{error}"));
     }
@@ -127,21 +127,21 @@ async fn unhealthy(http: &Http, excluded: &BTreeSet<String>, serializable: bool)
 /// Serves `/livez`, `/readyz` and individual checks such as `/readyz/data_corruption`. Returns `None` for other paths.
 pub(super) async fn check(http: &Http, path: &str, request: &Request<()>) -> Option<Response<Body>> {
     let path = path.strip_prefix('/')?;
-    let (page, single) = match path.split_once('/') {
-        Some((page, single)) => (page, Some(single)),
+    let (endpoint, single) = match path.split_once('/') {
+        Some((endpoint, single)) => (endpoint, Some(single)),
         None => (path, None),
     };
-    let all = checks(page)?;
+    let all = checks(endpoint)?;
     let single = match single {
         Some(name) => Some(*all.iter().find(|c| c.name() == name)?),
         None => None,
     };
-    if let Some(refused) = answer::only_get(request) {
+    if let Some(rejection) = response::reject_unless_get(request) {
         log::warn(
             "Health request error",
             &[field("path", format!("/{path}")), field("status-code", 405i64)],
         );
-        return Some(refused);
+        return Some(rejection);
     }
     let chosen: Vec<Check> = match single {
         Some(check) => vec![check],
@@ -151,7 +151,7 @@ pub(super) async fn check(http: &Http, path: &str, request: &Request<()>) -> Opt
     let mut healthy = true;
     for check in chosen {
         let result = check.run(http).await;
-        count(http, page, check, result.is_ok());
+        record_result(http, endpoint, check, result.is_ok());
         match result {
             Ok(()) => lines.push_str(&format!("[+]{} ok\n", check.name())),
             Err(error) => {
@@ -169,16 +169,16 @@ pub(super) async fn check(http: &Http, path: &str, request: &Request<()>) -> Opt
                 field("status-code", 503i64),
             ],
         );
-        return Some(answer::error(StatusCode::SERVICE_UNAVAILABLE, &lines));
+        return Some(response::error(StatusCode::SERVICE_UNAVAILABLE, &lines));
     }
-    let verbose = !answer::query(request, "verbose").is_empty();
-    let mut response = answer::text(if verbose { format!("{lines}ok\n") } else { "ok\n".to_owned() });
-    response.headers_mut().insert(answer::NO_SNIFF.0, answer::NO_SNIFF.1);
+    let verbose = !response::query(request, "verbose").is_empty();
+    let mut response = response::text(if verbose { format!("{lines}ok\n") } else { "ok\n".to_owned() });
+    response.headers_mut().insert(response::NO_SNIFF.0, response::NO_SNIFF.1);
     Some(response)
 }
 
 fn without(all: &[Check], mut excluded: BTreeSet<String>) -> Vec<Check> {
-    let left = all.iter().copied().filter(|check| !excluded.remove(check.name())).collect();
+    let remaining = all.iter().copied().filter(|check| !excluded.remove(check.name())).collect();
     if !excluded.is_empty() {
         let names: Vec<String> = excluded.iter().map(|name| format!("{name:?}")).collect();
         log::warn(
@@ -186,11 +186,14 @@ fn without(all: &[Check], mut excluded: BTreeSet<String>) -> Vec<Check> {
             &[field("missing-health-checks", names.join(","))],
         );
     }
-    left
+    remaining
 }
 
-fn count(http: &Http, page: &str, check: Check, healthy: bool) {
+fn record_result(http: &Http, endpoint: &str, check: Check, healthy: bool) {
     let status = if healthy { "success" } else { "error" };
-    http.metrics.server_healthcheck.with(&[page, check.name()]).set(i64::from(healthy));
-    http.metrics.server_healthchecks_total.with(&[page, check.name(), status]).inc();
+    http.metrics
+        .server_healthcheck
+        .with(&[endpoint, check.name()])
+        .set(i64::from(healthy));
+    http.metrics.server_healthchecks_total.with(&[endpoint, check.name(), status]).inc();
 }

@@ -7,34 +7,36 @@
 //! Rust types.
 
 mod access;
-pub mod answer;
 mod body;
+mod deprecated;
+mod endpoints;
+mod exchange;
 mod gateway;
+#[cfg(test)]
+mod golden_tests;
 pub mod grpc;
 pub mod health;
-mod long;
-mod pages;
-#[cfg(test)]
-mod replay;
+mod large_response;
+pub mod response;
 mod routes;
-mod seam;
 pub mod serve;
 mod stream;
 #[cfg(test)]
 mod tests;
 mod timeout;
-mod turn;
+mod traits;
 mod websocket;
 pub mod workers;
 
 pub use access::Access;
-pub use pages::profile;
-pub use pages::version_json;
-pub use seam::{Alarm, BoxFuture, Call, Metadata, Pages, Rpc, Versions};
+pub use endpoints::profile;
+pub use endpoints::version_json;
+pub use traits::{Alarm, BoxFuture, Call, Metadata, Rpc, StatusSource, Versions};
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+pub use crate::deprecated::root::*;
 use http::{Request, Response};
 pub use http2::Body;
 use tokio::sync::watch;
@@ -43,7 +45,7 @@ use telemetry::metrics::Metrics;
 
 /// Determines which endpoints a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Doors {
+pub enum ListenerKind {
     /// A client listener: all endpoints and the gateway, with CORS and the host check.
     Client,
     /// `--listen-metrics-urls`: `/metrics`, `/diagnostics` and the health endpoints, without CORS or the host check.
@@ -97,16 +99,16 @@ pub struct Peer {
 /// A member's HTTP endpoints.
 pub struct Http {
     pub(crate) rpc: Arc<dyn Rpc>,
-    pub(crate) pages: Arc<dyn Pages>,
+    pub(crate) member: Arc<dyn StatusSource>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) options: Options,
 }
 
 impl Http {
-    pub fn new(rpc: Arc<dyn Rpc>, pages: Arc<dyn Pages>, metrics: Arc<Metrics>, options: Options) -> Arc<Http> {
+    pub fn new(rpc: Arc<dyn Rpc>, member: Arc<dyn StatusSource>, metrics: Arc<Metrics>, options: Options) -> Arc<Http> {
         Arc::new(Http {
             rpc,
-            pages,
+            member,
             metrics,
             options,
         })
@@ -114,18 +116,18 @@ impl Http {
 
     /// Handles one request. A streaming response continues after this returns, until the stream ends or its body is
     /// dropped.
-    pub async fn handle(self: &Arc<Self>, doors: Doors, peer: &Peer, request: Request<Body>) -> Response<Body> {
-        routes::handle(self, doors, peer, request).await
+    pub async fn handle(self: &Arc<Self>, kind: ListenerKind, peer: &Peer, request: Request<Body>) -> Response<Body> {
+        routes::handle(self, kind, peer, request).await
     }
 }
 
 /// Handles a listener's HTTP requests. Implemented for a member and for the gRPC proxy.
 pub trait Site: Send + Sync + 'static {
-    fn handle(self: Arc<Self>, doors: Doors, peer: Peer, request: Request<Body>) -> BoxFuture<Response<Body>>;
+    fn handle(self: Arc<Self>, kind: ListenerKind, peer: Peer, request: Request<Body>) -> BoxFuture<Response<Body>>;
 }
 
 impl Site for Http {
-    fn handle(self: Arc<Self>, doors: Doors, peer: Peer, request: Request<Body>) -> BoxFuture<Response<Body>> {
-        Box::pin(async move { routes::handle(&self, doors, &peer, request).await })
+    fn handle(self: Arc<Self>, kind: ListenerKind, peer: Peer, request: Request<Body>) -> BoxFuture<Response<Body>> {
+        Box::pin(async move { routes::handle(&self, kind, &peer, request).await })
     }
 }

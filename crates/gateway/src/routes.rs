@@ -7,23 +7,28 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use telemetry::log::{self, field};
 
 use super::access::host_name;
-use super::{Body, Doors, Http, Peer, answer, gateway, health, pages};
+use super::{Body, Http, ListenerKind, Peer, endpoints, gateway, health, response};
 
-pub(super) async fn handle(http: &Arc<Http>, doors: Doors, peer: &Peer, mut request: Request<Body>) -> Response<Body> {
+pub(super) async fn handle(
+    http: &Arc<Http>,
+    kind: ListenerKind,
+    peer: &Peer,
+    mut request: Request<Body>,
+) -> Response<Body> {
     let head = request.method() == Method::HEAD;
-    let mut response = match doors {
-        Doors::Metrics => route(http, doors, peer, request).await,
-        Doors::Client => {
-            if let Some(refused) = refuse(http, peer, &request) {
-                refused
+    let mut response = match kind {
+        ListenerKind::Metrics => route(http, kind, peer, request).await,
+        ListenerKind::Client => {
+            if let Some(rejection) = check_access(http, peer, &request) {
+                rejection
             } else {
                 let origin = request.headers().get(header::ORIGIN).and_then(|o| o.to_str().ok());
                 let allowed = http.options.access.allowed_origin(origin);
                 let mut response = if request.method() == Method::OPTIONS {
                     Response::new(Body::empty())
                 } else {
-                    old_prefix(&mut request);
-                    route(http, doors, peer, request).await
+                    rewrite_v3beta(&mut request);
+                    route(http, kind, peer, request).await
                 };
                 // Browsers do not apply CORS to WebSockets.
                 if let Some(origin) = allowed.filter(|_| response.status() != StatusCode::SWITCHING_PROTOCOLS) {
@@ -34,13 +39,13 @@ pub(super) async fn handle(http: &Arc<Http>, doors: Doors, peer: &Peer, mut requ
         }
     };
     if head {
-        bodiless(&mut response);
+        strip_body(&mut response);
     }
     response
 }
 
 /// Turns a response into one for HEAD: no body, but the `Content-Length` of the body that it had.
-fn bodiless(response: &mut Response<Body>) {
+fn strip_body(response: &mut Response<Body>) {
     if let Some(length) = http_body::Body::size_hint(response.body()).exact() {
         response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(length));
     }
@@ -48,14 +53,14 @@ fn bodiless(response: &mut Response<Body>) {
 }
 
 /// `/v3beta/` is an alias of `/v3/`.
-fn old_prefix(request: &mut Request<Body>) {
+fn rewrite_v3beta(request: &mut Request<Body>) {
     let Some(rest) = request.uri().path_and_query().and_then(|p| p.as_str().strip_prefix("/v3beta/")) else {
         return;
     };
     let path = format!("/v3/{rest}");
     let mut parts = request.uri().clone().into_parts();
-    parts.path_and_query = Some(path.parse().expect("a path"));
-    *request.uri_mut() = http::Uri::from_parts(parts).expect("a changed path leaves a URI whole");
+    parts.path_and_query = Some(path.parse().expect("the path is valid with another prefix"));
+    *request.uri_mut() = http::Uri::from_parts(parts).expect("the URI is valid with another path");
 }
 
 /// The URI's authority if it has one (absolute form or HTTP/2), otherwise the `Host` header.
@@ -72,7 +77,7 @@ fn host(request: &Request<Body>) -> &str {
 
 /// Returns an error response for a plaintext request to an unlisted host (DNS rebinding, CVE-2018-5702), and for a
 /// gateway request whose client certificate names a user, because the gateway cannot forward that identity.
-fn refuse(http: &Http, peer: &Peer, request: &Request<Body>) -> Option<Response<Body>> {
+fn check_access(http: &Http, peer: &Peer, request: &Request<Body>) -> Option<Response<Body>> {
     if !peer.tls {
         let host = host(request);
         if http.options.access.host_allowed(host) {
@@ -86,18 +91,18 @@ fn refuse(http: &Http, peer: &Peer, request: &Request<Body>) -> Option<Response<
              to use to the whitelist in settings.\n  - e.g. etcd --host-whitelist {host:?}\n\nThis requirement has \
              been added to help prevent \"DNS Rebinding\" attacks (CVE-2018-5702).\n"
         );
-        return Some(answer::error(StatusCode::MISDIRECTED_REQUEST, &text));
+        return Some(response::error(StatusCode::MISDIRECTED_REQUEST, &text));
     }
     let path = request.uri().path();
     let gateway = http.options.gateway && (path.starts_with("/v3/") || path.starts_with("/v3beta/"));
-    let named = peer.common_name.as_ref().is_some_and(|name| !name.is_empty());
-    if gateway && named && http.options.client_cert_auth && http.pages.auth_enabled() {
+    let has_common_name = peer.common_name.as_ref().is_some_and(|name| !name.is_empty());
+    if gateway && has_common_name && http.options.client_cert_auth && http.member.auth_enabled() {
         let text = "CommonName of client sending a request against gateway will be ignored and not used as expected";
-        if let Some(path) = gateway::find(&path.replacen("/v3beta/", "/v3/", 1)) {
+        if let Some(path) = gateway::find_method(&path.replacen("/v3beta/", "/v3/", 1)) {
             let (metadata, timeout) = (crate::Metadata::of(peer), None);
             http.rpc.denied(crate::Call { path, metadata, timeout }, text);
         }
-        return Some(answer::error(StatusCode::BAD_REQUEST, text));
+        return Some(response::error(StatusCode::BAD_REQUEST, text));
     }
     None
 }
@@ -115,10 +120,10 @@ fn add_cors(headers: &mut HeaderMap, origin: &str) {
     );
 }
 
-async fn route(http: &Arc<Http>, doors: Doors, peer: &Peer, request: Request<Body>) -> Response<Body> {
+async fn route(http: &Arc<Http>, kind: ListenerKind, peer: &Peer, request: Request<Body>) -> Response<Body> {
     let path = request.uri().path();
     let clean = clean(path);
-    let client = doors == Doors::Client;
+    let client = kind == ListenerKind::Client;
     let gateway = client && http.options.gateway;
     if gateway && clean == "/v3" || client && http.options.pprof && clean == "/debug/pprof" {
         return redirect(&request, &format!("{clean}/"));
@@ -126,7 +131,7 @@ async fn route(http: &Arc<Http>, doors: Doors, peer: &Peer, request: Request<Bod
     if clean != path {
         return redirect(&request, &clean);
     }
-    let path = answer::decoded(path).into_owned();
+    let path = response::percent_decode(path).into_owned();
     if gateway && path.starts_with("/v3/") {
         return gateway::handle(http, peer, &path, request).await;
     }
@@ -135,22 +140,22 @@ async fn route(http: &Arc<Http>, doors: Doors, peer: &Peer, request: Request<Bod
     let (head, _body) = request.into_parts();
     let request = Request::from_parts(head, ());
     match path.as_str() {
-        "/metrics" => pages::metrics(http, &request),
+        "/metrics" => endpoints::metrics(http, &request),
         "/health" => health::health(http, &request).await,
-        "/diagnostics" => pages::diagnostics(http, &request),
-        "/version" if client => pages::version(http, &request),
-        "/debug/vars" if client => pages::variables(http, &request),
-        "/debug/requests" | "/debug/events" if client && http.options.trace_pages => pages::trace(&path),
+        "/diagnostics" => endpoints::diagnostics(http, &request),
+        "/version" if client => endpoints::version(http, &request),
+        "/debug/vars" if client => endpoints::debug_vars(http, &request),
+        "/debug/requests" | "/debug/events" if client && http.options.trace_pages => endpoints::trace(&path),
         path => {
             if let Some(name) = path.strip_prefix("/debug/pprof/")
                 && client
                 && http.options.pprof
             {
-                return pages::profile(&http.pages.command_line(), name, &request);
+                return endpoints::profile(&http.member.command_line(), name, &request);
             }
             match health::check(http, path, &request).await {
                 Some(response) => response,
-                None => answer::not_found(),
+                None => response::not_found(),
             }
         }
     }
@@ -181,13 +186,13 @@ fn redirect(request: &Request<Body>, path: &str) -> Response<Body> {
     }
     let body = match *request.method() {
         Method::GET => {
-            let shown = to
+            let escaped = to
                 .replace('&', "&amp;")
                 .replace('<', "&lt;")
                 .replace('>', "&gt;")
                 .replace('"', "&#34;")
                 .replace('\'', "&#39;");
-            Body::full(format!("<a href=\"{shown}\">Temporary Redirect</a>.\n\n"))
+            Body::full(format!("<a href=\"{escaped}\">Temporary Redirect</a>.\n\n"))
         }
         _ => Body::empty(),
     };
@@ -209,7 +214,7 @@ mod tests {
     use super::clean;
 
     #[test]
-    fn clean_paths() {
+    fn clean_normalizes_paths() {
         for (path, want) in [
             ("/", "/"),
             ("//version", "/version"),

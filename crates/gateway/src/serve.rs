@@ -18,20 +18,20 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 
-use super::turn::{Line, Turn};
-use super::{Body, BoxFuture, Doors, Peer, Site};
+use super::exchange::{Exchange, TrackedStream};
+use super::{Body, BoxFuture, ListenerKind, Peer, Site};
 
 /// Go's server sends a longer body chunked, because it starts sending before it knows the length.
-const ANNOUNCED_BYTES: u64 = 2048;
+const MAX_CONTENT_LENGTH: u64 = 2048;
 
 /// Runs a connection after a protocol upgrade. Its argument is the shutdown signal.
 type Session = Box<dyn FnOnce(watch::Receiver<bool>) -> BoxFuture<()> + Send>;
 
 /// A request extension in which the handler of an upgrade stores the session to run once hyper is done.
 #[derive(Clone, Default)]
-pub(super) struct Afterwards(Arc<Mutex<Option<Session>>>);
+pub(super) struct UpgradeSlot(Arc<Mutex<Option<Session>>>);
 
-impl Afterwards {
+impl UpgradeSlot {
     pub fn set<F: Future<Output = ()> + Send + 'static>(
         &self,
         session: impl FnOnce(watch::Receiver<bool>) -> F + Send + 'static,
@@ -46,7 +46,7 @@ impl Afterwards {
 /// The connection failed. Callers log this at debug level.
 pub async fn connection<S>(
     http: Arc<dyn Site>,
-    doors: Doors,
+    kind: ListenerKind,
     peer: Peer,
     io: S,
     mut stop: watch::Receiver<bool>,
@@ -54,43 +54,43 @@ pub async fn connection<S>(
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (turn, afterwards) = (Turn::new(), Afterwards::default());
+    let (exchange, upgrade_slot) = (Exchange::new(), UpgradeSlot::default());
     let peer = Peer {
-        hung_up: Some(turn.hung_up()),
+        hung_up: Some(exchange.hung_up()),
         ..peer
     };
-    let line = Line::new(io, turn.clone());
-    let session = afterwards.clone();
+    let stream = TrackedStream::new(io, exchange.clone());
+    let session = upgrade_slot.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
-        let (http, peer, turn) = (http.clone(), peer.clone(), turn.clone());
-        turn.begin(request.body().is_end_stream());
-        request.extensions_mut().insert(afterwards.clone());
+        let (http, peer, exchange) = (http.clone(), peer.clone(), exchange.clone());
+        exchange.on_request(request.body().is_end_stream());
+        request.extensions_mut().insert(upgrade_slot.clone());
         async move {
-            let request = request.map(|incoming| Body::stream(FromHyper(incoming, turn.clone())));
-            let response = http.handle(doors, peer, request).await;
+            let request = request.map(|incoming| Body::stream(RequestBody(incoming, exchange.clone())));
+            let response = http.handle(kind, peer, request).await;
             if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-                turn.free();
+                exchange.on_upgrade();
             }
-            Ok::<_, Infallible>(response.map(|body| Answer { body, turn }))
+            Ok::<_, Infallible>(response.map(|body| ResponseBody { body, exchange }))
         }
     });
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(None).title_case_headers(true);
-    let mut connection = pin!(builder.serve_connection(TokioIo::new(line), service).with_upgrades());
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service).with_upgrades());
     let stopped = async {
         // The sender was dropped, so no shutdown can be signalled.
         if stop.wait_for(|stop| *stop).await.is_err() {
             std::future::pending::<()>().await;
         }
     };
-    let ended = tokio::select! {
-        ended = connection.as_mut() => ended,
+    let result = tokio::select! {
+        result = connection.as_mut() => result,
         () = stopped => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
     };
-    ended.map_err(io::Error::other)?;
+    result.map_err(io::Error::other)?;
     let session = session.0.lock().take();
     if let Some(session) = session {
         session(stop).await;
@@ -99,12 +99,12 @@ where
 }
 
 /// A response body that marks the response as complete when hyper drops it.
-struct Answer {
+struct ResponseBody {
     body: Body,
-    turn: Arc<Turn>,
+    exchange: Arc<Exchange>,
 }
 
-impl http_body::Body for Answer {
+impl http_body::Body for ResponseBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -118,38 +118,38 @@ impl http_body::Body for Answer {
 
     fn size_hint(&self) -> SizeHint {
         let hint = self.body.size_hint();
-        if hint.exact().is_some_and(|length| length > ANNOUNCED_BYTES) {
+        if hint.exact().is_some_and(|length| length > MAX_CONTENT_LENGTH) {
             return SizeHint::default();
         }
         hint
     }
 }
 
-impl Drop for Answer {
+impl Drop for ResponseBody {
     fn drop(&mut self) {
-        self.turn.answered();
+        self.exchange.on_response_done();
     }
 }
 
 /// Wraps hyper's request body, for tests that run their own server.
 pub fn body(incoming: Incoming) -> Body {
-    Body::stream(FromHyper(incoming, Turn::new()))
+    Body::stream(RequestBody(incoming, Exchange::new()))
 }
 
 /// Adapts hyper's request body to [`BoxError`], and reports its progress to the [`Exchange`].
-struct FromHyper(Incoming, Arc<Turn>);
+struct RequestBody(Incoming, Arc<Exchange>);
 
-impl http_body::Body for FromHyper {
+impl http_body::Body for RequestBody {
     type Data = Bytes;
     type Error = BoxError;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let Poll::Ready(frame) = Pin::new(&mut self.0).poll_frame(cx) else {
-            self.1.starved(cx.waker());
+            self.1.on_body_pending(cx.waker());
             return Poll::Pending;
         };
         if frame.is_none() || self.0.is_end_stream() {
-            self.1.heard(true);
+            self.1.on_body_done(true);
         }
         Poll::Ready(frame.map(|frame| frame.map_err(|error| error.into())))
     }
@@ -163,8 +163,8 @@ impl http_body::Body for FromHyper {
     }
 }
 
-impl Drop for FromHyper {
+impl Drop for RequestBody {
     fn drop(&mut self) {
-        self.1.heard(self.0.is_end_stream());
+        self.1.on_body_done(self.0.is_end_stream());
     }
 }

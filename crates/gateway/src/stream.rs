@@ -10,13 +10,13 @@ use http::Response;
 use http::header::{self, HeaderValue};
 use tokio::sync::{mpsc, oneshot};
 
-use super::body::{self, Chunks};
-use super::gateway::{self, Cut, http_status};
-use super::{Body, BoxFuture, Call, Http, long};
+use super::body::{self, ChunkSender};
+use super::gateway::{self, Cancellation, http_status};
+use super::{Body, BoxFuture, Call, Http, large_response};
 
 /// Messages buffered between the gateway and a handler in each direction. Bounds the cost of a client that does not
 /// read.
-const QUEUE: usize = 1;
+const QUEUE_CAPACITY: usize = 1;
 
 /// The request side of a call.
 pub(super) enum Input {
@@ -27,29 +27,35 @@ pub(super) enum Input {
 }
 
 /// Starts the call, and returns the response headers at its first message or its end, which determines the status.
-pub(super) async fn run(http: &Arc<Http>, call: Call, types: Method, input: Input, cut: Cut) -> Response<Body> {
-    let (to_handler, requests) = mpsc::channel(QUEUE);
-    let (answers, from_handler) = mpsc::channel(QUEUE);
-    let (broken, fault) = oneshot::channel();
-    let mut running = Running {
-        call: Some(http.rpc.stream(call, requests, answers)),
-        answers: from_handler,
-        ended: None,
-        fault: Some(fault),
-        cut,
+pub(super) async fn run(
+    http: &Arc<Http>,
+    call: Call,
+    types: Method,
+    input: Input,
+    cancellation: Cancellation,
+) -> Response<Body> {
+    let (to_handler, requests) = mpsc::channel(QUEUE_CAPACITY);
+    let (responses, from_handler) = mpsc::channel(QUEUE_CAPACITY);
+    let (error_sender, request_error) = oneshot::channel();
+    let mut active = ActiveCall {
+        call: Some(http.rpc.stream(call, requests, responses)),
+        responses: from_handler,
+        result: None,
+        request_error: Some(request_error),
+        cancellation,
     };
     match input {
         Input::Many(body) => {
             let limit = http.options.max_message_bytes;
-            tokio::spawn(feed(body, types, limit, to_handler, broken));
+            tokio::spawn(read_requests(body, types, limit, to_handler, error_sender));
         }
         Input::One(message) => {
             // The queue is empty, so this fits. Dropping the sender ends the handler's request stream.
             let _ = to_handler.try_send(message);
-            drop((to_handler, broken));
+            drop((to_handler, error_sender));
         }
     }
-    let first = running.next().await;
+    let first = active.next().await;
     let (lines, body) = body::channel(1);
     let mut response = Response::new(body);
     let line = match first {
@@ -62,11 +68,11 @@ pub(super) async fn run(http: &Arc<Http>, call: Call, types: Method, input: Inpu
             Line::Last(error_line(&status))
         }
         Event::Message(message) => {
-            gateway::succeed(&mut response);
+            gateway::set_success_headers(&mut response);
             line(types, &message)
         }
     };
-    tokio::spawn(forward(running, types, line, lines));
+    tokio::spawn(forward(active, types, line, lines));
     response
 }
 
@@ -96,7 +102,7 @@ fn line(types: Method, message: &[u8]) -> Line {
 }
 
 /// Sends response lines until the call ends or the client disconnects. A disconnect drops the call, which cancels it.
-async fn forward(mut running: Running, types: Method, first: Line, lines: Chunks) {
+async fn forward(mut active: ActiveCall, types: Method, first: Line, lines: ChunkSender) {
     let mut next = first;
     loop {
         let (text, last) = match next {
@@ -104,15 +110,15 @@ async fn forward(mut running: Running, types: Method, first: Line, lines: Chunks
             Line::Last(text) => (text, true),
         };
         let sent = tokio::select! {
-            sent = long::send(text, &lines) => sent,
+            sent = large_response::send(text, &lines) => sent,
             // Keep polling the handler, which has its own policy for a client that does not read.
-            never = running.go_on() => match never {},
+            never = active.drive() => match never {},
         };
         if !sent || last {
             return;
         }
         let event = tokio::select! {
-            event = running.next() => event,
+            event = active.next() => event,
             () = lines.closed() => return,
         };
         next = match event {
@@ -125,20 +131,26 @@ async fn forward(mut running: Running, types: Method, first: Line, lines: Chunks
 
 /// Decodes the body's JSON values and sends them to the handler. As in Go, an invalid value silently ends the request
 /// stream. An oversized value fails the call.
-async fn feed(mut body: Body, types: Method, limit: usize, to: mpsc::Sender<Bytes>, broken: oneshot::Sender<Status>) {
-    let mut values = gateway::values(limit);
+async fn read_requests(
+    mut body: Body,
+    types: Method,
+    limit: usize,
+    to_handler: mpsc::Sender<Bytes>,
+    error_sender: oneshot::Sender<Status>,
+) {
+    let mut values = gateway::json_scanner(limit);
     let mut ended = false;
     loop {
         match values.next() {
-            Ok(Next::Value(value)) => match gateway::message(value, types.request, limit) {
+            Ok(Next::Value(value)) => match gateway::decode_message(value, types.request, limit) {
                 Ok(message) => {
-                    if to.send(message).await.is_err() {
+                    if to_handler.send(message).await.is_err() {
                         return;
                     }
                 }
                 Err(status) => {
                     if status.code == api::Code::ResourceExhausted {
-                        let _ = broken.send(status);
+                        let _ = error_sender.send(status);
                     }
                     return;
                 }
@@ -146,7 +158,7 @@ async fn feed(mut body: Body, types: Method, limit: usize, to: mpsc::Sender<Byte
             Ok(Next::NeedMore) if !ended => {
                 let chunk = tokio::select! {
                     chunk = body.chunk() => chunk,
-                    () = to.closed() => return,
+                    () = to_handler.closed() => return,
                 };
                 match chunk {
                     Some(Ok(chunk)) => values.push(&chunk),
@@ -160,7 +172,7 @@ async fn feed(mut body: Body, types: Method, limit: usize, to: mpsc::Sender<Byte
             Err(error) => {
                 let status = gateway::scan_status(&error, limit);
                 if status.code == api::Code::ResourceExhausted {
-                    let _ = broken.send(status);
+                    let _ = error_sender.send(status);
                 }
                 return;
             }
@@ -174,19 +186,19 @@ enum Event {
 }
 
 /// A streaming call in flight.
-struct Running {
+struct ActiveCall {
     call: Option<BoxFuture<Result<(), Status>>>,
-    answers: mpsc::Receiver<Bytes>,
-    ended: Option<Result<(), Status>>,
-    fault: Option<oneshot::Receiver<Status>>,
-    cut: Cut,
+    responses: mpsc::Receiver<Bytes>,
+    result: Option<Result<(), Status>>,
+    request_error: Option<oneshot::Receiver<Status>>,
+    cancellation: Cancellation,
 }
 
-impl Running {
+impl ActiveCall {
     /// Polls the handler without consuming its messages.
-    async fn go_on(&mut self) -> Infallible {
+    async fn drive(&mut self) -> Infallible {
         if let Some(call) = &mut self.call {
-            self.ended = Some(call.await);
+            self.result = Some(call.await);
             self.call = None;
         }
         std::future::pending().await
@@ -197,34 +209,34 @@ impl Running {
         loop {
             let Some(call) = &mut self.call else {
                 // The call has ended, so only buffered messages remain.
-                if let Ok(message) = self.answers.try_recv() {
+                if let Ok(message) = self.responses.try_recv() {
                     return Event::Message(message);
                 }
-                return Event::End(self.ended.take().unwrap_or(Ok(())));
+                return Event::End(self.result.take().unwrap_or(Ok(())));
             };
-            let fault = async {
-                match &mut self.fault {
-                    Some(fault) => fault.await.ok(),
+            let request_error = async {
+                match &mut self.request_error {
+                    Some(request_error) => request_error.await.ok(),
                     None => std::future::pending().await,
                 }
             };
             tokio::select! {
                 biased;
-                Some(message) = self.answers.recv() => return Event::Message(message),
+                Some(message) = self.responses.recv() => return Event::Message(message),
                 end = call => {
                     self.call = None;
-                    self.ended = Some(end);
+                    self.result = Some(end);
                 }
-                fault = fault => {
-                    self.fault = None;
-                    if let Some(status) = fault {
+                request_error = request_error => {
+                    self.request_error = None;
+                    if let Some(status) = request_error {
                         self.call = None;
-                        self.ended = Some(Err(status));
+                        self.result = Some(Err(status));
                     }
                 }
-                status = self.cut.made() => {
+                status = self.cancellation.wait() => {
                     self.call = None;
-                    self.ended = Some(Err(status));
+                    self.result = Some(Err(status));
                 }
             }
         }

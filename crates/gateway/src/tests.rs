@@ -13,7 +13,9 @@ use telemetry::metrics::Metrics;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::{Alarm, Body, BoxFuture, Call, Doors, Http, Options, Pages, Peer, Rpc, Versions, gateway, serve};
+use super::{
+    Alarm, Body, BoxFuture, Call, Http, ListenerKind, Options, Peer, Rpc, StatusSource, Versions, gateway, serve,
+};
 
 /// Records calls and requests. A stream ends only after its last request.
 #[derive(Default)]
@@ -24,7 +26,7 @@ struct Fake {
     dropped: Mutex<Option<oneshot::Sender<()>>>,
     stuck: bool,
     /// The messages that a stream sends.
-    answers: Vec<Bytes>,
+    responses: Vec<Bytes>,
     not_ready: bool,
 }
 
@@ -46,15 +48,19 @@ impl Rpc for Fake {
         &self,
         call: Call,
         mut requests: mpsc::Receiver<Bytes>,
-        answers: mpsc::Sender<Bytes>,
+        responses: mpsc::Sender<Bytes>,
     ) -> BoxFuture<Result<(), Status>> {
         self.calls.lock().push(call);
-        let (stuck, dropped, all, seen) =
-            (self.stuck, self.dropped.lock().take(), self.answers.clone(), self.requests.clone());
+        let (stuck, dropped, all, seen) = (
+            self.stuck,
+            self.dropped.lock().take(),
+            self.responses.clone(),
+            self.requests.clone(),
+        );
         Box::pin(async move {
             let _dropped = dropped;
-            for answer in all {
-                let _ = answers.send(answer).await;
+            for response in all {
+                let _ = responses.send(response).await;
             }
             while let Some(request) = requests.recv().await {
                 seen.lock().push(request);
@@ -72,7 +78,7 @@ impl Rpc for Fake {
     }
 }
 
-impl Pages for Fake {
+impl StatusSource for Fake {
     fn versions(&self) -> Versions {
         Versions::default()
     }
@@ -112,8 +118,8 @@ fn post(path: &str, body: Body) -> Request<Body> {
     Request::post(path).body(body).unwrap()
 }
 
-async fn ask(http: &Arc<Http>, request: Request<Body>) -> Response<Body> {
-    http.handle(Doors::Client, &Peer::default(), request).await
+async fn send(http: &Arc<Http>, request: Request<Body>) -> Response<Body> {
+    http.handle(ListenerKind::Client, &Peer::default(), request).await
 }
 
 async fn text(response: Response<Body>) -> String {
@@ -121,7 +127,7 @@ async fn text(response: Response<Body>) -> String {
 }
 
 #[test]
-fn paths_are_the_contract() {
+fn paths_match_the_contract() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/contract/grpc-services.tsv");
     let contract = std::fs::read_to_string(path).unwrap();
     let mut wanted: Vec<(String, String)> = Vec::new();
@@ -133,13 +139,13 @@ fn paths_are_the_contract() {
     let have: Vec<(String, String)> = gateway::PATHS.iter().map(|(p, m)| ((*p).to_owned(), (*m).to_owned())).collect();
     assert_eq!(have, wanted);
     for (path, method) in gateway::PATHS {
-        assert!(compat::protojson::method(method).is_some(), "{path} is no described method");
+        assert!(compat::protojson::method(method).is_some(), "{path} has no method descriptor");
     }
 }
 
 #[tokio::test]
-async fn time_is_over() {
-    let (dropped, gone) = oneshot::channel();
+async fn timeout_cancels_a_unary_call() {
+    let (dropped, on_drop) = oneshot::channel();
     let (http, _) = http(
         Fake {
             stuck: true,
@@ -150,23 +156,23 @@ async fn time_is_over() {
     );
     let mut request = post("/v3/kv/range", Body::full("{}"));
     request.headers_mut().insert("grpc-timeout", "30m".parse().unwrap());
-    let response = ask(&http, request).await;
+    let response = send(&http, request).await;
     assert_eq!(response.status(), 504);
     assert_eq!(text(response).await, r#"{"code":4,"message":"context deadline exceeded"}"#);
-    assert!(gone.await.is_err(), "the call is dropped");
+    assert!(on_drop.await.is_err(), "the call is dropped");
 }
 
 #[tokio::test]
-async fn time_of_a_stream_is_over() {
+async fn timeout_ends_a_stream_with_an_error_line() {
     let fake = Fake {
         stuck: true,
-        answers: vec![Bytes::new()],
+        responses: vec![Bytes::new()],
         ..Fake::default()
     };
     let (http, _) = http(fake, Options::default());
     let mut request = post("/v3/lease/keepalive", Body::full("{}"));
     request.headers_mut().insert("grpc-timeout", "30m".parse().unwrap());
-    let response = ask(&http, request).await;
+    let response = send(&http, request).await;
     assert_eq!(response.status(), 200);
     let lines = text(response).await;
     assert_eq!(
@@ -177,55 +183,55 @@ async fn time_of_a_stream_is_over() {
 
 /// The client disconnects before or after the first message.
 #[tokio::test]
-async fn client_gone() {
-    for answers in [Vec::new(), vec![Bytes::new()]] {
-        let (dropped, gone) = oneshot::channel();
+async fn disconnect_cancels_the_call() {
+    for responses in [Vec::new(), vec![Bytes::new()]] {
+        let (dropped, on_drop) = oneshot::channel();
         let fake = Fake {
             stuck: true,
-            answers,
+            responses,
             dropped: Mutex::new(Some(dropped)),
             ..Fake::default()
         };
         let (http, _) = http(fake, Options::default());
         let (mut client, server) = tokio::io::duplex(1 << 16);
         let (_stop, stopped) = watch::channel(false);
-        tokio::spawn(serve::connection(http, Doors::Client, Peer::default(), server, stopped));
+        tokio::spawn(serve::connection(http, ListenerKind::Client, Peer::default(), server, stopped));
         let head = "POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}";
         client.write_all(head.as_bytes()).await.unwrap();
         tokio::time::sleep(Duration::from_millis(20)).await;
         drop(client);
-        let gone = tokio::time::timeout(Duration::from_secs(5), gone).await;
-        assert!(gone.expect("the call is dropped soon").is_err());
+        let on_drop = tokio::time::timeout(Duration::from_secs(5), on_drop).await;
+        assert!(on_drop.expect("the call is dropped soon").is_err());
     }
 }
 
 #[tokio::test]
-async fn stop() {
+async fn shutdown_closes_an_idle_connection() {
     let (http, _) = http(Fake::default(), Options::default());
     let (_client, server) = tokio::io::duplex(1 << 16);
     let (stop, stopped) = watch::channel(false);
-    let served = tokio::spawn(serve::connection(http, Doors::Client, Peer::default(), server, stopped));
+    let served = tokio::spawn(serve::connection(http, ListenerKind::Client, Peer::default(), server, stopped));
     stop.send(true).unwrap();
     let ended = tokio::time::timeout(Duration::from_secs(5), served).await;
-    ended.expect("it ends").unwrap().unwrap();
+    ended.expect("the connection closes").unwrap().unwrap();
 }
 
 #[tokio::test]
-async fn values_of_a_stream_in_pieces() {
+async fn stream_values_may_span_chunks() {
     let (http, fake) = http(Fake::default(), Options::default());
     let (body, chunks) = super::body::channel(1);
     let request = post("/v3/lease/keepalive", chunks);
-    let asked = tokio::spawn(async move { text(ask(&http, request).await).await });
-    for piece in ["{\"ID\"", ":\"1\"}{", "\"ID\":2} {\"I", "D\":\"3\"}"] {
-        body.send(Ok(Bytes::from(piece))).await.unwrap();
+    let response = tokio::spawn(async move { text(send(&http, request).await).await });
+    for chunk in ["{\"ID\"", ":\"1\"}{", "\"ID\":2} {\"I", "D\":\"3\"}"] {
+        body.send(Ok(Bytes::from(chunk))).await.unwrap();
     }
     drop(body);
-    assert_eq!(asked.await.unwrap(), "");
+    assert_eq!(response.await.unwrap(), "");
     assert_eq!(*fake.requests.lock(), [&b"\x08\x01"[..], b"\x08\x02", b"\x08\x03"]);
 }
 
 #[tokio::test]
-async fn too_large() {
+async fn oversized_messages_are_rejected() {
     let options = Options {
         max_message_bytes: 10,
         ..Options::default()
@@ -239,12 +245,12 @@ async fn too_large() {
     );
     let body = r#"{"key":"YWFhYWFhYWFhYWFh"}"#;
     let message = "grpc: received message larger than max (14 vs. 10)";
-    let response = ask(&http, post("/v3/kv/range", Body::full(body))).await;
+    let response = send(&http, post("/v3/kv/range", Body::full(body))).await;
     assert_eq!(response.status(), 429);
     assert_eq!(text(response).await, format!("{{\"code\":8,\"message\":\"{message}\"}}"));
     assert!(fake.requests.lock().is_empty());
     let body = r#"{"create_request":{"key":"YWFhYWFhYWFh"}}"#;
-    let response = ask(&http, post("/v3/watch", Body::full(body))).await;
+    let response = send(&http, post("/v3/watch", Body::full(body))).await;
     assert_eq!(response.status(), 429);
     let message = "grpc: received message larger than max (13 vs. 10)";
     assert_eq!(
@@ -252,12 +258,12 @@ async fn too_large() {
         format!("{{\"error\":{{\"code\":8,\"message\":\"{message}\"}}}}\n")
     );
     // An incomplete value is rejected as soon as it exceeds the JSON size limit.
-    let response = ask(&http, post("/v3/kv/range", Body::full(format!("{{\"key\":\"{}", "A".repeat(1000))))).await;
+    let response = send(&http, post("/v3/kv/range", Body::full(format!("{{\"key\":\"{}", "A".repeat(1000))))).await;
     assert_eq!(response.status(), 429);
 }
 
 #[tokio::test]
-async fn metadata() {
+async fn headers_become_metadata() {
     let (http, fake) = http(Fake::default(), Options::default());
     let mut request = post("/v3/kv/range", Body::empty());
     for (name, value) in [
@@ -278,7 +284,7 @@ async fn metadata() {
         address: Some("10.0.0.7:99".parse().unwrap()),
         ..Peer::default()
     };
-    let response = http.handle(Doors::Client, &peer, request).await;
+    let response = http.handle(ListenerKind::Client, &peer, request).await;
     assert_eq!(response.status(), 200);
     let calls = fake.calls.lock();
     let call = &calls[0];
@@ -300,7 +306,7 @@ async fn metadata() {
 }
 
 #[tokio::test]
-async fn certificates() {
+async fn gateway_rejects_a_certificate_with_a_common_name() {
     let options = Options {
         client_cert_auth: true,
         ..Options::default()
@@ -311,16 +317,16 @@ async fn certificates() {
         common_name: Some("alice".to_owned()),
         ..Peer::default()
     };
-    let response = http.handle(Doors::Client, &peer, post("/v3/kv/range", Body::empty())).await;
+    let response = http.handle(ListenerKind::Client, &peer, post("/v3/kv/range", Body::empty())).await;
     assert_eq!(response.status(), 400);
     let want = "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
     assert_eq!(text(response).await, want);
     let request = Request::get("/health").body(Body::empty()).unwrap();
-    assert_eq!(http.handle(Doors::Client, &peer, request).await.status(), 200);
+    assert_eq!(http.handle(ListenerKind::Client, &peer, request).await.status(), 200);
 }
 
 #[tokio::test]
-async fn not_ready() {
+async fn endpoints_report_a_member_that_is_not_ready() {
     let (http, _) = http(
         Fake {
             not_ready: true,
@@ -329,18 +335,18 @@ async fn not_ready() {
         Options::default(),
     );
     let get = |path: &str| Request::get(path).body(Body::empty()).unwrap();
-    let response = ask(&http, get("/readyz")).await;
+    let response = send(&http, get("/readyz")).await;
     assert_eq!(response.status(), 503);
     let want = "[+]data_corruption ok\n[-]linearizable_read failed: etcdserver: request timed out\n\
                 [-]non_learner failed: not supported for learner\n[+]serializable_read ok\n\n";
     assert_eq!(text(response).await, want);
-    let response = ask(&http, get("/health")).await;
+    let response = send(&http, get("/health")).await;
     assert_eq!(
         text(response).await,
         "{\"health\":\"false\",\"reason\":\"RANGE ERROR:etcdserver: request timed out\"}\n"
     );
-    assert_eq!(ask(&http, get("/health?serializable=true")).await.status(), 200);
-    let metrics = text(ask(&http, get("/metrics")).await).await;
+    assert_eq!(send(&http, get("/health?serializable=true")).await.status(), 200);
+    let metrics = text(send(&http, get("/metrics")).await).await;
     for line in [
         "etcd_server_health_failures 1\n",
         "etcd_server_health_success 1\n",
@@ -351,37 +357,37 @@ async fn not_ready() {
     ] {
         assert!(metrics.contains(line), "{line} is missing");
     }
-    let version = text(ask(&http, get("/version")).await).await;
+    let version = text(send(&http, get("/version")).await).await;
     assert_eq!(version, r#"{"etcdserver":"3.7.4","etcdcluster":"not_decided","storage":"unknown"}"#);
 }
 
 #[tokio::test]
-async fn metrics_formats() {
+async fn metrics_negotiate_encoding_and_format() {
     let (http, _) = http(Fake::default(), Options::default());
     let get = |name: &'static str, value: &'static str| {
         Request::get("/metrics").header(name, value).body(Body::empty()).unwrap()
     };
-    let response = ask(&http, get("accept-encoding", "deflate, gzip;q=0.5")).await;
+    let response = send(&http, get("accept-encoding", "deflate, gzip;q=0.5")).await;
     assert_eq!(response.headers()["content-encoding"], "gzip");
-    let packed = response.into_body().collect(usize::MAX).await.unwrap();
+    let gzipped = response.into_body().collect(usize::MAX).await.unwrap();
     let mut plain = String::new();
-    flate2::read::GzDecoder::new(&packed[..]).read_to_string(&mut plain).unwrap();
+    flate2::read::GzDecoder::new(&gzipped[..]).read_to_string(&mut plain).unwrap();
     assert!(
         plain.starts_with("# HELP etcd_cluster") || plain.starts_with("# HELP etcd_debugging"),
         "{plain}"
     );
     for refused in ["gzip;q=0", "identity, gzip", "br", "*"] {
-        let response = ask(&http, get("accept-encoding", refused)).await;
+        let response = send(&http, get("accept-encoding", refused)).await;
         assert!(!response.headers().contains_key("content-encoding"), "{refused}");
     }
     // The `Accept` header of Prometheus 3.
     let accept = "application/openmetrics-text;version=1.0.0;escaping=allow-utf-8;q=0.6,text/plain;version=0.0.4;q=0.2,*/*;q=0.1";
-    let response = ask(&http, get("accept", accept)).await;
+    let response = send(&http, get("accept", accept)).await;
     assert_eq!(
         response.headers()["content-type"],
         "text/plain; version=0.0.4; charset=utf-8; escaping=underscores"
     );
-    let response = ask(&http, get("accept", "text/plain;version=0.0.4;escaping=allow-utf-8")).await;
+    let response = send(&http, get("accept", "text/plain;version=0.0.4;escaping=allow-utf-8")).await;
     assert_eq!(
         response.headers()["content-type"],
         "text/plain; version=0.0.4; charset=utf-8; escaping=allow-utf-8"
@@ -389,7 +395,7 @@ async fn metrics_formats() {
 }
 
 #[test]
-fn statuses() {
+fn grpc_codes_map_to_http_statuses() {
     let numbers = [200, 499, 500, 400, 504, 404, 409, 403, 429, 400, 409, 400, 501, 500, 503, 500, 401];
     for (code, status) in (0..).zip(numbers) {
         assert_eq!(gateway::http_status(Code::from_number(code)).as_u16(), status, "code {code}");

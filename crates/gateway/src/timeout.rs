@@ -24,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn units() {
+    fn parses_units_and_rejects_malformed_values() {
         assert_eq!(parse("1S"), Some(Duration::from_secs(1)));
         assert_eq!(parse("300m"), Some(Duration::from_millis(300)));
         assert_eq!(parse("2H"), Some(Duration::from_secs(7200)));

@@ -9,38 +9,40 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use net::accept::{self, Admission, Arrival, Listener, Places, Stream};
+use net::accept::{self, Admission, ConnectionLimiter, Incoming, Listener, Stream};
 use telemetry::log::{self, error_field};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{mpsc, watch};
 
-use crate::{Doors, Peer, Site};
+use crate::{ListenerKind, Peer, Site};
+
+pub use crate::deprecated::workers::*;
 
 /// Shorter than any request timeout.
-const NEAR_TIMER: Duration = Duration::from_secs(1);
+const SHORT_TIMER_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The services, endpoints and handshake rules of one listener.
 #[derive(Clone)]
-pub struct Door<S> {
+pub struct ListenerConfig<S> {
     pub services: Arc<S>,
     pub http: Arc<dyn Site>,
     /// The kind of listener, which selects the HTTP endpoints.
-    pub doors: Doors,
+    pub doors: ListenerKind,
     /// Whether to serve the HTTP endpoints and the gateway.
     pub pages: bool,
     pub admission: Admission,
     pub config: Arc<http2::Config>,
 }
 
-struct Arrived<S> {
-    arrival: Arrival,
-    door: Door<S>,
+struct NewConnection<S> {
+    incoming: Incoming,
+    listener_config: ListenerConfig<S>,
 }
 
 /// The threads that serve connections.
 #[derive(Clone)]
 pub struct Workers<S> {
-    queues: Arc<[mpsc::UnboundedSender<Arrived<S>>]>,
+    queues: Arc<[mpsc::UnboundedSender<NewConnection<S>>]>,
     next: Arc<AtomicUsize>,
     shutdown: watch::Receiver<bool>,
     open: Arc<AtomicUsize>,
@@ -64,7 +66,7 @@ impl<S: http2::Service + Clone> Workers<S> {
         let open = Arc::new(AtomicUsize::new(0));
         let (mut queues, mut runtimes) = (Vec::new(), Vec::new());
         for number in 0..count {
-            let (sender, mut arrivals) = mpsc::unbounded_channel::<Arrived<S>>();
+            let (sender, mut queue) = mpsc::unbounded_channel::<NewConnection<S>>();
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .thread_name("blocking")
@@ -73,13 +75,13 @@ impl<S: http2::Service + Clone> Workers<S> {
             let (shutdown, open) = (shutdown.clone(), open.clone());
             host::threads::spawn(&format!("net-{number}"), move || {
                 runtime.block_on(async move {
-                    tokio::spawn(keep_a_timer_near());
+                    tokio::spawn(keep_short_timer_pending());
                     on_start();
-                    while let Some(arrived) = arrivals.recv().await {
-                        let (shutdown, open) = (shutdown.clone(), Open::new(&open));
+                    while let Some(connection) = queue.recv().await {
+                        let (shutdown, open) = (shutdown.clone(), OpenGuard::new(&open));
                         tokio::spawn(async move {
                             let _open = open;
-                            if let Err(error) = serve(arrived, shutdown).await {
+                            if let Err(error) = serve(connection, shutdown).await {
                                 log::debug("a connection ended", &[error_field(&error)]);
                             }
                         });
@@ -103,14 +105,14 @@ impl<S: http2::Service + Clone> Workers<S> {
     }
 
     /// Serves the connections of a listener until shutdown.
-    pub async fn listen(self, listener: Listener, door: Door<S>, places: Places) {
-        let hand_over = |arrival| {
+    pub async fn listen(self, listener: Listener, listener_config: ListenerConfig<S>, limiter: ConnectionLimiter) {
+        let dispatch = |incoming| {
             let worker = self.next.fetch_add(1, Ordering::Relaxed) % self.queues.len();
-            let door = door.clone();
+            let listener_config = listener_config.clone();
             // Cannot fail: a worker runs until its queue's sender is dropped.
-            let _ = self.queues[worker].send(Arrived { arrival, door });
+            let _ = self.queues[worker].send(NewConnection { incoming, listener_config });
         };
-        accept::accept(listener, places, self.shutdown.clone(), hand_over).await;
+        accept::accept(listener, limiter, self.shutdown.clone(), dispatch).await;
     }
 
     /// Waits until all connections have closed, for at most `limit`.
@@ -124,71 +126,74 @@ impl<S: http2::Service + Clone> Workers<S> {
 
 /// tokio wakes its own thread through the kernel when a new timer expires before all others, as every request's timeout
 /// does on an idle thread. Keeping an earlier timer pending saves two system calls per request.
-async fn keep_a_timer_near() {
+async fn keep_short_timer_pending() {
     loop {
-        tokio::time::sleep(NEAR_TIMER).await;
+        tokio::time::sleep(SHORT_TIMER_INTERVAL).await;
     }
 }
 
 /// Counts a connection as open until it is dropped.
-struct Open(Arc<AtomicUsize>);
+struct OpenGuard(Arc<AtomicUsize>);
 
-impl Open {
-    fn new(count: &Arc<AtomicUsize>) -> Open {
+impl OpenGuard {
+    fn new(count: &Arc<AtomicUsize>) -> OpenGuard {
         count.fetch_add(1, Ordering::Relaxed);
-        Open(count.clone())
+        OpenGuard(count.clone())
     }
 }
 
-impl Drop for Open {
+impl Drop for OpenGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-const HANG_UP_TIMEOUT: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-async fn serve<S: http2::Service>(arrived: Arrived<S>, mut shutdown: watch::Receiver<bool>) -> io::Result<()> {
-    let Arrived { arrival, door } = arrived;
-    let Some(guest) = arrival.greet(&door.admission, &mut shutdown).await else {
+async fn serve<S: http2::Service>(connection: NewConnection<S>, mut shutdown: watch::Receiver<bool>) -> io::Result<()> {
+    let NewConnection { incoming, listener_config } = connection;
+    let Some(established) = incoming.handshake(&listener_config.admission, &mut shutdown).await else {
         return Ok(());
     };
-    let (stream, mut place) = (guest.stream, guest.place);
+    let (stream, mut slot) = (established.stream, established.place);
     let peer = Peer {
-        address: guest.address,
-        tls: guest.is_tls,
-        common_name: guest.identity.map(|identity| identity.common_name).filter(|name| !name.is_empty()),
+        address: established.address,
+        tls: established.is_tls,
+        common_name: established
+            .identity
+            .map(|identity| identity.common_name)
+            .filter(|name| !name.is_empty()),
         hung_up: None,
     };
     tokio::select! {
         biased;
-        result = converse(stream, peer, door, shutdown) => result,
-        () = place.evicted() => Ok(()),
+        result = serve_protocol(stream, peer, listener_config, shutdown) => result,
+        () = slot.evicted() => Ok(()),
     }
 }
 
-async fn converse<S: http2::Service>(
+async fn serve_protocol<S: http2::Service>(
     stream: Stream,
     peer: Peer,
-    door: Door<S>,
+    listener_config: ListenerConfig<S>,
     mut shutdown: watch::Receiver<bool>,
 ) -> io::Result<()> {
     if stream.is_tls_handshake() {
-        return hang_up(stream).await;
+        return close_and_drain(stream).await;
     }
     // A listener without gRPC serves HTTP/2 only over TLS.
-    if stream.is_http2() && (door.config.grpc || peer.tls) {
+    if stream.is_http2() && (listener_config.config.grpc || peer.tls) {
         let stop = async move {
             // A dropped sender also means shutdown.
             let _ = shutdown.wait_for(|stop| *stop).await;
         };
-        let pages = Arc::new(PagesOverHttp2 {
-            http: door.http.clone(),
-            doors: door.doors,
-            shown: door.pages,
+        let endpoints = Arc::new(Http2Endpoints {
+            http: listener_config.http.clone(),
+            kind: listener_config.doors,
+            is_enabled: listener_config.pages,
         });
-        let mut config = door.config;
-        if peer.tls && door.pages {
+        let mut config = listener_config.config;
+        if peer.tls && listener_config.pages {
             // etcd leaves such connections to Go's HTTP server, which does not count pings.
             config = Arc::new(http2::Config {
                 keepalive_min_interval: Duration::ZERO,
@@ -196,46 +201,46 @@ async fn converse<S: http2::Service>(
                 ..(*config).clone()
             });
         }
-        http2::serve_connection(stream, config, Arc::new(peer), door.services, pages, stop).await;
+        http2::serve_connection(stream, config, Arc::new(peer), listener_config.services, endpoints, stop).await;
         return Ok(());
     }
-    if door.pages {
-        return crate::serve::connection(door.http, door.doors, peer, stream, shutdown).await;
+    if listener_config.pages {
+        return crate::serve::connection(listener_config.http, listener_config.doors, peer, stream, shutdown).await;
     }
     Ok(())
 }
 
 /// Closes a connection that attempts TLS on a plaintext port. No error is sent, because the client could not parse it.
 /// Its input is drained, so that it sees EOF instead of a reset.
-async fn hang_up(mut stream: Stream) -> io::Result<()> {
+async fn close_and_drain(mut stream: Stream) -> io::Result<()> {
     stream.shutdown().await?;
     let mut rest = tokio::io::sink();
-    let _ = tokio::time::timeout(HANG_UP_TIMEOUT, tokio::io::copy(&mut stream, &mut rest)).await;
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, tokio::io::copy(&mut stream, &mut rest)).await;
     Ok(())
 }
 
 /// Handles HTTP/2 requests that are not gRPC.
-struct PagesOverHttp2 {
+struct Http2Endpoints {
     http: Arc<dyn Site>,
-    doors: Doors,
-    shown: bool,
+    kind: ListenerKind,
+    is_enabled: bool,
 }
 
-impl http2::HttpHandler for PagesOverHttp2 {
+impl http2::HttpHandler for Http2Endpoints {
     fn call(
         &self,
         connection: &http2::Connection,
         request: http::Request<http2::Body>,
     ) -> http2::BoxFuture<http::Response<http2::Body>> {
         let peer = connection.downcast_ref::<Peer>().cloned().unwrap_or_default();
-        let (http, doors, shown) = (self.http.clone(), self.doors, self.shown);
+        let (http, kind, is_enabled) = (self.http.clone(), self.kind, self.is_enabled);
         Box::pin(async move {
-            if !shown {
-                let mut missing = http::Response::new(http2::Body::empty());
-                *missing.status_mut() = http::StatusCode::UNSUPPORTED_MEDIA_TYPE;
-                return missing;
+            if !is_enabled {
+                let mut response = http::Response::new(http2::Body::empty());
+                *response.status_mut() = http::StatusCode::UNSUPPORTED_MEDIA_TYPE;
+                return response;
             }
-            http.handle(doors, peer, request).await
+            http.handle(kind, peer, request).await
         })
     }
 }

@@ -109,28 +109,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_manager_hears() {
+    fn notify_reaches_path_and_abstract_sockets() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("notify");
         let manager = UnixDatagram::bind(&path).unwrap();
         notify(path.as_os_str().as_encoded_bytes(), b"READY=1\n").unwrap();
-        let mut heard = [0; 16];
-        let length = manager.recv(&mut heard).unwrap();
-        assert_eq!(&heard[..length], b"READY=1\n");
+        let mut buffer = [0; 16];
+        let length = manager.recv(&mut buffer).unwrap();
+        assert_eq!(&buffer[..length], b"READY=1\n");
 
         let name = format!("quorate-test-{}", std::process::id());
         let manager = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
         notify(format!("@{name}").as_bytes(), b"READY=1\n").unwrap();
-        assert_eq!(manager.recv(&mut heard).unwrap(), 8);
+        assert_eq!(manager.recv(&mut buffer).unwrap(), 8);
         assert!(notify(b"/nosuch/socket", b"READY=1\n").is_err());
     }
 
     #[test]
-    fn limits() {
+    fn connection_limit_excludes_reserved_descriptors() {
         assert!(raise_file_limit() >= file_limit());
         assert_eq!(
             connection_limit().ok(),
-            file_limit().checked_sub(reserved_files()).filter(|left| *left > 0)
+            file_limit().checked_sub(reserved_files()).filter(|remaining| *remaining > 0)
         );
     }
 }

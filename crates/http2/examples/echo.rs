@@ -16,7 +16,7 @@ fn main() -> std::io::Result<()> {
         .build()?;
     runtime.block_on(async {
         let listener = tokio::net::TcpListener::bind(address).await?;
-        let toy = Arc::new(common::Toy::default());
+        let toy = Arc::new(common::TestService::default());
         loop {
             let (socket, _) = listener.accept().await?;
             socket.set_nodelay(true)?;

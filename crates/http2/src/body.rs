@@ -62,15 +62,15 @@ impl Body {
     /// # Errors
     /// The body's own error, or "body too large".
     pub async fn collect(mut self, limit: usize) -> Result<Bytes, BoxError> {
-        let mut whole = Vec::new();
+        let mut buffer = Vec::new();
         while let Some(chunk) = self.chunk().await {
             let chunk = chunk?;
-            if whole.len() + chunk.len() > limit {
+            if buffer.len() + chunk.len() > limit {
                 return Err("body too large".into());
             }
-            whole.extend_from_slice(&chunk);
+            buffer.extend_from_slice(&chunk);
         }
-        Ok(Bytes::from(whole))
+        Ok(Bytes::from(buffer))
     }
 
     /// Whether the body is known to have ended. `false` does not guarantee another chunk.

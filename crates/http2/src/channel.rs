@@ -31,16 +31,16 @@ struct State {
     incoming_bytes: usize,
     incoming_end: Option<End>,
     /// The connection withholds `WINDOW_UPDATE` until the handler drains `incoming`.
-    withheld: bool,
+    window_withheld: bool,
     receiver: Option<Waker>,
-    receiver_gone: bool,
+    receiver_dropped: bool,
     outgoing: VecDeque<Encoded>,
     outgoing_bytes: usize,
     senders: usize,
     /// A partly sent message is blocked on the peer, so senders should not produce another yet.
     blocked: bool,
     /// Tasks that wait for send capacity or for the end of the call.
-    waiting: Vec<Waker>,
+    waiters: Vec<Waker>,
     /// The connection accepts no more outgoing messages.
     closed: bool,
 }
@@ -78,7 +78,7 @@ impl Shared {
     /// nothing, so the connection must poll the queues once after this call.
     pub(crate) fn attach(&self, connection: Arc<SlotWaker>) {
         let first = self.connection.set(connection);
-        assert!(first.is_ok(), "a call with two streams");
+        assert!(first.is_ok(), "the call is already attached to a stream");
     }
 
     fn notify(&self) {
@@ -100,25 +100,25 @@ impl Shared {
     /// until the handler has read more.
     pub(crate) fn push(&self, message: Bytes) -> bool {
         let mut state = self.state.lock();
-        if state.receiver_gone || state.incoming_end.is_some() {
+        if state.receiver_dropped || state.incoming_end.is_some() {
             return true;
         }
         state.incoming_bytes += message.len();
         state.incoming.push_back(message);
         let waker = state.receiver.take();
-        state.withheld = state.incoming_bytes > self.incoming_limit;
-        let open = !state.withheld;
+        state.window_withheld = state.incoming_bytes > self.incoming_limit;
+        let has_capacity = !state.window_withheld;
         drop(state);
         wake(waker);
-        open
+        has_capacity
     }
 
     /// Whether the connection may send `WINDOW_UPDATE`. If not, the receiver wakes it once the queue has drained to
     /// half the limit.
-    pub(crate) fn accepts(&self) -> bool {
+    pub(crate) fn has_receive_capacity(&self) -> bool {
         let mut state = self.state.lock();
-        state.withheld = state.incoming_bytes > self.incoming_limit && !state.receiver_gone;
-        !state.withheld
+        state.window_withheld = state.incoming_bytes > self.incoming_limit && !state.receiver_dropped;
+        !state.window_withheld
     }
 
     /// Ends the incoming direction: the peer has half-closed the stream, or the call has failed.
@@ -138,10 +138,10 @@ impl Shared {
         state.outgoing_bytes = 0;
         state.incoming_end.get_or_insert(end);
         let receiver = state.receiver.take();
-        let waiting = std::mem::take(&mut state.waiting);
+        let waiters = std::mem::take(&mut state.waiters);
         drop(state);
         wake(receiver);
-        waiting.into_iter().for_each(Waker::wake);
+        waiters.into_iter().for_each(Waker::wake);
     }
 
     /// Pauses senders until the next `pop`, because flow control or a full socket blocks the last popped message.
@@ -161,21 +161,21 @@ impl Shared {
             None if state.senders == 0 => Outgoing::End,
             None => Outgoing::Empty,
         };
-        let more_room = was_blocked || matches!(next, Outgoing::Message(_));
-        if more_room && state.outgoing_bytes < self.outgoing_limit && !state.waiting.is_empty() {
-            let waiting = std::mem::take(&mut state.waiting);
+        let capacity_freed = was_blocked || matches!(next, Outgoing::Message(_));
+        if capacity_freed && state.outgoing_bytes < self.outgoing_limit && !state.waiters.is_empty() {
+            let waiters = std::mem::take(&mut state.waiters);
             drop(state);
-            waiting.into_iter().for_each(Waker::wake);
+            waiters.into_iter().for_each(Waker::wake);
         }
         next
     }
 
-    fn has_room(&self, state: &State) -> bool {
+    fn has_send_capacity(&self, state: &State) -> bool {
         !state.blocked && state.outgoing_bytes < self.outgoing_limit
     }
 
-    pub(crate) fn receiver_gone(&self) -> bool {
-        self.state.lock().receiver_gone
+    pub(crate) fn receiver_dropped(&self) -> bool {
+        self.state.lock().receiver_dropped
     }
 }
 
@@ -205,8 +205,8 @@ impl MessageReceiver {
         let mut state = self.shared.state.lock();
         if let Some(message) = state.incoming.pop_front() {
             state.incoming_bytes -= message.len();
-            if state.withheld && state.incoming_bytes <= self.shared.incoming_limit / 2 {
-                state.withheld = false;
+            if state.window_withheld && state.incoming_bytes <= self.shared.incoming_limit / 2 {
+                state.window_withheld = false;
                 drop(state);
                 self.shared.notify();
             }
@@ -229,12 +229,12 @@ impl MessageReceiver {
 impl Drop for MessageReceiver {
     fn drop(&mut self) {
         let mut state = self.shared.state.lock();
-        state.receiver_gone = true;
+        state.receiver_dropped = true;
         state.incoming.clear();
         state.incoming_bytes = 0;
-        let over = state.closed;
+        let closed = state.closed;
         drop(state);
-        if !over {
+        if !closed {
             self.shared.notify();
         }
     }
@@ -302,7 +302,7 @@ impl MessageSender {
     /// Whether [`MessageSender::send`] would queue a message without waiting.
     pub fn is_ready(&self) -> bool {
         let state = self.shared.state.lock();
-        !state.closed && self.shared.has_room(&state)
+        !state.closed && self.shared.has_send_capacity(&state)
     }
 
     /// Waits until the stream is not blocked and the queue is below its limit. Produce the next message only then, so
@@ -320,10 +320,10 @@ impl MessageSender {
         if state.closed {
             return Poll::Ready(Err(SendError));
         }
-        if self.shared.has_room(&state) {
+        if self.shared.has_send_capacity(&state) {
             return Poll::Ready(Ok(()));
         }
-        wait(&mut state.waiting, cx);
+        register_waker(&mut state.waiters, cx);
         Poll::Pending
     }
 
@@ -338,16 +338,16 @@ impl MessageSender {
             if state.closed {
                 return Poll::Ready(());
             }
-            wait(&mut state.waiting, cx);
+            register_waker(&mut state.waiters, cx);
             Poll::Pending
         })
         .await;
     }
 }
 
-fn wait(waiting: &mut Vec<Waker>, cx: &Context<'_>) {
-    if !waiting.iter().any(|waker| waker.will_wake(cx.waker())) {
-        waiting.push(cx.waker().clone());
+fn register_waker(waiters: &mut Vec<Waker>, cx: &Context<'_>) {
+    if !waiters.iter().any(|waker| waker.will_wake(cx.waker())) {
+        waiters.push(cx.waker().clone());
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::BinaryHeap;
 use tokio::time::Instant;
 
 /// Smaller heaps are never swept.
-const SWEEP_FROM: usize = 1024;
+const MIN_SWEEP_LEN: usize = 1024;
 
 #[derive(Default)]
 pub(crate) struct Deadlines {
@@ -19,7 +19,7 @@ pub(crate) struct Deadlines {
 impl Deadlines {
     pub(crate) fn add(&mut self, at: Instant, slot: u32, id: u32, is_open: impl FnMut(u32) -> bool) {
         let mut is_open = is_open;
-        if self.heap.len() >= self.sweep_at.max(SWEEP_FROM) {
+        if self.heap.len() >= self.sweep_at.max(MIN_SWEEP_LEN) {
             self.heap.retain(|Reverse((_, _, id))| is_open(*id));
             self.sweep_at = 2 * self.heap.len();
         }

@@ -18,18 +18,18 @@ use tokio::time::{Instant, Sleep};
 
 use crate::frame::{self, ErrorCode, FrameHeader, HEADER_LEN};
 use crate::ready::{Ready, SHUTDOWN, SlotWaker, TIMER};
-use crate::wire::{Event, Fault, OUTPUT_MARK, Wire};
+use crate::wire::{Event, H2Error, OUTPUT_HIGH_WATERMARK, Wire};
 
 /// Maximum size of one read.
 const READ_BYTES: usize = 64 * 1024;
 /// Reading pauses while more output than this is pending, so a peer that does not read cannot cause more work.
-const READ_MARK: usize = 2 * OUTPUT_MARK;
+const READ_PAUSE_BYTES: usize = 2 * OUTPUT_HIGH_WATERMARK;
 /// The driver yields to other tasks after this many rounds.
-const ROUNDS: usize = 16;
+const MAX_ROUNDS_PER_POLL: usize = 16;
 /// How long to wait for the peer's close after shutting down the write side.
-const LINGER: Duration = Duration::from_secs(1);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a closing connection may take to write its pending output.
-const LAST_WRITE: Duration = Duration::from_secs(10);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The payload of keepalive pings.
 const KEEPALIVE_PING: [u8; 8] = *b"keepaliv";
 
@@ -45,21 +45,21 @@ pub(crate) trait Role {
     fn wire(&mut self) -> &mut Wire<Self::Call>;
 
     /// Handles a received frame that `Wire` has validated.
-    fn event(&mut self, event: Event<'_>) -> Result<(), Fault>;
+    fn on_event(&mut self, on_event: Event<'_>) -> Result<(), H2Error>;
 
     /// Ends the call after a stream error. The driver has already queued `RST_STREAM`.
-    fn stream_fault(&mut self, id: u32, code: ErrorCode);
+    fn on_stream_error(&mut self, id: u32, code: ErrorCode);
 
     /// Handles a wakeup of a stream's slot, or of a reserved slot that the role owns (`COMMANDS`).
-    fn woken(&mut self, slot: u32);
+    fn on_wake(&mut self, slot: u32);
 
     /// The stream in this slot may be able to send again.
-    fn pump(&mut self, slot: u32);
+    fn on_writable(&mut self, slot: u32);
 
     /// When `on_timer` must next be called.
-    fn next_time(&self) -> Option<Instant>;
+    fn next_deadline(&self) -> Option<Instant>;
 
-    fn on_time(&mut self, now: Instant);
+    fn on_timer(&mut self, now: Instant);
 
     /// Starts a graceful shutdown.
     fn shutdown(&mut self);
@@ -69,7 +69,7 @@ pub(crate) trait Role {
 
     /// Ends all calls, because the connection is closing. `reason` is empty for a clean close. May be called
     /// repeatedly.
-    fn end(&mut self, why: &str);
+    fn end(&mut self, reason: &str);
 }
 
 /// When to ping the peer.
@@ -91,7 +91,7 @@ enum Phase {
 }
 
 impl Phase {
-    fn ends_at(self) -> Option<Instant> {
+    fn close_deadline(self) -> Option<Instant> {
         match self {
             Phase::Open => None,
             Phase::Flushing(until) | Phase::Lingering(until) => Some(until),
@@ -123,8 +123,8 @@ pub(crate) struct Driver<IO, R: Role, F> {
     timer_waker: Arc<SlotWaker>,
     keepalive: KeepAlive,
     last_read: Instant,
-    pinged: Option<Instant>,
-    handshake_by: Option<Instant>,
+    ping_sent_at: Option<Instant>,
+    handshake_deadline: Option<Instant>,
 }
 
 impl<IO, R, F> Driver<IO, R, F>
@@ -158,44 +158,44 @@ where
             sleep_until: None,
             keepalive,
             last_read: Instant::now(),
-            pinged: None,
-            handshake_by: None,
+            ping_sent_at: None,
+            handshake_deadline: None,
         }
     }
 
     /// Requires the client's preface within `timeout`.
-    pub(crate) fn expect_preface(mut self, within: Duration) -> Driver<IO, R, F> {
+    pub(crate) fn expect_preface(mut self, timeout: Duration) -> Driver<IO, R, F> {
         self.preface = frame::PREFACE;
-        self.handshake_by = Some(Instant::now() + within);
+        self.handshake_deadline = Some(Instant::now() + timeout);
         self
     }
 
     fn round(&mut self, cx: &mut Context<'_>) -> Step {
-        let held = self.role.wire().out.len() > READ_MARK;
-        let progress = match self.read(cx, held) {
+        let read_paused = self.role.wire().out.len() > READ_PAUSE_BYTES;
+        let progress = match self.read(cx, read_paused) {
             Poll::Ready(Ok(())) => true,
-            Poll::Ready(Err(why)) => return self.ended(&why),
+            Poll::Ready(Err(reason)) => return self.finish(&reason),
             Poll::Pending => false,
         };
-        self.look_at_woken();
-        if self.phase.ends_at().is_some_and(|until| Instant::now() >= until) {
-            return self.ended("");
+        self.process_wakeups();
+        if self.phase.close_deadline().is_some_and(|until| Instant::now() >= until) {
+            return self.finish("");
         }
         if !matches!(self.phase, Phase::Lingering(_)) {
             match self.send(cx) {
                 Poll::Ready(Ok(true)) => return Step::Again,
-                Poll::Ready(Err(why)) => return self.ended(&why),
+                Poll::Ready(Err(reason)) => return self.finish(&reason),
                 // Reading was paused, so no read waker is registered. Run another round instead of sleeping.
-                Poll::Ready(Ok(false)) if held => return Step::Again,
+                Poll::Ready(Ok(false)) if read_paused => return Step::Again,
                 Poll::Ready(Ok(false)) | Poll::Pending => {}
             }
         }
-        self.arm();
+        self.arm_timer();
         if progress { Step::Again } else { Step::Idle }
     }
 
-    fn ended(&mut self, why: &str) -> Step {
-        self.role.end(why);
+    fn finish(&mut self, reason: &str) -> Step {
+        self.role.end(reason);
         Step::Ended
     }
 
@@ -203,17 +203,17 @@ where
 
     /// Reads once and processes the frames, unless reading is paused. `Ready(Ok)` means that more input may be
     /// available.
-    fn read(&mut self, cx: &mut Context<'_>, held: bool) -> Poll<Result<(), String>> {
-        if held || matches!(self.phase, Phase::Flushing(_)) {
+    fn read(&mut self, cx: &mut Context<'_>, read_paused: bool) -> Poll<Result<(), String>> {
+        if read_paused || matches!(self.phase, Phase::Flushing(_)) {
             return Poll::Pending;
         }
         let mut scratch = SCRATCH.take();
-        let kept = self.leftover.len();
-        if scratch.len() < kept + READ_BYTES {
-            scratch.resize(kept + READ_BYTES, 0);
+        let leftover_len = self.leftover.len();
+        if scratch.len() < leftover_len + READ_BYTES {
+            scratch.resize(leftover_len + READ_BYTES, 0);
         }
-        scratch[..kept].copy_from_slice(&self.leftover);
-        let mut buffer = ReadBuf::new(&mut scratch[kept..kept + READ_BYTES]);
+        scratch[..leftover_len].copy_from_slice(&self.leftover);
+        let mut buffer = ReadBuf::new(&mut scratch[leftover_len..leftover_len + READ_BYTES]);
         let result = Pin::new(&mut self.io).poll_read(cx, &mut buffer);
         let read = buffer.filled().len();
         let outcome = match result {
@@ -221,7 +221,7 @@ where
             Poll::Ready(Err(error)) => Poll::Ready(Err(error.to_string())),
             Poll::Ready(Ok(())) if read == 0 => Poll::Ready(Err(String::from("the peer closed the connection"))),
             Poll::Ready(Ok(())) => {
-                self.received(&scratch[..kept + read], kept);
+                self.process_input(&scratch[..leftover_len + read], leftover_len);
                 Poll::Ready(Ok(()))
             }
         };
@@ -230,21 +230,21 @@ where
     }
 
     /// The first `leftover_len` of `bytes` come from the previous read.
-    fn received(&mut self, bytes: &[u8], kept: usize) {
+    fn process_input(&mut self, bytes: &[u8], leftover_len: usize) {
         let now = Instant::now();
         self.last_read = now;
-        self.pinged = None;
+        self.ping_sent_at = None;
         self.role.wire().now = now;
         let mut rest = bytes;
         while self.phase == Phase::Open {
-            match self.frame(&mut rest) {
+            match self.process_frame(&mut rest) {
                 Ok(true) => {}
                 Ok(false) => break,
-                Err(Fault::Stream(id, code)) => {
+                Err(H2Error::Stream(id, code)) => {
                     self.role.wire().reset(id, code);
-                    self.role.stream_fault(id, code);
+                    self.role.on_stream_error(id, code);
                 }
-                Err(Fault::Connection(code, why)) => self.fail(code, why),
+                Err(H2Error::Connection(code, reason)) => self.fail(code, reason),
             }
         }
         if self.phase != Phase::Open {
@@ -253,17 +253,17 @@ where
         self.leftover.clear();
         if !rest.is_empty() {
             self.leftover.extend_from_slice(rest);
-        } else if kept > 0 {
+        } else if leftover_len > 0 {
             self.leftover = Vec::new();
         }
     }
 
     /// Consumes one frame, or a part of the preface, from `rest`. Returns `false` if more bytes are needed.
-    fn frame(&mut self, rest: &mut &[u8]) -> Result<bool, Fault> {
+    fn process_frame(&mut self, rest: &mut &[u8]) -> Result<bool, H2Error> {
         if !self.preface.is_empty() {
             let part = self.preface.len().min(rest.len());
             if self.preface[..part] != rest[..part] {
-                return Err(Fault::Connection(ErrorCode::PROTOCOL_ERROR, "bad preface"));
+                return Err(H2Error::Connection(ErrorCode::PROTOCOL_ERROR, "bad preface"));
             }
             self.preface = &self.preface[part..];
             *rest = &rest[part..];
@@ -278,32 +278,32 @@ where
             return Ok(false);
         };
         *rest = &rest[HEADER_LEN + header.len..];
-        self.handshake_by = None;
+        self.handshake_deadline = None;
         let event = self.role.wire().receive(header, payload)?;
         match event {
             Event::Nothing => Ok(true),
-            event => self.role.event(event).map(|()| true),
+            event => self.role.on_event(event).map(|()| true),
         }
     }
 
     /// Handles a connection error: queues GOAWAY, ends all calls, and starts to close.
-    fn fail(&mut self, code: ErrorCode, why: &'static str) {
+    fn fail(&mut self, code: ErrorCode, reason: &'static str) {
         let wire = self.role.wire();
         let last = wire.last_peer_stream;
-        frame::put_goaway(wire.out.buffer(), last, code, why.as_bytes());
-        self.role.end(why);
-        self.phase = Phase::Flushing(Instant::now() + LAST_WRITE);
+        frame::put_goaway(wire.out.buffer(), last, code, reason.as_bytes());
+        self.role.end(reason);
+        self.phase = Phase::Flushing(Instant::now() + FLUSH_TIMEOUT);
     }
 
     /// Closes without GOAWAY, because an unresponsive peer would not read it.
-    fn abandon(&mut self, why: &str) {
-        self.role.end(why);
+    fn abort(&mut self, reason: &str) {
+        self.role.end(reason);
         self.phase = Phase::Flushing(Instant::now());
     }
 
     // ---- wakeups and timers ----
 
-    fn look_at_woken(&mut self) {
+    fn process_wakeups(&mut self) {
         let mut woken = std::mem::take(&mut self.woken);
         self.ready.take(&mut woken);
         for slot in woken.drain(..) {
@@ -315,11 +315,11 @@ where
                 continue;
             }
             match slot {
-                TIMER => self.on_time(),
+                TIMER => self.on_timer(),
                 SHUTDOWN => self.poll_shutdown_request(),
                 slot => {
                     self.role.wire().streams.rearm(slot);
-                    self.role.woken(slot);
+                    self.role.on_wake(slot);
                 }
             }
         }
@@ -337,16 +337,16 @@ where
         }
     }
 
-    fn on_time(&mut self) {
+    fn on_timer(&mut self) {
         let now = Instant::now();
-        if self.handshake_by.is_some_and(|by| by <= now) {
+        if self.handshake_deadline.is_some_and(|by| by <= now) {
             return self.fail(ErrorCode::SETTINGS_TIMEOUT, "timed out waiting for the HTTP/2 preface");
         }
-        self.role.on_time(now);
+        self.role.on_timer(now);
         let Some(interval) = self.keepalive.interval else { return };
-        match self.pinged {
-            Some(pinged) if pinged + self.keepalive.timeout <= now => {
-                self.abandon("keepalive ping failed to receive ACK within timeout")
+        match self.ping_sent_at {
+            Some(ping_sent_at) if ping_sent_at + self.keepalive.timeout <= now => {
+                self.abort("keepalive ping failed to receive ACK within timeout")
             }
             None if self.last_read + interval <= now
                 && !self.keepalive.without_streams
@@ -356,25 +356,28 @@ where
             }
             None if self.last_read + interval <= now => {
                 frame::put_ping(self.role.wire().out.buffer(), false, &KEEPALIVE_PING);
-                self.pinged = Some(now);
+                self.ping_sent_at = Some(now);
             }
             _ => {}
         }
     }
 
-    fn next_time(&self) -> Option<Instant> {
-        if let Some(end) = self.phase.ends_at() {
+    fn next_deadline(&self) -> Option<Instant> {
+        if let Some(end) = self.phase.close_deadline() {
             return Some(end);
         }
-        let keepalive = self.keepalive.interval.map(|interval| match self.pinged {
-            Some(pinged) => pinged + self.keepalive.timeout,
+        let keepalive = self.keepalive.interval.map(|interval| match self.ping_sent_at {
+            Some(ping_sent_at) => ping_sent_at + self.keepalive.timeout,
             None => self.last_read + interval,
         });
-        [self.handshake_by, self.role.next_time(), keepalive].into_iter().flatten().min()
+        [self.handshake_deadline, self.role.next_deadline(), keepalive]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
-    fn arm(&mut self) {
-        let Some(next) = self.next_time() else { return };
+    fn arm_timer(&mut self) {
+        let Some(next) = self.next_deadline() else { return };
         // A timer that fires early costs one spurious wakeup, which is cheaper than resetting it for every frame.
         if self.sleep_until.is_some_and(|until| until <= next) {
             return;
@@ -396,12 +399,12 @@ where
 
     /// Frames pending data and writes it. `Ready(Ok(true))` requests another round.
     fn send(&mut self, cx: &mut Context<'_>) -> Poll<Result<bool, String>> {
-        while self.role.wire().out.len() <= OUTPUT_MARK {
+        while self.role.wire().out.len() <= OUTPUT_HIGH_WATERMARK {
             let Some(slot) = self.role.wire().next_queued() else { break };
-            self.role.pump(slot);
+            self.role.on_writable(slot);
         }
         if self.phase == Phase::Open && self.role.is_done() {
-            self.phase = Phase::Flushing(Instant::now() + LAST_WRITE);
+            self.phase = Phase::Flushing(Instant::now() + FLUSH_TIMEOUT);
         }
         match self.role.wire().out.poll_write(&mut self.io, cx) {
             Poll::Pending => return Poll::Pending,
@@ -422,7 +425,7 @@ where
             }
             self.role.end("");
             self.leftover = Vec::new();
-            self.phase = Phase::Lingering(Instant::now() + LINGER);
+            self.phase = Phase::Lingering(Instant::now() + LINGER_TIMEOUT);
             return Poll::Ready(Ok(true));
         }
         Poll::Ready(Ok(!self.role.wire().send_queue.is_empty()))
@@ -447,7 +450,7 @@ where
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let this = self.get_mut();
         this.ready.begin(cx.waker());
-        for _ in 0..ROUNDS {
+        for _ in 0..MAX_ROUNDS_PER_POLL {
             match this.round(cx) {
                 Step::Ended => return Poll::Ready(()),
                 Step::Again => {}

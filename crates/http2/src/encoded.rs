@@ -7,10 +7,10 @@ use std::collections::VecDeque;
 
 use bytes::{Buf, Bytes};
 
-use crate::shelf::Again;
+use crate::response_budget::Regenerator;
 
 /// Chunks of at least this size are passed to the socket write by reference. Smaller ones are copied.
-pub(crate) const SHARE_FROM: usize = 4096;
+pub(crate) const MIN_SHARED_BYTES: usize = 4096;
 
 /// One encoded message.
 #[derive(Clone, Debug)]
@@ -21,18 +21,18 @@ pub(crate) enum Repr {
     Inline { start: u8, end: u8, data: [u8; Encoded::INLINE] },
     One(Bytes),
     Many { len: usize, chunks: VecDeque<Bytes> },
-    Renewable(Box<Renewable>),
+    Regenerable(Box<Regenerable>),
 }
 
 /// The unsent part of a message that can be regenerated.
 #[derive(Clone, Debug)]
-pub(crate) struct Renewable {
+pub(crate) struct Regenerable {
     rest: Encoded,
     /// The number of bytes after `rest` that have not been produced yet.
     missing: usize,
     /// The length of the entire message, including bytes already consumed.
     len: usize,
-    again: Again,
+    regenerator: Regenerator,
 }
 
 impl Encoded {
@@ -65,7 +65,7 @@ impl Encoded {
         }
         let mut data = [0; Encoded::INLINE];
         let fits = message.encode(&mut &mut data[..]);
-        assert!(fits.is_ok(), "a message longer than its own encoded_len");
+        assert!(fits.is_ok(), "the message is longer than its encoded_len");
         Encoded(Repr::Inline {
             start: 0,
             end: len as u8,
@@ -79,54 +79,59 @@ impl Encoded {
     }
 
     /// The concatenation of `chunks`, without copying.
-    pub fn from_pieces(pieces: Vec<Bytes>) -> Encoded {
+    pub fn from_chunks(chunks: Vec<Bytes>) -> Encoded {
         Encoded(Repr::Many {
-            len: pieces.iter().map(Bytes::len).sum(),
-            chunks: pieces.into(),
+            len: chunks.iter().map(Bytes::len).sum(),
+            chunks: chunks.into(),
         })
     }
 
     /// Attaches a regenerator, so that the response budget can evict the message while the peer is not reading. `self`
     /// is a suffix of the message, and `len` is the length of the entire message.
     #[must_use]
-    pub fn renewable(self, len: usize, again: Again) -> Encoded {
-        self.begins(0, len, again)
+    pub fn regenerable(self, len: usize, regenerator: Regenerator) -> Encoded {
+        self.partial(0, len, regenerator)
     }
 
     /// Like [`Encoded::regenerable`], but `missing` more bytes follow `self`. They are produced when the peer can
     /// receive them.
     #[must_use]
-    pub fn begins(self, missing: usize, len: usize, again: Again) -> Encoded {
+    pub fn partial(self, missing: usize, len: usize, regenerator: Regenerator) -> Encoded {
         let rest = self;
-        Encoded(Repr::Renewable(Box::new(Renewable { rest, missing, len, again })))
+        Encoded(Repr::Regenerable(Box::new(Regenerable {
+            rest,
+            missing,
+            len,
+            regenerator,
+        })))
     }
 
     /// The number of remaining bytes that are in memory.
-    pub(crate) fn made(&self) -> usize {
+    pub(crate) fn materialized_len(&self) -> usize {
         match &self.0 {
-            Repr::Renewable(renewable) => renewable.rest.len(),
+            Repr::Regenerable(regenerable) => regenerable.rest.len(),
             _ => self.len(),
         }
     }
 
     /// Whether all remaining bytes are in memory.
-    pub fn is_made(&self) -> bool {
-        self.made() == self.len()
+    pub fn is_materialized(&self) -> bool {
+        self.materialized_len() == self.len()
     }
 
     /// Returns the bytes in memory and, for a regenerable message, its total length and its regenerator.
-    pub fn into_parts(self) -> (Encoded, Option<(usize, Again)>) {
+    pub fn into_parts(self) -> (Encoded, Option<(usize, Regenerator)>) {
         match self.0 {
-            Repr::Renewable(renewable) => (renewable.rest, Some((renewable.len, renewable.again))),
+            Repr::Regenerable(regenerable) => (regenerable.rest, Some((regenerable.len, regenerable.regenerator))),
             _ => (self, None),
         }
     }
 
     /// Removes the first `count` bytes, and returns a contiguous copy.
     pub fn split_to(&mut self, count: usize) -> Bytes {
-        let mut piece = Vec::with_capacity(count);
-        self.take_into(count, &mut piece);
-        Bytes::from(piece)
+        let mut buffer = Vec::with_capacity(count);
+        self.take_into(count, &mut buffer);
+        Bytes::from(buffer)
     }
 
     /// The number of remaining bytes, including those not produced yet.
@@ -135,7 +140,7 @@ impl Encoded {
             Repr::Inline { start, end, .. } => usize::from(end - start),
             Repr::One(bytes) => bytes.len(),
             Repr::Many { len, .. } => *len,
-            Repr::Renewable(renewable) => renewable.rest.len() + renewable.missing,
+            Repr::Regenerable(regenerable) => regenerable.rest.len() + regenerable.missing,
         }
     }
 
@@ -149,17 +154,17 @@ impl Encoded {
             Repr::Inline { start, end, data } => Bytes::copy_from_slice(&data[usize::from(start)..usize::from(end)]),
             Repr::One(bytes) => bytes,
             Repr::Many { len, chunks } => {
-                let mut whole = Vec::with_capacity(len);
-                chunks.iter().for_each(|chunk| whole.extend_from_slice(chunk));
-                Bytes::from(whole)
+                let mut buffer = Vec::with_capacity(len);
+                chunks.iter().for_each(|chunk| buffer.extend_from_slice(chunk));
+                Bytes::from(buffer)
             }
-            Repr::Renewable(renewable) => renewable.rest.into_bytes(),
+            Repr::Regenerable(regenerable) => regenerable.rest.into_bytes(),
         }
     }
 
     /// Moves the next `count` bytes to `sink`: small chunks through `copy`, large ones through `share`.
     pub(crate) fn take_into(&mut self, mut count: usize, sink: &mut impl Sink) {
-        assert!(count <= self.made(), "taking more of a message than there is");
+        assert!(count <= self.materialized_len(), "count exceeds the bytes in memory");
         match &mut self.0 {
             Repr::Inline { start, data, .. } => {
                 let from = usize::from(*start);
@@ -178,7 +183,7 @@ impl Encoded {
                     }
                 }
             }
-            Repr::Renewable(renewable) => renewable.rest.take_into(count, sink),
+            Repr::Regenerable(regenerable) => regenerable.rest.take_into(count, sink),
         }
     }
 }
@@ -186,7 +191,7 @@ impl Encoded {
 /// Covers only the bytes in memory.
 impl Buf for Encoded {
     fn remaining(&self) -> usize {
-        self.made()
+        self.materialized_len()
     }
 
     fn chunk(&self) -> &[u8] {
@@ -194,17 +199,17 @@ impl Buf for Encoded {
             Repr::Inline { start, end, data } => &data[usize::from(*start)..usize::from(*end)],
             Repr::One(bytes) => bytes,
             Repr::Many { chunks, .. } => chunks.front().map_or(&[], |chunk| chunk),
-            Repr::Renewable(renewable) => renewable.rest.chunk(),
+            Repr::Regenerable(regenerable) => regenerable.rest.chunk(),
         }
     }
 
     fn advance(&mut self, count: usize) {
-        self.take_into(count, &mut Nowhere);
+        self.take_into(count, &mut Discard);
     }
 }
 
 fn take_chunk(chunk: &mut Bytes, count: usize, sink: &mut impl Sink) {
-    if count >= SHARE_FROM {
+    if count >= MIN_SHARED_BYTES {
         sink.share(chunk.split_to(count));
     } else {
         sink.copy(&chunk[..count]);
@@ -228,9 +233,9 @@ impl Sink for Vec<u8> {
     }
 }
 
-struct Nowhere;
+struct Discard;
 
-impl Sink for Nowhere {
+impl Sink for Discard {
     fn copy(&mut self, _: &[u8]) {}
 
     fn share(&mut self, _: Bytes) {}
@@ -269,7 +274,7 @@ impl Builder {
 
     /// Appends `bytes` by reference, or copies them if they are small.
     pub fn share(&mut self, bytes: &Bytes) {
-        if bytes.len() < SHARE_FROM {
+        if bytes.len() < MIN_SHARED_BYTES {
             self.tail.extend_from_slice(bytes);
             return;
         }

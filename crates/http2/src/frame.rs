@@ -86,7 +86,10 @@ impl FrameHeader {
     }
 
     pub(crate) fn bytes(self) -> [u8; HEADER_LEN] {
-        assert!(self.len < 1 << 24 && self.stream <= MAX_STREAM_ID, "a frame that has no encoding");
+        assert!(
+            self.len < 1 << 24 && self.stream <= MAX_STREAM_ID,
+            "frame length or stream ID out of range"
+        );
         let len = (self.len as u32).to_be_bytes();
         let stream = self.stream.to_be_bytes();
         [
@@ -109,7 +112,7 @@ pub(crate) fn unpadded(header: FrameHeader, payload: &[u8]) -> Option<&[u8]> {
 }
 
 /// Reads a big-endian `u32`. The caller must have checked that `payload` has at least 4 bytes.
-pub(crate) fn number(payload: &[u8]) -> u32 {
+pub(crate) fn read_u32(payload: &[u8]) -> u32 {
     u32::from_be_bytes([payload[0], payload[1], payload[2], payload[3]])
 }
 

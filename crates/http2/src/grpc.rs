@@ -12,7 +12,7 @@ use crate::{Code, Status};
 const PREFIX_LEN: usize = 5;
 /// Caps the buffer that is reserved from a message's length prefix, before its bytes arrive. Untouched pages use no
 /// physical memory.
-const FIRST_ROOM: usize = 1024 * 1024;
+const MAX_PREALLOCATION: usize = 1024 * 1024;
 
 /// Reassembles gRPC messages from DATA payloads.
 #[derive(Default)]
@@ -38,7 +38,7 @@ impl Assembler {
     /// # Errors
     /// `RESOURCE_EXHAUSTED` for a message above `limit`. `INTERNAL` if its compression does not match `grpc-encoding`.
     pub(crate) fn next(&mut self, data: &mut &[u8], limit: usize) -> Result<Option<Bytes>, Status> {
-        let Some(message) = self.next_as_sent(data, limit)? else {
+        let Some(message) = self.next_raw(data, limit)? else {
             return Ok(None);
         };
         match self.prefix[0] {
@@ -55,7 +55,7 @@ impl Assembler {
         }
     }
 
-    fn next_as_sent(&mut self, data: &mut &[u8], limit: usize) -> Result<Option<Bytes>, Status> {
+    fn next_raw(&mut self, data: &mut &[u8], limit: usize) -> Result<Option<Bytes>, Status> {
         if usize::from(self.prefix_len) < PREFIX_LEN {
             let at = usize::from(self.prefix_len);
             let part = data.len().min(PREFIX_LEN - at);
@@ -77,7 +77,7 @@ impl Assembler {
         let missing = len - self.partial.len();
         if missing > data.len() {
             if self.partial.capacity() == 0 {
-                self.partial.reserve_exact(len.min(FIRST_ROOM.max(data.len())));
+                self.partial.reserve_exact(len.min(MAX_PREALLOCATION.max(data.len())));
             }
             self.partial.extend_from_slice(data);
             *data = &[];
@@ -108,37 +108,37 @@ impl Assembler {
 
 /// Decompresses gzip. Stops after `limit` bytes, because a few input bytes can expand to gigabytes.
 fn inflate(message: &[u8], limit: usize) -> Result<Bytes, Status> {
-    let mut whole = Vec::new();
+    let mut decompressed = Vec::new();
     let mut decoder = MultiGzDecoder::new(message).take(limit as u64 + 1);
-    let (code, text) = match decoder.read_to_end(&mut whole) {
+    let (code, text) = match decoder.read_to_end(&mut decompressed) {
         Err(error) => {
-            let what = match decoder.get_ref().header() {
+            let action = match decoder.get_ref().header() {
                 None => "decompress the message",
                 Some(_) => "read decompressed data",
             };
-            let why = match error.kind() {
+            let reason = match error.kind() {
                 ErrorKind::UnexpectedEof => String::from("unexpected EOF"),
                 _ => error.to_string(),
             };
-            (Code::INTERNAL, format!("grpc: failed to {what}: {why}"))
+            (Code::INTERNAL, format!("grpc: failed to {action}: {reason}"))
         }
         Ok(len) if len > limit => (
             Code::RESOURCE_EXHAUSTED,
             format!("grpc: received message after decompression larger than max {limit}"),
         ),
-        Ok(_) => return Ok(Bytes::from(whole)),
+        Ok(_) => return Ok(Bytes::from(decompressed)),
     };
     Err(Status::new(code, text))
 }
 
 /// Rejects an outgoing message above `limit`. grpc-go prefixes the error with "grpc: " only for unary responses.
-pub(crate) fn check_sent(len: usize, limit: usize, start: &str) -> Result<(), Status> {
+pub(crate) fn check_send_size(len: usize, limit: usize, error_prefix: &str) -> Result<(), Status> {
     if len <= limit {
         return Ok(());
     }
     Err(Status::new(
         Code::RESOURCE_EXHAUSTED,
-        format!("{start}trying to send message larger than max ({len} vs. {limit})"),
+        format!("{error_prefix}trying to send message larger than max ({len} vs. {limit})"),
     ))
 }
 
@@ -156,11 +156,12 @@ pub(crate) fn is_grpc(content_type: &[u8]) -> bool {
 /// # Errors
 /// grpc-go's error message for the malformed value.
 pub(crate) fn parse_timeout(text: &[u8]) -> Result<Duration, String> {
-    let refuse = |why: &str| Err(format!("malformed grpc-timeout: transport: timeout {why}: {}", quoted(text)));
+    let malformed =
+        |reason: &str| Err(format!("malformed grpc-timeout: transport: timeout {reason}: {}", quoted(text)));
     let (unit, digits) = match text {
-        [] | [_] => return refuse("string is too short"),
+        [] | [_] => return malformed("string is too short"),
         [digits @ .., unit] if digits.len() <= 8 => (unit, digits),
-        _ => return refuse("string is too long"),
+        _ => return malformed("string is too long"),
     };
     let from: fn(u64) -> Duration = match unit {
         b'H' => |hours| Duration::from_secs(hours * 3600),
@@ -169,7 +170,7 @@ pub(crate) fn parse_timeout(text: &[u8]) -> Result<Duration, String> {
         b'm' => Duration::from_millis,
         b'u' => Duration::from_micros,
         b'n' => Duration::from_nanos,
-        _ => return refuse("unit is not recognized"),
+        _ => return malformed("unit is not recognized"),
     };
     if !digits.iter().all(u8::is_ascii_digit) {
         let digits = quoted(digits);
@@ -193,7 +194,7 @@ pub(crate) fn check_binary(name: &[u8], value: &[u8]) -> Result<(), String> {
     let mut start = 0;
     for part in value.split(|&byte| byte == b',') {
         let blanks = part.len() - part.trim_ascii_start().len();
-        if let Some(at) = misfit(part.trim_ascii()) {
+        if let Some(at) = invalid_base64_offset(part.trim_ascii()) {
             let (name, value, at) = (quoted(name), quoted(value), start + blanks + at);
             return Err(format!(
                 "malformed binary metadata {value} in header {name}: illegal base64 data at input byte {at}"
@@ -205,7 +206,7 @@ pub(crate) fn check_binary(name: &[u8], value: &[u8]) -> Result<(), String> {
 }
 
 /// The offset at which Go's decoder reports invalid base64. Padding is allowed only if the length is a multiple of 4.
-fn misfit(text: &[u8]) -> Option<usize> {
+fn invalid_base64_offset(text: &[u8]) -> Option<usize> {
     let is_digit = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/');
     let digits = text.iter().take_while(|byte| is_digit(byte)).count();
     let end = match (&text[digits..], digits % 4) {
@@ -287,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn content_types() {
+    fn recognizes_grpc_content_types() {
         for yes in ["application/grpc", "application/grpc+proto", "application/grpc;charset=x"] {
             assert!(is_grpc(yes.as_bytes()), "{yes}");
         }
@@ -297,11 +298,11 @@ mod tests {
     }
 
     #[test]
-    fn timeouts() {
+    fn parses_and_formats_timeouts() {
         assert_eq!(parse_timeout(b"5S"), Ok(Duration::from_secs(5)));
         assert_eq!(parse_timeout(b"4999999u"), Ok(Duration::from_micros(4_999_999)));
         assert_eq!(parse_timeout(b"99999999H"), Ok(Duration::from_secs(99_999_999 * 3600)));
-        for (bad, why) in [
+        for (bad, reason) in [
             ("", "transport: timeout string is too short: \"\""),
             ("S", "transport: timeout string is too short: \"S\""),
             ("55", "transport: timeout unit is not recognized: \"55\""),
@@ -310,7 +311,7 @@ mod tests {
             ("-1S", "strconv.ParseUint: parsing \"-1\": invalid syntax"),
             ("1 S", "strconv.ParseUint: parsing \"1 \": invalid syntax"),
         ] {
-            assert_eq!(parse_timeout(bad.as_bytes()), Err(format!("malformed grpc-timeout: {why}")));
+            assert_eq!(parse_timeout(bad.as_bytes()), Err(format!("malformed grpc-timeout: {reason}")));
         }
         assert_eq!(format_timeout(Duration::from_secs(5)), "5000000u");
         assert_eq!(format_timeout(Duration::from_nanos(10)), "10n");
@@ -318,7 +319,7 @@ mod tests {
 
     /// The expected results are those of Go's `encoding/base64`, as grpc-go calls it.
     #[test]
-    fn binary_metadata() {
+    fn validates_binary_metadata_like_go() {
         for good in ["", "YQ", "YQ==", "YR==", "YWI", "YWI=", "YWJj", "YWJjZA", "+/+/"] {
             assert_eq!(check_binary(b"x-bin", good.as_bytes()), Ok(()), "{good}");
         }
@@ -336,16 +337,16 @@ mod tests {
             ("YW Jj", 2),
             ("%%", 0),
         ] {
-            let why = format!(
+            let reason = format!(
                 "malformed binary metadata {bad:?} in header \"x-bin\": illegal base64 data at input byte {at}"
             );
-            assert_eq!(check_binary(b"x-bin", bad.as_bytes()), Err(why));
+            assert_eq!(check_binary(b"x-bin", bad.as_bytes()), Err(reason));
         }
     }
 
     /// A proxy may join values. The gRPC specification allows this, although grpc-go rejects it.
     #[test]
-    fn binary_metadata_that_a_proxy_has_joined() {
+    fn accepts_comma_joined_binary_metadata() {
         for good in ["YQ,Yg", "YQ==,Yg==", "YQ==, YWI=", "YQ,"] {
             assert_eq!(check_binary(b"x-bin", good.as_bytes()), Ok(()), "{good}");
         }
@@ -354,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_long_and_compressed_messages() {
+    fn rejects_oversized_and_unexpectedly_compressed_messages() {
         let mut data: &[u8] = &[0, 0, 0, 0, 11, 1];
         let error = Assembler::default().next(&mut data, 10).unwrap_err();
         assert_eq!(
@@ -366,15 +367,15 @@ mod tests {
     }
 
     #[test]
-    fn reads_what_gzip_has_made_small() {
-        let packed = |bytes: usize| {
+    fn decompresses_gzip_up_to_the_limit() {
+        let compressed = |bytes: usize| {
             let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
             encoder.write_all(&vec![7; bytes]).unwrap();
             let message = encoder.finish().unwrap();
             [&[1][..], &(message.len() as u32).to_be_bytes(), &message].concat()
         };
         // A stream may mix compressed and uncompressed messages.
-        let all = [packed(1000), vec![0, 0, 0, 0, 1, 9], packed(1001)].concat();
+        let all = [compressed(1000), vec![0, 0, 0, 0, 1, 9], compressed(1001)].concat();
         let (mut data, mut assembler) = (&all[..], Assembler::new(true));
         assert_eq!(assembler.next(&mut data, 1000).unwrap().unwrap(), vec![7; 1000]);
         assert_eq!(assembler.next(&mut data, 1000).unwrap().unwrap(), vec![9]);
@@ -383,28 +384,28 @@ mod tests {
             (error.code.0, &*error.message),
             (8, "grpc: received message after decompression larger than max 1000")
         );
-        let mut damaged: &[u8] = &[1, 0, 0, 0, 2, 1, 2];
-        assert_eq!(Assembler::new(true).next(&mut damaged, 1000).unwrap_err().code.0, 13);
+        let mut corrupt: &[u8] = &[1, 0, 0, 0, 2, 1, 2];
+        assert_eq!(Assembler::new(true).next(&mut corrupt, 1000).unwrap_err().code.0, 13);
     }
 
     proptest! {
         #[test]
-        fn status_texts_survive(text in ".*") {
-            let coded = encode_message(&text);
-            prop_assert!(coded.iter().all(|byte| (0x20..=0x7e).contains(byte)));
-            prop_assert_eq!(decode_message(&coded), text);
+        fn status_messages_round_trip(text in ".*") {
+            let encoded = encode_message(&text);
+            prop_assert!(encoded.iter().all(|byte| (0x20..=0x7e).contains(byte)));
+            prop_assert_eq!(decode_message(&encoded), text);
         }
 
         #[test]
-        fn timeouts_survive(nanos in 0u64..u64::MAX) {
+        fn timeouts_round_trip(nanos in 0u64..u64::MAX) {
             let timeout = Duration::from_nanos(nanos);
-            let back = parse_timeout(format_timeout(timeout).as_bytes()).unwrap();
-            prop_assert!(back >= timeout && back.as_nanos() <= timeout.as_nanos() + timeout.as_nanos() / 1_000_000 + 1);
+            let parsed = parse_timeout(format_timeout(timeout).as_bytes()).unwrap();
+            prop_assert!(parsed >= timeout && parsed.as_nanos() <= timeout.as_nanos() + timeout.as_nanos() / 1_000_000 + 1);
         }
 
         #[test]
-        fn messages_in_any_pieces(messages in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..300),
-            0..8), piece in 1usize..50) {
+        fn reassembles_messages_from_any_chunk_size(messages in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..300),
+            0..8), chunk_len in 1usize..50) {
             let mut stream = Vec::new();
             for message in &messages {
                 stream.push(0);
@@ -413,7 +414,7 @@ mod tests {
             }
             let mut assembler = Assembler::default();
             let mut got = Vec::new();
-            for mut data in stream.chunks(piece) {
+            for mut data in stream.chunks(chunk_len) {
                 while let Some(message) = assembler.next(&mut data, 1000).unwrap() {
                     got.push(message.to_vec());
                 }

@@ -19,6 +19,7 @@ pub mod channel;
 pub mod client;
 mod config;
 mod deadlines;
+mod deprecated;
 mod driver;
 mod encoded;
 mod frame;
@@ -28,9 +29,9 @@ mod hpack;
 mod loom_model;
 mod output;
 mod ready;
+mod response_budget;
 pub mod server;
 mod service;
-mod shelf;
 mod status;
 mod streams;
 mod wire;
@@ -42,13 +43,15 @@ mod sync {
     pub(crate) use parking_lot::Mutex;
 }
 
+pub use crate::deprecated::root::*;
 pub use body::{Body, BoxError, HttpHandler};
 pub use channel::{MessageReceiver, MessageSender, SendError};
 pub use config::Config;
 pub use encoded::{Builder, Encoded};
+pub use response_budget::{
+    DEFAULT_RESPONSE_BUDGET, ParkedMessage, Regenerator, is_response_budget_low, set_response_budget, sweep_responses,
+    take_unread_response_peak, unread_response_bytes,
+};
 pub use server::serve_connection;
 pub use service::{BoxFuture, CallEvent, Connection, Context, Metadata, MethodId, Reply, Route, Service};
-pub use shelf::{
-    Again, SHELF_BYTES, Waiting, is_crowded, set_response_budget, shelved_bytes, sweep_responses, take_shelved_peak,
-};
 pub use status::{Code, Status};

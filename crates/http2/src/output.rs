@@ -18,9 +18,9 @@ use crate::encoded::Sink;
 /// Maximum number of slices in one vectored write.
 const MAX_SLICES: usize = 64;
 /// Larger buffers are freed instead of pooled.
-const POOLED_BYTES: usize = 512 * 1024;
-const POOLED_BUFFERS: usize = 8;
-const FIRST_BYTES: usize = 4096;
+const MAX_POOLED_BYTES: usize = 512 * 1024;
+const MAX_POOLED_BUFFERS: usize = 8;
+const INITIAL_CAPACITY: usize = 4096;
 
 thread_local! {
     static POOL: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
@@ -39,7 +39,7 @@ pub(crate) struct Output {
     /// The length of the buffer prefix that has been written.
     written: usize,
     /// The end of the buffer range that `parts` covers. Later bytes follow the last part.
-    parted: usize,
+    covered: usize,
     parts: VecDeque<Part>,
     shared_bytes: usize,
 }
@@ -57,7 +57,9 @@ impl Output {
     /// The tail of the queue. Only append to it.
     pub(crate) fn buffer(&mut self) -> &mut Vec<u8> {
         if self.buffer.capacity() == 0 {
-            self.buffer = POOL.with_borrow_mut(Vec::pop).unwrap_or_else(|| Vec::with_capacity(FIRST_BYTES));
+            self.buffer = POOL
+                .with_borrow_mut(Vec::pop)
+                .unwrap_or_else(|| Vec::with_capacity(INITIAL_CAPACITY));
         }
         &mut self.buffer
     }
@@ -97,8 +99,8 @@ impl Output {
             };
             count += 1;
         }
-        if self.parts.len() < MAX_SLICES && self.parted < self.buffer.len() {
-            slices[count] = IoSlice::new(&self.buffer[self.parted..]);
+        if self.parts.len() < MAX_SLICES && self.covered < self.buffer.len() {
+            slices[count] = IoSlice::new(&self.buffer[self.covered..]);
             count += 1;
         }
         if io.is_write_vectored() {
@@ -109,7 +111,7 @@ impl Output {
     }
 
     fn advance(&mut self, mut wrote: usize) {
-        assert!(wrote <= self.len(), "the socket took more than it was given");
+        assert!(wrote <= self.len(), "wrote more bytes than were queued");
         while wrote > 0 {
             match self.parts.front_mut() {
                 None => {
@@ -137,26 +139,26 @@ impl Output {
             }
             self.parts.pop_front();
         }
-        self.parted = self.parted.max(self.written);
+        self.covered = self.covered.max(self.written);
         if self.is_empty() {
             self.release();
-        } else if self.written > POOLED_BYTES {
+        } else if self.written > MAX_POOLED_BYTES {
             // Compact, or the buffer grows without bound if the peer never drains it completely.
             self.buffer.drain(..self.written);
-            self.parted -= self.written;
+            self.covered -= self.written;
             self.written = 0;
         }
     }
 
     fn release(&mut self) {
-        assert!(self.parts.is_empty(), "parts of an empty queue");
+        assert!(self.parts.is_empty(), "an empty queue still has parts");
         let mut buffer = std::mem::take(&mut self.buffer);
         self.written = 0;
-        self.parted = 0;
-        if buffer.capacity() <= POOLED_BYTES {
+        self.covered = 0;
+        if buffer.capacity() <= MAX_POOLED_BYTES {
             buffer.clear();
             POOL.with_borrow_mut(|pool| {
-                if pool.len() < POOLED_BUFFERS {
+                if pool.len() < MAX_POOLED_BUFFERS {
                     pool.push(buffer);
                 }
             });
@@ -170,10 +172,10 @@ impl Sink for Output {
     }
 
     fn share(&mut self, bytes: Bytes) {
-        let copied = self.buffer.len() - self.parted;
+        let copied = self.buffer.len() - self.covered;
         if copied > 0 {
             self.parts.push_back(Part::Copied(copied));
-            self.parted = self.buffer.len();
+            self.covered = self.buffer.len();
         }
         self.shared_bytes += bytes.len();
         self.parts.push_back(Part::Shared(bytes));
@@ -185,16 +187,16 @@ mod tests {
     use super::*;
 
     /// Accepts at most `step` bytes per write.
-    struct Slow {
-        taken: Vec<u8>,
+    struct ShortWriter {
+        written: Vec<u8>,
         step: usize,
         vectored: bool,
     }
 
-    impl AsyncWrite for Slow {
+    impl AsyncWrite for ShortWriter {
         fn poll_write(mut self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
             let part = bytes.len().min(self.step);
-            self.taken.extend_from_slice(&bytes[..part]);
+            self.written.extend_from_slice(&bytes[..part]);
             Poll::Ready(Ok(part))
         }
 
@@ -205,7 +207,7 @@ mod tests {
         ) -> Poll<io::Result<usize>> {
             let all: Vec<u8> = slices.iter().flat_map(|slice| slice.iter().copied()).collect();
             let part = all.len().min(self.step);
-            self.taken.extend_from_slice(&all[..part]);
+            self.written.extend_from_slice(&all[..part]);
             Poll::Ready(Ok(part))
         }
 
@@ -227,24 +229,24 @@ mod tests {
         for vectored in [true, false] {
             for step in [1, 3, 7, 100, 100_000] {
                 let mut out = Output::default();
-                let mut wanted = Vec::new();
+                let mut expected = Vec::new();
                 for round in 0..100u8 {
                     out.copy(&[round; 9]);
-                    wanted.extend_from_slice(&[round; 9]);
+                    expected.extend_from_slice(&[round; 9]);
                     if round % 3 != 0 {
                         out.share(Bytes::from(vec![round; 20]));
-                        wanted.extend_from_slice(&[round; 20]);
+                        expected.extend_from_slice(&[round; 20]);
                     }
                 }
-                assert_eq!(out.len(), wanted.len());
-                let mut io = Slow {
-                    taken: Vec::new(),
+                assert_eq!(out.len(), expected.len());
+                let mut io = ShortWriter {
+                    written: Vec::new(),
                     step,
                     vectored,
                 };
                 let mut cx = Context::from_waker(std::task::Waker::noop());
                 assert!(matches!(out.poll_write(&mut io, &mut cx), Poll::Ready(Ok(()))));
-                assert!(io.taken == wanted, "step {step}, vectored {vectored}");
+                assert!(io.written == expected, "step {step}, vectored {vectored}");
                 assert!(out.is_empty());
             }
         }

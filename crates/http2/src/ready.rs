@@ -40,7 +40,7 @@ impl Ready {
 
     /// Moves the woken slots to `into`, which must be empty.
     pub(crate) fn take(&self, into: &mut Vec<u32>) {
-        assert!(into.is_empty(), "the last list was not worked off");
+        assert!(into.is_empty(), "the previous list was not drained");
         std::mem::swap(&mut self.state.lock().woken, into);
     }
 

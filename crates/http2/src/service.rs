@@ -79,7 +79,7 @@ pub trait Service: Send + Sync + 'static {
         method: MethodId,
         cx: Context,
         requests: MessageReceiver,
-        answers: MessageSender,
+        responses: MessageSender,
     ) -> BoxFuture<Result<(), Status>>;
 
     /// Called for each event of a routed call.

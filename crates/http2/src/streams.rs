@@ -84,11 +84,11 @@ impl<T> Streams<T> {
             self.slots.push(Slot { stream: None, waker: None });
             (self.slots.len() - 1) as u32
         });
-        let before = self.by_id.insert(stream.id, slot);
-        assert!(before.is_none(), "a stream opened twice");
-        let place = &mut self.slots[slot as usize].stream;
-        assert!(place.is_none(), "a slot used twice");
-        *place = Some(stream);
+        let previous = self.by_id.insert(stream.id, slot);
+        assert!(previous.is_none(), "a stream opened twice");
+        let entry = &mut self.slots[slot as usize].stream;
+        assert!(entry.is_none(), "a slot used twice");
+        *entry = Some(stream);
         slot
     }
 

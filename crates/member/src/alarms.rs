@@ -59,21 +59,21 @@ impl Alarms {
     /// Activates an alarm. Returns false if it was already active.
     pub(crate) fn raise(&self, member: u64, kind: i32) -> bool {
         let mut list = self.inner.list.write();
-        let Err(place) = list.binary_search(&(kind, member)) else {
+        let Err(position) = list.binary_search(&(kind, member)) else {
             return false;
         };
-        list.insert(place, (kind, member));
+        list.insert(position, (kind, member));
         self.publish(&list);
         true
     }
 
     /// Deactivates an alarm. Returns false if it was not active.
-    pub(crate) fn lower(&self, member: u64, kind: i32) -> bool {
+    pub(crate) fn clear(&self, member: u64, kind: i32) -> bool {
         let mut list = self.inner.list.write();
-        let Ok(place) = list.binary_search(&(kind, member)) else {
+        let Ok(position) = list.binary_search(&(kind, member)) else {
             return false;
         };
-        list.remove(place);
+        list.remove(position);
         self.publish(&list);
         true
     }
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_set_of_pairs() {
+    fn alarms_are_tracked_per_member_and_type() {
         let alarms = Alarms::new();
         assert!(alarms.raise(7, AlarmType::Nospace as i32));
         assert!(!alarms.raise(7, AlarmType::Nospace as i32));
@@ -108,8 +108,8 @@ mod tests {
         assert!(alarms.no_space() && alarms.corrupt());
         assert_eq!(alarms.list(AlarmType::None).len(), 2);
         assert_eq!(alarms.list(AlarmType::Corrupt)[0].member_id, 3);
-        assert!(!alarms.lower(8, AlarmType::Nospace as i32));
-        assert!(alarms.lower(7, AlarmType::Nospace as i32));
+        assert!(!alarms.clear(8, AlarmType::Nospace as i32));
+        assert!(alarms.clear(7, AlarmType::Nospace as i32));
         assert!(!alarms.no_space());
         assert!(alarms.is_raised(MemberId(3), AlarmType::Corrupt));
     }

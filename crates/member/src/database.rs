@@ -11,6 +11,8 @@ use world::DynDisk;
 
 use crate::cluster::{State, Version};
 
+pub use crate::deprecated::database::*;
+
 /// The file `member/snap/db`.
 #[derive(Clone)]
 pub struct DatabaseFile {
@@ -63,7 +65,7 @@ impl DatabaseFile {
 
 /// Why this version cannot use a database.
 #[derive(Debug, thiserror::Error)]
-pub enum Unfit {
+pub enum UnsupportedDatabase {
     #[error(transparent)]
     Backend(#[from] BackendError),
     #[error("{0}")]
@@ -74,11 +76,11 @@ pub enum Unfit {
 ///
 /// # Errors
 /// The database is unsupported or unreadable.
-pub fn check(view: &ReadView, state: &State, path: &Path) -> Result<(), Unfit> {
+pub fn check(view: &ReadView, state: &State, path: &Path) -> Result<(), UnsupportedDatabase> {
     let own = Version::server_minor();
     schema::check(view)?;
-    if let Some(version) = state.version.filter(|version| version.whole_minor() > own) {
-        return Err(Unfit::Refused(format!(
+    if let Some(version) = state.version.filter(|version| version.without_patch() > own) {
+        return Err(UnsupportedDatabase::Refused(format!(
             "{}: cluster version {version} is not supported by this server ({}): start the etcd version that wrote it, \
              or downgrade the cluster first",
             path.display(),

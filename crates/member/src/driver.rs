@@ -5,7 +5,7 @@ use std::time::Duration;
 use api::pb::raftpb::Snapshot;
 use api::{MemberId, RaftIndex};
 
-use crate::apply::{Answer, Applier, ApplyError, ApplyOutcome, Fact};
+use crate::apply::{Applier, ApplyError, ApplyEvent, ApplyOutcome, RequestResult};
 use crate::duties::Duties;
 use crate::replicate::{Committed, Effect, Input, ReadContext};
 use crate::snapshot::{DiskSnapshot, Incoming};
@@ -42,7 +42,7 @@ pub fn route(effect: Effect, progress: &Progress) -> (Option<Effect>, Option<App
 /// An effect of an [`ApplyCommand`]. The caller carries these out in order.
 pub enum ApplyEffect {
     /// For the log and the metrics.
-    Report(Fact),
+    Report(ApplyEvent),
     /// The received database is open, and about to replace this member's.
     SnapshotOpened,
     /// All state comes from a snapshot now, including the membership.
@@ -52,7 +52,7 @@ pub enum ApplyEffect {
     /// Queue this for the replicator.
     Replicate(Input),
     /// Deliver this result to its waiting caller.
-    Answer(Answer),
+    Answer(RequestResult),
     /// Wake the callers that have a result, then the watchers.
     Notify,
     ReleaseReads(RaftIndex, Vec<ReadContext>),
@@ -86,7 +86,7 @@ impl ApplyStage<'_> {
     ) -> Result<(), ApplyError> {
         let was_ready = self.duties.is_published();
         match command {
-            ApplyCommand::Duty => return self.duty(now(), emit),
+            ApplyCommand::Duty => return self.run_duties(now(), emit),
             ApplyCommand::Reads(index, reads) => {
                 emit(ApplyEffect::ReleaseReads(index, reads));
                 return Ok(());
@@ -104,14 +104,14 @@ impl ApplyStage<'_> {
                 emit(ApplyEffect::Restored);
             }
         }
-        self.hand_out(emit);
+        self.emit_outcome(emit);
         // Any entry may be the one that makes a starting member ready.
-        if was_ready { Ok(()) } else { self.duty(now(), emit) }
+        if was_ready { Ok(()) } else { self.run_duties(now(), emit) }
     }
 
-    fn hand_out(&mut self, emit: &mut impl FnMut(ApplyEffect)) {
+    fn emit_outcome(&mut self, emit: &mut impl FnMut(ApplyEffect)) {
         let outcome = &mut *self.outcome;
-        outcome.facts.drain(..).for_each(|fact| emit(ApplyEffect::Report(fact)));
+        outcome.facts.drain(..).for_each(|event| emit(ApplyEffect::Report(event)));
         // Before the responses: a client that learns of a membership change may request the next one at once, and Raft
         // drops a change while it believes that another is pending.
         let conf_changes = std::mem::take(&mut outcome.conf_changes);
@@ -119,7 +119,7 @@ impl ApplyStage<'_> {
             emit(ApplyEffect::MemberChanged(MemberId(change.node_id.unwrap_or(0))));
         }
         emit(ApplyEffect::Replicate(Input::Applied(outcome.applied, conf_changes)));
-        outcome.answers.drain(..).for_each(|answer| emit(ApplyEffect::Answer(answer)));
+        outcome.answers.drain(..).for_each(|result| emit(ApplyEffect::Answer(result)));
         emit(ApplyEffect::Notify);
         if !outcome.proposals.is_empty() {
             emit(ApplyEffect::Replicate(Input::Propose(std::mem::take(&mut outcome.proposals))));
@@ -133,10 +133,10 @@ impl ApplyStage<'_> {
         }
     }
 
-    fn duty(&mut self, now: Duration, emit: &mut impl FnMut(ApplyEffect)) -> Result<(), ApplyError> {
+    fn run_duties(&mut self, now: Duration, emit: &mut impl FnMut(ApplyEffect)) -> Result<(), ApplyError> {
         self.applier.tick(now, self.outcome)?;
         // Emit now, because there may be no further entry.
-        self.hand_out(emit);
+        self.emit_outcome(emit);
         self.duties.follow_leadership(now);
         // While a long WAL is replayed, proposals may be rejected, and each would be retried only after its timeout.
         if !self.progress.is_overloaded() {

@@ -13,13 +13,15 @@ use api::pb::membershippb::{
 };
 use prost::Message;
 
-use crate::auth::{Asker, Auth};
+use crate::auth::{Auth, AuthInfo};
 use crate::cluster::{Cluster, Downgrade, Version};
 use crate::lessor::Lessor;
 use crate::limits::{LEASE_CHECKPOINT_BATCH, LEASE_SCAN_INTERVAL, LEASE_SCAN_LIMIT, VERSION_INTERVAL};
 use crate::propose::{Body, RequestIds, wrap};
 use crate::replicate::{EntryKind, Proposal, ProposalId};
 use crate::stats::Progress;
+
+pub use crate::deprecated::duties::*;
 
 #[derive(Clone, Debug)]
 pub struct DutiesConfig {
@@ -48,7 +50,7 @@ pub struct Duties {
     published_by: Vec<u64>,
     publish_at: Duration,
     version_at: Duration,
-    agreement: Agreement,
+    version_monitor: VersionMonitor,
     scan_at: Duration,
     /// The term of the previous step.
     term: api::Term,
@@ -66,7 +68,7 @@ impl Duties {
         Duties {
             publish_at: config.started,
             version_at: config.started,
-            agreement: Agreement::default(),
+            version_monitor: VersionMonitor::default(),
             scan_at: config.started,
             term: progress.term(),
             config,
@@ -112,7 +114,7 @@ impl Duties {
         let first = proposals.len();
         if now >= self.version_at {
             self.version_at = now + VERSION_INTERVAL;
-            self.agree_on_version(proposals);
+            self.update_cluster_version(proposals);
         }
         if now >= self.scan_at {
             self.scan_at = now + LEASE_SCAN_INTERVAL;
@@ -147,9 +149,9 @@ impl Duties {
 
     /// Sets the cluster version of a single-member cluster. With more members, the driver queries their versions and
     /// proposes what [`VersionMonitor`] decides.
-    fn agree_on_version(&mut self, proposals: &mut Vec<Proposal>) {
-        let agreed = self.agreement.look(Some(Version::server_minor()), &self.cluster);
-        if let Some(version) = agreed.filter(|_| self.cluster.read(|state| state.members.len() <= 1)) {
+    fn update_cluster_version(&mut self, proposals: &mut Vec<Proposal>) {
+        let decided = self.version_monitor.poll(Some(Version::server_minor()), &self.cluster);
+        if let Some(version) = decided.filter(|_| self.cluster.read(|state| state.members.len() <= 1)) {
             self.propose(Body::ClusterVersionSet, &set_version(version), proposals);
         }
     }
@@ -158,7 +160,12 @@ impl Duties {
         for lease in self.lessor.expired(now, LEASE_SCAN_LIMIT) {
             let request = LeaseRevokeRequest { id: lease.0 };
             // As root, because the revocation deletes the lease's keys.
-            self.propose_as(self.auth.itself(), Body::LeaseRevoke, &request.encode_to_vec(), proposals);
+            self.propose_as(
+                self.auth.internal_auth_info(),
+                Body::LeaseRevoke,
+                &request.encode_to_vec(),
+                proposals,
+            );
         }
         let checkpoints = self.lessor.due_checkpoints(now, LEASE_CHECKPOINT_BATCH);
         if !checkpoints.is_empty() {
@@ -168,15 +175,15 @@ impl Duties {
     }
 
     fn propose(&self, body: Body, request: &[u8], proposals: &mut Vec<Proposal>) -> u64 {
-        self.propose_as(Asker::default(), body, request, proposals)
+        self.propose_as(AuthInfo::default(), body, request, proposals)
     }
 
-    fn propose_as(&self, asker: Asker, body: Body, request: &[u8], proposals: &mut Vec<Proposal>) -> u64 {
+    fn propose_as(&self, caller: AuthInfo, body: Body, request: &[u8], proposals: &mut Vec<Proposal>) -> u64 {
         let id = self.ids.next();
         let header = RequestHeader {
             id,
-            username: asker.username,
-            auth_revision: asker.revision,
+            username: caller.username,
+            auth_revision: caller.revision,
         };
         proposals.push(Proposal {
             id: ProposalId(id),
@@ -189,7 +196,7 @@ impl Duties {
 }
 
 /// The cluster version until the versions of all members are known.
-const OLDEST: Version = Version::new(3, 0, 0);
+const MIN_CLUSTER_VERSION: Version = Version::new(3, 0, 0);
 
 /// The encoded request that sets the cluster version.
 pub fn set_version(version: Version) -> Vec<u8> {
@@ -207,34 +214,34 @@ pub fn set_downgrade(target: Option<Version>) -> Vec<u8> {
 
 /// Decides the cluster version from periodic polls of the members' versions.
 #[derive(Debug, Default)]
-pub struct Agreement {
+pub struct VersionMonitor {
     /// The downgrade state at the previous poll.
     downgrade: Downgrade,
 }
 
-impl Agreement {
+impl VersionMonitor {
     /// Returns the new cluster version, if it should change. A downgrade takes effect only at the second poll that sees
     /// it, so a prompt cancellation changes nothing, whatever the timing of the polls.
-    pub fn look(&mut self, lowest: Option<Version>, cluster: &Cluster) -> Option<Version> {
+    pub fn poll(&mut self, lowest: Option<Version>, cluster: &Cluster) -> Option<Version> {
         let (version, downgrade) = cluster.read(|state| (state.version, state.downgrade.clone()));
         let is_new = downgrade.enabled && downgrade != self.downgrade;
-        let agreed = agreement(lowest, version, &downgrade);
+        let decided = decide_cluster_version(lowest, version, &downgrade);
         self.downgrade = downgrade;
-        agreed.filter(|_| !is_new)
+        decided.filter(|_| !is_new)
     }
 }
 
 /// The new cluster version, if it should change. It rises to `lowest`, the lowest member version with patch 0, which is
 /// `None` while a member is unreachable. In a downgrade it drops by one minor version, if all members can follow.
-fn agreement(lowest: Option<Version>, cluster: Option<Version>, downgrade: &Downgrade) -> Option<Version> {
+fn decide_cluster_version(lowest: Option<Version>, cluster: Option<Version>, downgrade: &Downgrade) -> Option<Version> {
     let Some(cluster) = cluster else {
-        return Some(lowest.unwrap_or(OLDEST));
+        return Some(lowest.unwrap_or(MIN_CLUSTER_VERSION));
     };
     let lowest = lowest?;
     if !downgrade.enabled {
         return (lowest > cluster).then_some(lowest);
     }
-    let target = downgrade.target_version.parse::<Version>().ok()?.whole_minor();
+    let target = downgrade.target_version.parse::<Version>().ok()?.without_patch();
     let one_above = Version::new(target.major, target.minor.saturating_add(1), 0);
     (cluster.same_minor(one_above) && lowest.same_minor(one_above)).then_some(target)
 }
@@ -281,7 +288,7 @@ mod tests {
 
     /// A member can be elected while a snapshot waits to be installed.
     #[test]
-    fn leases_of_a_snapshot_end_under_who_leads_already() {
+    fn leases_from_a_snapshot_expire_under_the_current_leader() {
         let (mut duties, lessor, progress) = duties();
         progress.set_leader(1);
         duties.step(Duration::ZERO, &mut Vec::new());
@@ -298,7 +305,7 @@ mod tests {
                 .lookup(LeaseId(7), Duration::from_secs(now), false)
                 .map(|lease| lease.remaining)
         };
-        assert_eq!(left(1), Ok(3), "its time and an election");
+        assert_eq!(left(1), Ok(3), "the TTL plus an election timeout");
         assert_eq!(lessor.expired(Duration::from_secs(5), 10), [LeaseId(7)]);
     }
 
@@ -321,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn attributes_are_set_again_behind_a_snapshot() {
+    fn attributes_are_proposed_again_after_a_snapshot() {
         let (mut duties, ..) = duties();
         let proposed_at = |duties: &mut Duties, millis| {
             let mut proposals = Vec::new();
@@ -329,33 +336,41 @@ mod tests {
             proposals.len()
         };
         assert_eq!(proposed_at(&mut duties, 0), 1);
-        assert_eq!(proposed_at(&mut duties, 500), 0, "the first may still be on its way");
+        assert_eq!(proposed_at(&mut duties, 500), 0, "the first may still be in flight");
         duties.restored(Duration::from_millis(500));
         assert_eq!(proposed_at(&mut duties, 500), 1);
         assert_eq!(proposed_at(&mut duties, 1000), 0);
     }
 
     #[test]
-    fn versions_rise_and_go_down_on_request() {
+    fn the_cluster_version_follows_upgrades_and_downgrades() {
         let v = |minor| Version::new(3, minor, 0);
         let none = Downgrade::default();
         let to = |minor| Downgrade {
             enabled: true,
             target_version: v(minor).to_string(),
         };
-        assert_eq!(agreement(Some(v(7)), None, &none), Some(v(7)));
-        assert_eq!(agreement(Some(v(7)), Some(v(7)), &none), None);
-        assert_eq!(agreement(Some(v(7)), Some(v(5)), &none), Some(v(7)));
-        assert_eq!(agreement(Some(v(6)), Some(v(7)), &none), None);
-        assert_eq!(agreement(Some(v(7)), Some(v(7)), &to(6)), Some(v(6)));
-        assert_eq!(agreement(Some(v(7)), Some(v(6)), &to(6)), None, "waits for the binaries");
-        assert_eq!(agreement(Some(v(6)), Some(v(6)), &to(6)), None);
-        assert_eq!(agreement(Some(v(7)), Some(v(7)), &to(5)), None);
-        assert_eq!(agreement(None, None, &none), Some(Version::new(3, 0, 0)));
-        assert_eq!(agreement(None, Some(v(0)), &none), None, "somebody did not answer");
-        assert_eq!(agreement(Some(v(5)), Some(v(0)), &none), Some(v(5)), "3.5 among them");
+        assert_eq!(decide_cluster_version(Some(v(7)), None, &none), Some(v(7)));
+        assert_eq!(decide_cluster_version(Some(v(7)), Some(v(7)), &none), None);
+        assert_eq!(decide_cluster_version(Some(v(7)), Some(v(5)), &none), Some(v(7)));
+        assert_eq!(decide_cluster_version(Some(v(6)), Some(v(7)), &none), None);
+        assert_eq!(decide_cluster_version(Some(v(7)), Some(v(7)), &to(6)), Some(v(6)));
+        assert_eq!(
+            decide_cluster_version(Some(v(7)), Some(v(6)), &to(6)),
+            None,
+            "waits for the binaries"
+        );
+        assert_eq!(decide_cluster_version(Some(v(6)), Some(v(6)), &to(6)), None);
+        assert_eq!(decide_cluster_version(Some(v(7)), Some(v(7)), &to(5)), None);
+        assert_eq!(decide_cluster_version(None, None, &none), Some(Version::new(3, 0, 0)));
+        assert_eq!(decide_cluster_version(None, Some(v(0)), &none), None, "a member did not respond");
+        assert_eq!(
+            decide_cluster_version(Some(v(5)), Some(v(0)), &none),
+            Some(v(5)),
+            "one member runs 3.5"
+        );
         assert!(is_downgraded(&[v(6), Version::new(3, 6, 4)], &to(6)));
-        assert!(!is_downgraded(&[v(6), v(7)], &to(6)), "one is still to come");
+        assert!(!is_downgraded(&[v(6), v(7)], &to(6)), "one member is not downgraded yet");
         assert!(!is_downgraded(&[v(6)], &none));
     }
 
@@ -369,17 +384,17 @@ mod tests {
         let cluster = Cluster::new(ClusterId(1), MemberId(1), state);
         let set = |enabled| {
             let target_version = if enabled { "3.6.0" } else { "" }.to_owned();
-            cluster.change(|state| state.downgrade = Downgrade { enabled, target_version });
+            cluster.update(|state| state.downgrade = Downgrade { enabled, target_version });
         };
-        let mut agreement = Agreement::default();
+        let mut monitor = VersionMonitor::default();
         for _ in 0..3 {
             set(true);
-            assert_eq!(agreement.look(Some(v(7)), &cluster), None, "it may be cancelled still");
+            assert_eq!(monitor.poll(Some(v(7)), &cluster), None, "it may still be cancelled");
             set(false);
-            assert_eq!(agreement.look(Some(v(7)), &cluster), None);
+            assert_eq!(monitor.poll(Some(v(7)), &cluster), None);
         }
         set(true);
-        assert_eq!(agreement.look(Some(v(7)), &cluster), None);
-        assert_eq!(agreement.look(Some(v(7)), &cluster), Some(v(6)));
+        assert_eq!(monitor.poll(Some(v(7)), &cluster), None);
+        assert_eq!(monitor.poll(Some(v(7)), &cluster), Some(v(6)));
     }
 }

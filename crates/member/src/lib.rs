@@ -24,6 +24,7 @@ pub mod auth;
 pub mod bootstrap;
 pub mod cluster;
 pub mod database;
+mod deprecated;
 pub mod driver;
 pub mod duties;
 pub mod handles;

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+pub use crate::deprecated::limits::*;
+
 /// No write is admitted while more than this many committed entries wait to be applied.
 pub const MAX_UNAPPLIED: u64 = 5_000;
 /// The higher limit for proposals that skip admission, and for lease revocations with the feature gate
@@ -77,7 +79,7 @@ pub const PUT_OVERHEAD_BYTES: u64 = 256;
 pub const LEASE_COST_BYTES: u64 = 64;
 
 /// How long a NOSPACE alarm stays raised after there is room again.
-pub const ALARM_OUTLIVES_ROOM: Duration = Duration::from_secs(15);
+pub const NOSPACE_CLEAR_DELAY: Duration = Duration::from_secs(15);
 
 /// A simple token expires this long after its last use.
 pub const TOKEN_TTL: Duration = Duration::from_secs(300);

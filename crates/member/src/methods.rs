@@ -206,12 +206,12 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn the_list_is_the_contracts() {
+    fn the_table_matches_etcds_services() {
         let table = include_str!("../../../tests/data/contract/grpc-services.tsv");
         let mut lines = table.lines();
-        let head: Vec<&str> = lines.next().expect("a head").split('\t').collect();
-        let column = |name: &str| head.iter().position(|cell| *cell == name).expect("a column");
-        let (path, shape, shown) = (
+        let header: Vec<&str> = lines.next().expect("a header row").split('\t').collect();
+        let column = |name: &str| header.iter().position(|cell| *cell == name).expect("a column");
+        let (path, shape, zero_initialized) = (
             column("grpc_path"),
             column("streaming"),
             column("zero_initialised_in_grpc_server_metrics"),
@@ -219,7 +219,7 @@ mod tests {
         let expected: BTreeSet<(String, String, bool)> = lines
             .map(|line| {
                 let cells: Vec<&str> = line.split('\t').collect();
-                (cells[path].to_owned(), cells[shape].to_owned(), cells[shown] == "yes")
+                (cells[path].to_owned(), cells[shape].to_owned(), cells[zero_initialized] == "yes")
             })
             .collect();
         let ours: BTreeSet<(String, String, bool)> = METHODS
@@ -229,7 +229,7 @@ mod tests {
                 (path, m.shape.label().to_owned(), m.counted_from_start())
             })
             .collect();
-        assert_eq!(ours.len(), METHODS.len(), "a method stands twice in the list");
+        assert_eq!(ours.len(), METHODS.len(), "a method is listed twice");
         assert_eq!(
             expected,
             ours.into_iter().filter(|(path, ..)| !path.starts_with("/quorate.")).collect()

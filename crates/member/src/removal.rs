@@ -13,6 +13,8 @@ use api::MemberId;
 
 use crate::cluster::Member;
 
+pub use crate::deprecated::removal::*;
+
 /// The delay before an inconclusive probe is repeated.
 pub const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -31,7 +33,7 @@ pub enum Reception {
 
 /// What a probe finds out about the process at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Question {
+pub enum ProbeKind {
     /// Which member is it?
     Identity,
     /// Does it serve a linearizable read?
@@ -45,7 +47,7 @@ pub struct Probe {
     pub address: Address,
     pub reception: Reception,
     /// What to find out.
-    pub question: Question,
+    pub question: ProbeKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,19 +132,19 @@ impl RemovalDetector {
         }
         let unidentified = self.observations.iter().filter_map(|(address, observation)| {
             let is_open = observation.reception != Reception::Accepted && observation.responder.is_none();
-            is_open.then_some((address, observation, Question::Identity))
+            is_open.then_some((address, observation, ProbeKind::Identity))
         });
         let unverified = claims.iter().filter_map(|&(_, address, observation)| match observation.had_leader {
             _ if self.disproved.contains(&address.1) => None,
-            false => Some((address, observation, Question::Serves)),
-            true => (voters <= 2).then_some((address, observation, Question::HasAllData)),
+            false => Some((address, observation, ProbeKind::Serves)),
+            true => (voters <= 2).then_some((address, observation, ProbeKind::HasAllData)),
         });
         let mut wait = None;
         // The longest waiting goes first, so that an address that times out cannot starve the others.
         let mut open: Vec<_> = unidentified.chain(unverified).collect();
         open.sort_by_key(|(_, observation, _)| observation.retry_at);
         for (address, observation, question) in open {
-            if now < observation.retry_at || question == Question::HasAllData && has_leader {
+            if now < observation.retry_at || question == ProbeKind::HasAllData && has_leader {
                 wait = Some(RETRY_INTERVAL);
                 continue;
             }
@@ -186,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn one_process_behind_two_addresses_claims_once() {
+    fn one_process_at_two_addresses_counts_as_one_claim() {
         let member = |id: u64| Member {
             id,
             peer_urls: vec![format!("url{id}")],

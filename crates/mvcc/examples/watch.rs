@@ -87,7 +87,7 @@ fn run(
                     previous: Previous::None,
                 }],
             });
-            hub.pump();
+            hub.dispatch();
         }
         let routed = processor_nanos();
         sent += drain(&mut answers);

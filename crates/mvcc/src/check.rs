@@ -62,13 +62,13 @@ pub fn delete(request: &DeleteRangeRequest) -> Result<(), Error> {
 
 /// Validates a Txn request and all of its operations, nested ones included. `max_ops` is `--max-txn-ops`.
 pub fn txn(request: &TxnRequest, max_ops: usize) -> Result<(), Error> {
-    shape(request, max_ops)?;
-    overlaps(&request.success)?;
-    overlaps(&request.failure)?;
+    check_txn_ops(request, max_ops)?;
+    check_overlaps(&request.success)?;
+    check_overlaps(&request.failure)?;
     Ok(())
 }
 
-fn shape(request: &TxnRequest, max_ops: usize) -> Result<(), Error> {
+fn check_txn_ops(request: &TxnRequest, max_ops: usize) -> Result<(), Error> {
     let ops = request.compare.len().max(request.success.len()).max(request.failure.len());
     if ops > max_ops {
         return Err(Error::TooManyOps);
@@ -82,7 +82,7 @@ fn shape(request: &TxnRequest, max_ops: usize) -> Result<(), Error> {
             Some(Request::RequestPut(r)) => put(r)?,
             Some(Request::RequestDeleteRange(r)) => delete(r)?,
             // A nested transaction is limited to what this level leaves of `max_ops`.
-            Some(Request::RequestTxn(r)) => r.enter(|r| shape(r, max_ops - ops))?,
+            Some(Request::RequestTxn(r)) => r.enter(|r| check_txn_ops(r, max_ops - ops))?,
             // etcd reports an empty operation with this error.
             None => return Err(Error::KeyNotFound),
         }
@@ -92,52 +92,53 @@ fn shape(request: &TxnRequest, max_ops: usize) -> Result<(), Error> {
 
 /// The keys that a branch puts, and the intervals that it deletes.
 #[derive(Default)]
-struct Touched<'a> {
+struct WriteSet<'a> {
     puts: HashSet<&'a [u8]>,
     deletes: Intervals<'a>,
 }
 
 /// Rejects a branch that puts a key twice, or both deletes and puts it, because the result would depend on the order.
 /// The two branches of a nested transaction may put the same key, since only one of them runs.
-fn overlaps(ops: &[RequestOp]) -> Result<Touched<'_>, Error> {
-    let mut touched = Touched::default();
+fn check_overlaps(ops: &[RequestOp]) -> Result<WriteSet<'_>, Error> {
+    let mut writes = WriteSet::default();
     for op in ops {
         if let Some(Request::RequestDeleteRange(delete)) = &op.request {
-            touched.deletes.insert(&delete.key, &delete.range_end);
+            writes.deletes.insert(&delete.key, &delete.range_end);
         }
     }
     for op in ops {
         let Some(Request::RequestTxn(txn)) = &op.request else { continue };
-        let (success, failure) = txn.enter(|txn| Ok::<_, Error>((overlaps(&txn.success)?, overlaps(&txn.failure)?)))?;
+        let (success, failure) =
+            txn.enter(|txn| Ok::<_, Error>((check_overlaps(&txn.success)?, check_overlaps(&txn.failure)?)))?;
         for key in &success.puts {
-            if touched.puts.contains(key) || touched.deletes.contains(key) {
+            if writes.puts.contains(key) || writes.deletes.contains(key) {
                 return Err(Error::DuplicateKey);
             }
         }
         for key in &failure.puts {
-            if touched.puts.contains(key) || touched.deletes.contains(key) {
+            if writes.puts.contains(key) || writes.deletes.contains(key) {
                 return Err(Error::DuplicateKey);
             }
         }
-        touched.puts.extend(success.puts);
-        touched.puts.extend(failure.puts);
-        touched.deletes.extend(success.deletes);
-        touched.deletes.extend(failure.deletes);
+        writes.puts.extend(success.puts);
+        writes.puts.extend(failure.puts);
+        writes.deletes.extend(success.deletes);
+        writes.deletes.extend(failure.deletes);
     }
     for op in ops {
         let Some(Request::RequestPut(put)) = &op.request else { continue };
         let key: &[u8] = &put.key;
-        if touched.deletes.contains(key) || !touched.puts.insert(key) {
+        if writes.deletes.contains(key) || !writes.puts.insert(key) {
             return Err(Error::DuplicateKey);
         }
     }
-    Ok(touched)
+    Ok(writes)
 }
 
 /// A set of keys, stored as disjoint intervals.
 #[derive(Default)]
 struct Intervals<'a> {
-    pieces: BTreeMap<&'a [u8], End<'a>>,
+    by_start: BTreeMap<&'a [u8], End<'a>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -158,34 +159,37 @@ impl<'a> Intervals<'a> {
         };
         let mut start = from;
         // Merge with all overlapping intervals, so that `contains` only has to check the nearest preceding one.
-        if let Some((&s, &e)) = self.pieces.range::<[u8], _>((Bound::Unbounded, Bound::Included(from))).next_back()
-            && holds(s, e, from)
+        if let Some((&s, &e)) = self
+            .by_start
+            .range::<[u8], _>((Bound::Unbounded, Bound::Included(from)))
+            .next_back()
+            && interval_contains(s, e, from)
         {
             start = s;
             end = end.max(e);
         }
         if let End::Before(to) = end {
             let inside: Vec<&[u8]> = self
-                .pieces
+                .by_start
                 .range::<[u8], _>((Bound::Included(start), Bound::Excluded(to)))
                 .map(|(s, _)| *s)
                 .collect();
             for s in inside {
-                if let Some(e) = self.pieces.remove(s) {
+                if let Some(e) = self.by_start.remove(s) {
                     end = end.max(e);
                 }
             }
         }
-        self.pieces.insert(start, end);
+        self.by_start.insert(start, end);
     }
 
     fn contains(&self, key: &[u8]) -> bool {
-        let before = self.pieces.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back();
-        before.is_some_and(|(start, end)| holds(start, *end, key))
+        let before = self.by_start.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back();
+        before.is_some_and(|(start, end)| interval_contains(start, *end, key))
     }
 
     fn extend(&mut self, other: Intervals<'a>) {
-        for (start, end) in other.pieces {
+        for (start, end) in other.by_start {
             match end {
                 End::Start => self.insert(start, &[]),
                 End::Before(end) => self.insert(start, end),
@@ -195,7 +199,7 @@ impl<'a> Intervals<'a> {
 }
 
 /// Whether the interval contains `key`. Requires `key >= start`.
-fn holds(start: &[u8], end: End<'_>, key: &[u8]) -> bool {
+fn interval_contains(start: &[u8], end: End<'_>, key: &[u8]) -> bool {
     match end {
         End::Start => key == start,
         End::Before(end) => key < end,

@@ -43,7 +43,7 @@ pub struct CompactJob {
     previous: i64,
     /// Whether the previous compaction had finished when this one was scheduled. Only then is the hash comparable
     /// between members.
-    remember: bool,
+    store_hash: bool,
     phase: Phase,
     /// Records deleted so far.
     deleted: u64,
@@ -59,14 +59,14 @@ enum Phase {
 }
 
 impl CompactJob {
-    pub(crate) fn new(store: &Store, core: Arc<Core>, revision: i64, previous: i64, remember: bool) -> CompactJob {
+    pub(crate) fn new(store: &Store, core: Arc<Core>, revision: i64, previous: i64, store_hash: bool) -> CompactJob {
         CompactJob {
             core,
             cursors: store.inner.cursors.clone(),
             batch_limit: store.inner.options.compaction_batch.max(1),
             revision,
             previous,
-            remember,
+            store_hash,
             phase: Phase::Waiting,
             deleted: 0,
             has_keys: false,
@@ -94,7 +94,10 @@ impl CompactJob {
     /// If called before [`crate::Writer::finish`] has published the compact revision, because readers could still need
     /// the deleted revisions.
     pub fn step(&mut self) -> Result<Step, MvccError> {
-        assert!(self.core.compacted() >= self.revision, "compacts before the entry has ended");
+        assert!(
+            self.core.compacted() >= self.revision,
+            "compaction started before its revision was published"
+        );
         match std::mem::replace(&mut self.phase, Phase::Waiting) {
             Phase::Waiting => {
                 self.cursors.pin_before(self.revision);
@@ -116,7 +119,7 @@ impl CompactJob {
         self.phase = if done {
             let keep = compaction.into_kept();
             Phase::Database {
-                hash: Hasher::new(self.previous, self.revision, &keep).sum(),
+                hash: Hasher::new(self.previous, self.revision, &keep).value(),
                 keep,
                 from: Revision::default(),
             }
@@ -128,13 +131,13 @@ impl CompactJob {
     fn database_slice(&mut self, keep: KeepSet, from: Revision, hash: u32) -> Result<(), MvccError> {
         fail::point("compactAfterAcquiredBatchTxLock");
         let mut hasher = Hasher::new(self.previous, self.revision, &keep).resumed(hash);
-        let (mut seen, mut last, mut odd) = (0, None, None);
+        let (mut scanned, mut last, mut invalid_key) = (0, None, None);
         let mut deletes = Vec::new();
         let view = self.core.backend.view();
         let end = Revision::new(self.revision + 1, 0).to_key();
         view.scan(Bucket::Key, &from.to_key(), &end, &mut |key, value| {
             let Some(at) = RevisionKey::parse(key) else {
-                odd = Some(key.to_vec());
+                invalid_key = Some(key.to_vec());
                 return ControlFlow::Break(());
             };
             if keep.contains(at.revision) {
@@ -148,21 +151,21 @@ impl CompactJob {
             }
             hasher.add(at, key, value);
             last = Some(at.revision);
-            seen += 1;
-            if seen == self.batch_limit {
+            scanned += 1;
+            if scanned == self.batch_limit {
                 ControlFlow::Break(())
             } else {
                 ControlFlow::Continue(())
             }
         })?;
-        if let Some(key) = odd {
+        if let Some(key) = invalid_key {
             return Err(MvccError::NotARevision(key));
         }
         self.deleted += deletes.len() as u64;
-        let hash = hasher.sum();
+        let hash = hasher.value();
         let mut batch = Batch::new();
         batch.delete_revisions(deletes);
-        match last.filter(|_| seen == self.batch_limit) {
+        match last.filter(|_| scanned == self.batch_limit) {
             Some(last) => {
                 fail::point("compactBeforeCommitBatch");
                 self.core.backend.append(batch);
@@ -187,8 +190,8 @@ impl CompactJob {
             revision: self.revision,
             compact_revision: self.previous,
         };
-        if self.remember {
-            self.core.hashes.remember(hash, self.has_keys);
+        if self.store_hash {
+            self.core.hashes.insert(hash, self.has_keys);
         }
         self.phase = Phase::Done(hash);
     }

@@ -6,9 +6,9 @@
 //! that algorithm (Orson Peters' pdqsort, in the variant of Go 1.19 and later). Use it for nothing else.
 
 /// Runs up to this length use insertion sort, which is stable.
-const SHORT: usize = 12;
+const MAX_INSERTION_LEN: usize = 12;
 /// From this length on, the pivot is a median of three medians, and nearly sorted runs are worth shifting.
-const LONG: usize = 50;
+const MIN_NINTHER_LEN: usize = 50;
 /// The maximum number of out-of-order pairs that `partial_insertion_sort` fixes.
 const MAX_SHIFTS: usize = 5;
 
@@ -18,7 +18,7 @@ pub fn sort<T>(items: &mut [T], less: impl FnMut(&T, &T) -> bool) {
     if length <= 1 {
         return;
     }
-    Sorter { items, less }.quick(0, length, usize::BITS - length.leading_zeros());
+    Sorter { items, less }.pdqsort(0, length, usize::BITS - length.leading_zeros());
 }
 
 struct Sorter<'a, T, L> {
@@ -27,7 +27,7 @@ struct Sorter<'a, T, L> {
 }
 
 #[derive(PartialEq)]
-enum Looks {
+enum SortedHint {
     Ascending,
     Descending,
     Mixed,
@@ -43,51 +43,51 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
     }
 
     /// Sorts `[from, to)`. Falls back to heapsort after `bad_pivots` more unbalanced partitions.
-    fn quick(&mut self, mut from: usize, mut to: usize, mut bad_pivots: u32) {
-        let (mut balanced, mut in_place) = (true, true);
+    fn pdqsort(&mut self, mut from: usize, mut to: usize, mut bad_pivots: u32) {
+        let (mut balanced, mut partitioned) = (true, true);
         loop {
             let length = to - from;
-            if length <= SHORT {
-                return self.insertion(from, to);
+            if length <= MAX_INSERTION_LEN {
+                return self.insertion_sort(from, to);
             }
             if bad_pivots == 0 {
-                return self.heap(from, to);
+                return self.heap_sort(from, to);
             }
             if !balanced {
-                self.shuffle_some(from, length);
+                self.break_patterns(from, length);
                 bad_pivots -= 1;
             }
-            let (mut pivot, mut looks) = self.choose_pivot(from, to);
-            if looks == Looks::Descending {
+            let (mut pivot, mut hint) = self.choose_pivot(from, to);
+            if hint == SortedHint::Descending {
                 self.items[from..to].reverse();
                 pivot = (to - 1) - (pivot - from);
-                looks = Looks::Ascending;
+                hint = SortedHint::Ascending;
             }
-            if balanced && in_place && looks == Looks::Ascending && self.nearly_sorted(from, to) {
+            if balanced && partitioned && hint == SortedHint::Ascending && self.partial_insertion_sort(from, to) {
                 return;
             }
             // The element before `from` is at most every element here. If it is not less than the pivot, the pivot is
             // the minimum: move its equals to the front, and continue with the rest.
             if from > 0 && !self.less(from - 1, pivot) {
-                from = self.split_equal(from, to, pivot);
+                from = self.partition_equal(from, to, pivot);
                 continue;
             }
-            let (middle, was_in_place) = self.split(from, to, pivot);
-            in_place = was_in_place;
+            let (middle, was_partitioned) = self.partition(from, to, pivot);
+            partitioned = was_partitioned;
             let (left, right) = (middle - from, to - middle);
             balanced = left.min(right) >= length / 8;
             // Recurse into the shorter side, so that the stack depth stays logarithmic.
             if left < right {
-                self.quick(from, middle, bad_pivots);
+                self.pdqsort(from, middle, bad_pivots);
                 from = middle + 1;
             } else {
-                self.quick(middle + 1, to, bad_pivots);
+                self.pdqsort(middle + 1, to, bad_pivots);
                 to = middle;
             }
         }
     }
 
-    fn insertion(&mut self, from: usize, to: usize) {
+    fn insertion_sort(&mut self, from: usize, to: usize) {
         for i in from + 1..to {
             let mut j = i;
             while j > from && self.less(j, j - 1) {
@@ -97,7 +97,7 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
         }
     }
 
-    fn heap(&mut self, from: usize, to: usize) {
+    fn heap_sort(&mut self, from: usize, to: usize) {
         let length = to - from;
         for root in (0..=(length - 1) / 2).rev() {
             self.sift_down(root, length, from);
@@ -127,7 +127,7 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
 
     /// Partitions around the pivot at `from`: elements that satisfy `left` go left, and those that satisfy `right` go
     /// right. Returns the first index of the right part, and whether no swap was needed.
-    fn converge(
+    fn partition_by(
         &mut self,
         from: usize,
         to: usize,
@@ -135,7 +135,7 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
         right: fn(&mut Self, usize, usize) -> bool,
     ) -> (usize, bool) {
         let (mut i, mut j) = (from + 1, to - 1);
-        let mut untouched = true;
+        let mut no_swaps = true;
         loop {
             while i <= j && left(self, i, from) {
                 i += 1;
@@ -144,10 +144,10 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
                 j -= 1;
             }
             if i > j {
-                return (i, untouched);
+                return (i, no_swaps);
             }
             self.swap(i, j);
-            untouched = false;
+            no_swaps = false;
             i += 1;
             j -= 1;
         }
@@ -155,22 +155,22 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
 
     /// Partitions into the elements less than the pivot, the pivot, and the rest. Returns the pivot's index, and
     /// whether the run was already partitioned.
-    fn split(&mut self, from: usize, to: usize, pivot: usize) -> (usize, bool) {
+    fn partition(&mut self, from: usize, to: usize, pivot: usize) -> (usize, bool) {
         self.swap(from, pivot);
-        let (right, untouched) = self.converge(from, to, |s, i, p| s.less(i, p), |s, j, p| !s.less(j, p));
+        let (right, no_swaps) = self.partition_by(from, to, |s, i, p| s.less(i, p), |s, j, p| !s.less(j, p));
         self.swap(right - 1, from);
-        (right - 1, untouched)
+        (right - 1, no_swaps)
     }
 
     /// Partitions into the elements equal to the pivot and the greater ones; none is less. Returns the index of the
     /// first greater one.
-    fn split_equal(&mut self, from: usize, to: usize, pivot: usize) -> usize {
+    fn partition_equal(&mut self, from: usize, to: usize, pivot: usize) -> usize {
         self.swap(from, pivot);
-        self.converge(from, to, |s, i, p| !s.less(p, i), |s, j, p| s.less(p, j)).0
+        self.partition_by(from, to, |s, i, p| !s.less(p, i), |s, j, p| s.less(p, j)).0
     }
 
     /// Fixes a few adjacent out-of-order pairs. Returns true if the run is then sorted.
-    fn nearly_sorted(&mut self, from: usize, to: usize) -> bool {
+    fn partial_insertion_sort(&mut self, from: usize, to: usize) -> bool {
         let mut i = from + 1;
         for _ in 0..MAX_SHIFTS {
             while i < to && !self.less(i, i - 1) {
@@ -179,7 +179,7 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
             if i == to {
                 return true;
             }
-            if to - from < LONG {
+            if to - from < MIN_NINTHER_LEN {
                 return false;
             }
             self.swap(i, i - 1);
@@ -206,7 +206,7 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
     }
 
     /// Breaks up patterns that cause bad pivots, using a xorshift RNG seeded with the length.
-    fn shuffle_some(&mut self, from: usize, length: usize) {
+    fn break_patterns(&mut self, from: usize, length: usize) {
         let mut random = length as u64;
         let mask = (1u64 << (usize::BITS - length.leading_zeros())) - 1;
         let middle = from + (length / 4) * 2;
@@ -222,23 +222,23 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
         }
     }
 
-    fn choose_pivot(&mut self, from: usize, to: usize) -> (usize, Looks) {
+    fn choose_pivot(&mut self, from: usize, to: usize) -> (usize, SortedHint) {
         let length = to - from;
         let quarter = length / 4;
         let (mut i, mut j, mut k) = (from + quarter, from + quarter * 2, from + quarter * 3);
         let mut swaps = 0;
-        if length >= LONG {
+        if length >= MIN_NINTHER_LEN {
             i = self.median(i - 1, i, i + 1, &mut swaps);
             j = self.median(j - 1, j, j + 1, &mut swaps);
             k = self.median(k - 1, k, k + 1, &mut swaps);
         }
         j = self.median(i, j, k, &mut swaps);
-        let looks = match swaps {
-            0 => Looks::Ascending,
-            12 => Looks::Descending,
-            _ => Looks::Mixed,
+        let hint = match swaps {
+            0 => SortedHint::Ascending,
+            12 => SortedHint::Descending,
+            _ => SortedHint::Mixed,
         };
-        (j, looks)
+        (j, hint)
     }
 
     fn median(&mut self, mut a: usize, mut b: usize, mut c: usize, swaps: &mut u32) -> usize {

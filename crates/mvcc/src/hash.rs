@@ -11,7 +11,7 @@ use crate::MvccError;
 use crate::index::KeepSet;
 use crate::store::Core;
 
-const REMEMBERED: usize = 10;
+const MAX_STORED_HASHES: usize = 10;
 
 /// The result of HashKV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,24 +63,24 @@ impl<'k> Hasher<'k> {
         self.hash = crc32c::crc32c_append(crc32c::crc32c_append(self.hash, key), value);
     }
 
-    pub fn sum(&self) -> u32 {
+    pub fn value(&self) -> u32 {
         self.hash
     }
 }
 
 /// The hashes of the most recent compactions, in revision order.
 #[derive(Default)]
-pub(crate) struct Hashes {
+pub(crate) struct CompactionHashes {
     /// Each with whether a key existed at its revision.
     by_revision: Mutex<Vec<(HashKv, bool)>>,
 }
 
-impl Hashes {
-    pub fn remember(&self, hash: HashKv, has_keys: bool) {
+impl CompactionHashes {
+    pub fn insert(&self, hash: HashKv, has_keys: bool) {
         let mut all = self.by_revision.lock();
         let at = all.partition_point(|(h, _)| h.revision < hash.revision);
         all.insert(at, (hash, has_keys));
-        if all.len() > REMEMBERED {
+        if all.len() > MAX_STORED_HASHES {
             all.remove(0);
         }
     }
@@ -123,33 +123,34 @@ impl Core {
             // If no key exists at the revision, etcd hashes every stored record, so healthy members differ while one
             // has not finished compacting. Hashing only the records that survive the compaction gives the same result
             // on all.
-            let left = keep.is_empty().then(|| self.index.keep(compacted));
+            let survivors = keep.is_empty().then(|| self.index.keep(compacted));
             let view = self.backend.view();
             if self.compacted() != compacted || compacted > current {
                 // A concurrent compaction may have removed needed revisions from the index or the view.
                 continue;
             }
             let mut hasher = Hasher::new(compacted, at, &keep);
-            let mut odd = None;
+            let mut invalid_key = None;
             let end = Revision::new(at.saturating_add(1), 0).to_key();
             view.scan(Bucket::Key, &[], &end, &mut |key, value| match RevisionKey::parse(key) {
                 Some(at) => {
-                    let will_go = |left: &KeepSet| at.revision.main <= compacted && !left.contains(at.revision);
-                    if !left.as_ref().is_some_and(will_go) {
+                    let is_obsolete =
+                        |survivors: &KeepSet| at.revision.main <= compacted && !survivors.contains(at.revision);
+                    if !survivors.as_ref().is_some_and(is_obsolete) {
                         hasher.add(at, key, value);
                     }
                     ControlFlow::Continue(())
                 }
                 None => {
-                    odd = Some(key.to_vec());
+                    invalid_key = Some(key.to_vec());
                     ControlFlow::Break(())
                 }
             })?;
-            if let Some(key) = odd {
+            if let Some(key) = invalid_key {
                 return Err(MvccError::NotARevision(key));
             }
             return Ok(HashKv {
-                hash: hasher.sum(),
+                hash: hasher.value(),
                 revision: at,
                 compact_revision: compacted,
             });

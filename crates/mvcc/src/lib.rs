@@ -22,6 +22,7 @@
 
 pub mod check;
 mod compact;
+mod deprecated;
 mod error;
 pub mod gosort;
 mod hash;
@@ -39,10 +40,11 @@ pub mod watch;
 mod work;
 mod writer;
 
+pub use crate::deprecated::root::*;
 pub use compact::{CompactJob, Step};
 pub use error::MvccError;
 pub use hash::HashKv;
-pub use range::{OpenRange, PIECE_BYTES, RangeAnswer, RangeCursor};
+pub use range::{CHUNK_BYTES, OpenRange, RangeCursor, RangeResult};
 pub use short::{SHORT_BYTES, SHORT_KEYS};
 pub use store::{Store, StoreOptions};
 pub use stream::{RangeChunk, RangeStream};

@@ -10,7 +10,7 @@ use backend::{Backend, BackendError, Bucket, ReadView, RevisionKey, schema};
 use bytes::Bytes;
 
 use crate::MvccError;
-use crate::hash::Hashes;
+use crate::hash::CompactionHashes;
 use crate::index::{KeyIndex, Stored};
 use crate::kv::Kv;
 use crate::store::{Core, NEVER};
@@ -27,11 +27,11 @@ pub(crate) struct Restored {
     pub core: Arc<Core>,
     /// The `scheduledCompactRev` of the `meta` bucket.
     pub scheduled: Option<i64>,
-    pub unfinished: Option<Unfinished>,
+    pub unfinished: Option<UnfinishedCompaction>,
 }
 
 /// A compaction that was scheduled but not finished.
-pub(crate) struct Unfinished {
+pub(crate) struct UnfinishedCompaction {
     pub to: i64,
     /// The compact revision before it.
     pub previous: i64,
@@ -44,10 +44,12 @@ pub(crate) fn restore(backend: Backend, attach: &mut dyn FnMut(LeaseId, Bytes)) 
     let finished = compact_revision(&view, schema::FINISHED_COMPACT)?;
     let index = KeyIndex::new();
     let mut usage = Usage::default();
-    let newest = Entries::default().read_into(&backend, &view, &index, &mut usage, attach)?;
+    let newest = RecordLoader::default().read_into(&backend, &view, &index, &mut usage, attach)?;
 
     let previous = finished.unwrap_or(-1);
-    let unfinished = scheduled.filter(|to| *to > previous).map(|to| Unfinished { to, previous });
+    let unfinished = scheduled
+        .filter(|to| *to > previous)
+        .map(|to| UnfinishedCompaction { to, previous });
     let compacted = unfinished.as_ref().map_or(previous, |u| u.to);
     // The compact revision can exceed the newest record's, because a restore with a revision bump sets only the former.
     let revision = newest.unwrap_or(FIRST_REVISION).max(previous).max(scheduled.unwrap_or(0));
@@ -59,7 +61,7 @@ pub(crate) fn restore(backend: Backend, attach: &mut dyn FnMut(LeaseId, Bytes)) 
         compacted: AtomicI64::new(compacted),
         finished: AtomicI64::new(finished.unwrap_or(NEVER)),
         put_bytes: AtomicU64::new(0),
-        hashes: Hashes::default(),
+        hashes: CompactionHashes::default(),
         usage: usage.into(),
     };
     Ok(Restored {
@@ -75,7 +77,7 @@ fn compact_revision(view: &ReadView, name: &'static [u8]) -> Result<Option<i64>,
         return Ok(None);
     };
     match Revision::from_key(&value) {
-        Some((revision, _)) if is_possible(revision) => Ok(Some(revision.main)),
+        Some((revision, _)) if is_valid_revision(revision) => Ok(Some(revision.main)),
         _ => Err(MvccError::Backend(BackendError::Schema {
             bucket: Bucket::Meta.title(),
             key: name.escape_ascii().to_string(),
@@ -86,13 +88,13 @@ fn compact_revision(view: &ReadView, name: &'static [u8]) -> Result<Option<i64>,
 
 /// Converts the records of the `key` bucket for the index, and tracks the newest revision and the leases.
 #[derive(Default)]
-struct Entries<'v> {
+struct RecordLoader<'v> {
     newest: Option<Revision>,
     /// The lease of each live key that has one.
     leases: HashMap<&'v [u8], i64>,
 }
 
-impl<'v> Entries<'v> {
+impl<'v> RecordLoader<'v> {
     fn read_into(
         mut self,
         backend: &Backend,
@@ -120,10 +122,10 @@ impl<'v> Entries<'v> {
 
     fn entry(&mut self, key: &'v [u8], value: &'v [u8]) -> Result<(&'v [u8], Revision, Stored, u32), MvccError> {
         let at = RevisionKey::parse(key)
-            .filter(|at| is_possible(at.revision) && self.newest.is_none_or(|newest| at.revision > newest))
+            .filter(|at| is_valid_revision(at.revision) && self.newest.is_none_or(|newest| at.revision > newest))
             .ok_or_else(|| MvccError::NotARevision(key.to_vec()))?;
         let kv = Kv::parse(value).map_err(|_| MvccError::MalformedAt(at))?;
-        if !at.tombstone && !is_plausible(&kv, at.revision.main) {
+        if !at.tombstone && !is_valid_pair(&kv, at.revision.main) {
             return Err(MvccError::MalformedAt(at));
         }
         self.newest = Some(at.revision);
@@ -146,11 +148,11 @@ impl<'v> Entries<'v> {
 }
 
 /// Rejects revisions that no etcd writes: negative, close to overflow, or with a sub revision of 2^31 or more.
-fn is_possible(revision: Revision) -> bool {
+fn is_valid_revision(revision: Revision) -> bool {
     (0..i64::MAX / 2).contains(&revision.main) && (0..1 << 31).contains(&revision.sub)
 }
 
 /// Whether the key was created at or before `main`, and its version is neither negative nor close to overflow.
-fn is_plausible(kv: &Kv<'_>, main: i64) -> bool {
+fn is_valid_pair(kv: &Kv<'_>, main: i64) -> bool {
     (0..=main).contains(&kv.create_revision) && (0..i64::MAX / 2).contains(&kv.version)
 }

@@ -8,7 +8,7 @@ use api::pb::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse};
 
 use crate::index::{KeyRange, Until};
 use crate::range::Reader;
-use crate::{MvccError, RangeAnswer, Store, txn};
+use crate::{MvccError, RangeResult, Store, txn};
 
 /// The maximum number of keys that a short read visits.
 pub const SHORT_KEYS: u64 = 128;
@@ -18,8 +18,8 @@ pub const SHORT_BYTES: usize = 1 << 20;
 impl Reader<'_> {
     /// The number of keys that a range visits, or `None` if counting them could take a walk.
     fn visits(&self, request: &RangeRequest) -> Option<u64> {
-        let is_past = request.revision > 0 && request.revision < self.current;
-        (request.range_end.is_empty() || !is_past).then(|| self.visits_now(request))
+        let is_historical = request.revision > 0 && request.revision < self.current;
+        (request.range_end.is_empty() || !is_historical).then(|| self.visits_now(request))
     }
 
     /// How many keys a range would visit at the current revision.
@@ -32,7 +32,7 @@ impl Reader<'_> {
             return 0;
         }
         let live = self.index.count(range, self.current);
-        self.stops_at(request).map_or(live, |limit| live.min(limit as u64))
+        self.scan_limit(request).map_or(live, |limit| live.min(limit as u64))
     }
 
     fn txn_visits(&self, request: &TxnRequest) -> Option<u64> {
@@ -65,7 +65,7 @@ impl Store {
 
     /// Executes a Range as [`Store::range`] does, if it is a short read. On `None`, the caller runs it on a thread that
     /// may block.
-    pub fn range_at_once(&self, request: &RangeRequest) -> Result<Option<RangeAnswer>, MvccError> {
+    pub fn range_if_short(&self, request: &RangeRequest) -> Result<Option<RangeResult>, MvccError> {
         if request.range_end.is_empty() {
             return self.range(request).map(Some);
         }
@@ -74,19 +74,19 @@ impl Store {
             if reader.visits(request).is_none_or(|visits| visits > SHORT_KEYS) {
                 return Err(MvccError::Long);
             }
-            reader.room.set(SHORT_BYTES);
+            reader.byte_budget.set(SHORT_BYTES);
             reader.range(request)
         }))
     }
 
     /// As [`Store::range_if_short`], for a read-only Txn.
-    pub fn txn_at_once(&self, request: &TxnRequest) -> Result<Option<TxnResponse>, MvccError> {
+    pub fn txn_if_short(&self, request: &TxnRequest) -> Result<Option<TxnResponse>, MvccError> {
         let core = self.inner.core.load();
-        unless_long(core.read(Store::oldest(request), |reader| {
+        unless_long(core.read(Store::oldest_revision(request), |reader| {
             if reader.txn_visits(request).is_none_or(|visits| visits > SHORT_KEYS) {
                 return Err(MvccError::Long);
             }
-            reader.room.set(SHORT_BYTES);
+            reader.byte_budget.set(SHORT_BYTES);
             txn::read_only(reader, request)
         }))
     }

@@ -18,13 +18,13 @@ use backend::{Backend, Bucket, RevisionKey};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::hash::Hashes;
+use crate::hash::CompactionHashes;
 use crate::index::{KeyIndex, KeyRange};
 use crate::range::{Cursors, Reader};
 use crate::stream::RangeStream;
 use crate::usage::Usage;
 use crate::watch::{History, HistoryError, WatchHub};
-use crate::{HashKv, MvccError, RangeAnswer, Writer, kv, restore, txn};
+use crate::{HashKv, MvccError, RangeResult, Writer, kv, restore, txn};
 
 /// The options of [`Store::open`].
 #[derive(Clone, Debug)]
@@ -73,7 +73,7 @@ pub(crate) struct Core {
     pub finished: AtomicI64,
     /// Bytes of all keys and values put since this database was opened.
     pub put_bytes: AtomicU64,
-    pub hashes: Hashes,
+    pub hashes: CompactionHashes,
     pub usage: Mutex<Usage>,
 }
 
@@ -112,17 +112,17 @@ impl Core {
             let reader = Reader {
                 index: &self.index,
                 keys: view.keys()?,
-                own: None,
+                uncommitted: None,
                 current,
                 compacted,
-                room: Cell::new(usize::MAX),
+                byte_budget: Cell::new(usize::MAX),
             };
             let result = read(&reader);
             let at = if oldest <= 0 { current } else { oldest };
-            let overtaken = self.compacted();
+            let compacted_after = self.compacted();
             // If a compaction has passed `at`, the result may be incomplete. The retry then fails with `Compacted` for
             // an explicit revision, or else reads the new current one.
-            if overtaken == compacted || overtaken <= at {
+            if compacted_after == compacted || compacted_after <= at {
                 return result;
             }
         }
@@ -235,15 +235,15 @@ impl Store {
 
     /// Executes a Range that has passed [`crate::check::range`]. Ignores `serializable`: the caller waits for a read
     /// index if it needs one.
-    pub fn range(&self, request: &RangeRequest) -> Result<RangeAnswer, MvccError> {
+    pub fn range(&self, request: &RangeRequest) -> Result<RangeResult, MvccError> {
         let core = self.inner.core.load();
         core.read(request.revision, |reader| reader.range(request))
     }
 
     /// As [`Store::range`], but stops copying pairs once they reach `max_bytes`.
-    pub fn range_up_to(&self, request: &RangeRequest, most: usize) -> Result<RangeAnswer, MvccError> {
+    pub fn range_up_to(&self, request: &RangeRequest, max_bytes: usize) -> Result<RangeResult, MvccError> {
         let core = self.inner.core.load();
-        core.read(request.revision, |reader| reader.range_up_to(request, most))
+        core.read(request.revision, |reader| reader.range_up_to(request, max_bytes))
     }
 
     /// As [`Store::range`], in chunks. The request must also have passed [`crate::check::range_stream`].
@@ -253,20 +253,20 @@ impl Store {
 
     /// Executes a read-only Txn. All others go to [`Writer::txn`].
     pub fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, MvccError> {
-        assert!(Store::is_read_only(request), "a transaction that writes goes through the log");
+        assert!(Store::is_read_only(request), "a write transaction must go through the Raft log");
         let core = self.inner.core.load();
-        core.read(Store::oldest(request), |reader| txn::read_only(reader, request))
+        core.read(Store::oldest_revision(request), |reader| txn::read_only(reader, request))
     }
 
     /// The oldest explicit revision that a Txn reads, or 0 if it has none. A compaction beyond it invalidates the
     /// result.
-    pub(crate) fn oldest(request: &TxnRequest) -> i64 {
+    pub(crate) fn oldest_revision(request: &TxnRequest) -> i64 {
         let ops = request.success.iter().chain(&request.failure);
-        let asked = ops.filter_map(|op| match &op.request {
+        let revisions = ops.filter_map(|op| match &op.request {
             Some(Request::RequestRange(range)) if range.revision > 0 => Some(range.revision),
             _ => None,
         });
-        asked.min().unwrap_or(0)
+        revisions.min().unwrap_or(0)
     }
 
     /// Whether a Txn contains only ranges. As in etcd, a nested transaction counts as a write.

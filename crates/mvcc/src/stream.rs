@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use world::fail;
 
 use crate::kv::{self, Kv};
-use crate::{MvccError, RangeAnswer, Store};
+use crate::{MvccError, RangeResult, Store};
 
 /// Keys in the first chunk.
 const FIRST_CHUNK_KEYS: i64 = 10;
@@ -17,7 +17,7 @@ pub struct RangeChunk {
     /// A request that returns the same pairs again, until its revision is compacted.
     pub request: RangeRequest,
     /// Set only in the last chunk: the revision, `count` and `more` of the whole range. Its `kvs` are empty.
-    pub end: Option<RangeAnswer>,
+    pub end: Option<RangeResult>,
 }
 
 /// An iterator over the chunks of a range. Each chunk is read on demand, and no view is held in between, so a
@@ -27,7 +27,7 @@ pub struct RangeStream {
     /// The request for the next chunk. After the first chunk, its revision is fixed.
     request: RangeRequest,
     /// Keys that may still be sent, or `None` without a limit.
-    allowed: Option<i64>,
+    remaining: Option<i64>,
     max_request_bytes: usize,
     /// The revision and count of the first chunk. That count covers the whole range.
     first: Option<(i64, i64)>,
@@ -36,12 +36,12 @@ pub struct RangeStream {
 
 impl RangeStream {
     pub(crate) fn new(store: Store, mut request: RangeRequest, max_request_bytes: usize) -> RangeStream {
-        let allowed = (request.limit > 0).then_some(request.limit);
-        request.limit = allowed.map_or(FIRST_CHUNK_KEYS, |allowed| allowed.min(FIRST_CHUNK_KEYS));
+        let remaining = (request.limit > 0).then_some(request.limit);
+        request.limit = remaining.map_or(FIRST_CHUNK_KEYS, |remaining| remaining.min(FIRST_CHUNK_KEYS));
         RangeStream {
             store,
             request,
-            allowed,
+            remaining,
             max_request_bytes,
             first: None,
             done: false,
@@ -50,8 +50,8 @@ impl RangeStream {
 
     fn chunk(&mut self) -> Result<RangeChunk, MvccError> {
         fail::point("beforeRangeStreamChunk");
-        let answer = self.store.range(&self.request)?;
-        let (revision, count) = *self.first.get_or_insert((answer.revision, answer.count));
+        let result = self.store.range(&self.request)?;
+        let (revision, count) = *self.first.get_or_insert((result.revision, result.count));
         let request = RangeRequest {
             revision: if self.request.revision <= 0 {
                 revision
@@ -60,35 +60,35 @@ impl RangeStream {
             },
             ..self.request.clone()
         };
-        let sent = answer.kvs.len() as i64;
-        if let Some(allowed) = &mut self.allowed {
-            *allowed -= sent;
+        let sent = result.kvs.len() as i64;
+        if let Some(remaining) = &mut self.remaining {
+            *remaining -= sent;
         }
-        let exhausted = self.allowed == Some(0);
-        if answer.more && !exhausted {
-            self.prepare_next(&answer, revision)?;
+        let exhausted = self.remaining == Some(0);
+        if result.more && !exhausted {
+            self.prepare_next(&result, revision)?;
             return Ok(RangeChunk {
-                kvs: answer.kvs,
+                kvs: result.kvs,
                 request,
                 end: None,
             });
         }
         self.done = true;
         Ok(RangeChunk {
-            kvs: answer.kvs,
+            kvs: result.kvs,
             request,
-            end: Some(RangeAnswer {
+            end: Some(RangeResult {
                 revision,
                 kvs: Vec::new(),
-                more: answer.more,
+                more: result.more,
                 count,
                 unfetched: 0,
             }),
         })
     }
 
-    fn prepare_next(&mut self, answer: &RangeAnswer, revision: i64) -> Result<(), MvccError> {
-        let last = answer.kvs.last().map(|stored| Kv::parse(stored)).transpose()?;
+    fn prepare_next(&mut self, result: &RangeResult, revision: i64) -> Result<(), MvccError> {
+        let last = result.kvs.last().map(|stored| Kv::parse(stored)).transpose()?;
         let last = last.map_or(&[][..], |kv| kv.key);
         // The smallest key after the last one sent.
         let mut next = BytesMut::with_capacity(last.len() + 1);
@@ -98,13 +98,13 @@ impl RangeStream {
         if self.request.revision <= 0 {
             self.request.revision = revision;
         }
-        let size: usize = answer.kvs.iter().map(|kv| kv::field_len(kv.len())).sum();
+        let size: usize = result.kvs.iter().map(|kv| kv::field_len(kv.len())).sum();
         let limit = match size {
             size if size < self.max_request_bytes / 2 => self.request.limit.saturating_mul(2),
             size if size > self.max_request_bytes * 2 => self.request.limit / 2,
             _ => self.request.limit,
         };
-        self.request.limit = limit.max(1).min(self.allowed.unwrap_or(i64::MAX));
+        self.request.limit = limit.max(1).min(self.remaining.unwrap_or(i64::MAX));
         Ok(())
     }
 }

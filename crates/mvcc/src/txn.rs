@@ -27,18 +27,18 @@ pub(crate) struct Path {
 
 impl Path {
     /// The branches of the nested transactions, for one traversal.
-    pub fn nested(&self) -> Turns<'_> {
-        Turns(self.nested.iter())
+    pub fn nested(&self) -> Branches<'_> {
+        Branches(self.nested.iter())
     }
 }
 
 /// The branches of a [`Path`] that a traversal has not yet reached.
-pub(crate) struct Turns<'p>(std::slice::Iter<'p, bool>);
+pub(crate) struct Branches<'p>(std::slice::Iter<'p, bool>);
 
-impl Turns<'_> {
+impl Branches<'_> {
     /// Whether the next nested transaction takes its success branch.
     pub fn take(&mut self) -> bool {
-        *self.0.next().expect("every nested transaction of the path has its branch")
+        *self.0.next().expect("the path has a branch for every nested transaction")
     }
 }
 
@@ -52,7 +52,7 @@ pub(crate) fn branch(request: &TxnRequest, succeeded: bool) -> impl Iterator<Ite
 pub(crate) fn flatten<'r>(
     request: &'r TxnRequest,
     succeeded: bool,
-    nested: &mut Turns<'_>,
+    nested: &mut Branches<'_>,
     into: &mut Vec<&'r Request>,
 ) {
     for op in branch(request, succeeded) {
@@ -66,31 +66,31 @@ pub(crate) fn flatten<'r>(
 /// Evaluates all compares on the state before the transaction.
 pub(crate) fn path(reader: &Reader<'_>, request: &TxnRequest) -> Result<Path, MvccError> {
     let mut path = Path::default();
-    path.succeeded = follow(reader, request, &mut path)?;
+    path.succeeded = choose_branch(reader, request, &mut path)?;
     Ok(path)
 }
 
-fn follow(reader: &Reader<'_>, request: &TxnRequest, path: &mut Path) -> Result<bool, MvccError> {
+fn choose_branch(reader: &Reader<'_>, request: &TxnRequest, path: &mut Path) -> Result<bool, MvccError> {
     let mut succeeded = true;
     for compare in &request.compare {
         path.compared += 1;
-        if !holds(reader, compare)? {
+        if !compare_holds(reader, compare)? {
             succeeded = false;
             break;
         }
     }
     for op in branch(request, succeeded) {
         if let Request::RequestTxn(txn) = op {
-            let place = path.nested.len();
+            let position = path.nested.len();
             path.nested.push(false);
-            path.nested[place] = txn.enter(|txn| follow(reader, txn, path))?;
+            path.nested[position] = txn.enter(|txn| choose_branch(reader, txn, path))?;
         }
     }
     Ok(succeeded)
 }
 
 /// Whether a compare holds for its key, or for every key of its range that exists.
-fn holds(reader: &Reader<'_>, compare: &Compare) -> Result<bool, MvccError> {
+fn compare_holds(reader: &Reader<'_>, compare: &Compare) -> Result<bool, MvccError> {
     let range = KeyRange::of(&compare.key, &compare.range_end);
     let target = CompareTarget::try_from(compare.target);
     let needs_pair = matches!(target, Ok(CompareTarget::Value | CompareTarget::Lease));
@@ -102,16 +102,16 @@ fn holds(reader: &Reader<'_>, compare: &Compare) -> Result<bool, MvccError> {
         if needs_pair {
             pairs.push(at.modified);
         } else {
-            all = result(compare, number(compare, at.version, at.created, at.modified.main, 0));
+            all = satisfies(compare, compare_number(compare, at.version, at.created, at.modified.main, 0));
         }
         if all { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
     if !any {
         // A missing key fails every value compare, even with an empty value. Its numeric fields are all 0.
-        return Ok(target != Ok(CompareTarget::Value) && result(compare, number(compare, 0, 0, 0, 0)));
+        return Ok(target != Ok(CompareTarget::Value) && satisfies(compare, compare_number(compare, 0, 0, 0, 0)));
     }
     for modified in pairs {
-        if !pair_holds(reader, compare, modified)? {
+        if !compare_holds_for_pair(reader, compare, modified)? {
             return Ok(false);
         }
     }
@@ -119,19 +119,19 @@ fn holds(reader: &Reader<'_>, compare: &Compare) -> Result<bool, MvccError> {
 }
 
 /// Evaluates a value or lease compare, which needs the stored pair.
-fn pair_holds(reader: &Reader<'_>, compare: &Compare, modified: Revision) -> Result<bool, MvccError> {
+fn compare_holds_for_pair(reader: &Reader<'_>, compare: &Compare, modified: Revision) -> Result<bool, MvccError> {
     let stored = reader.value(modified)?;
     let kv = parse(modified, stored.as_slice())?;
     let order = match &compare.target_union {
-        _ if compare.target == CompareTarget::Lease as i32 => number(compare, 0, 0, 0, kv.lease),
+        _ if compare.target == CompareTarget::Lease as i32 => compare_number(compare, 0, 0, 0, kv.lease),
         Some(TargetUnion::Value(value)) => kv.value.cmp(value),
         _ => kv.value.cmp(&[]),
     };
-    Ok(result(compare, order))
+    Ok(satisfies(compare, order))
 }
 
 /// Compares the target field with the operand. An operand of another type counts as 0.
-fn number(compare: &Compare, version: i64, created: i64, modified: i64, lease: i64) -> Ordering {
+fn compare_number(compare: &Compare, version: i64, created: i64, modified: i64, lease: i64) -> Ordering {
     let given = compare.target_union.as_ref();
     let (have, want) = match CompareTarget::try_from(compare.target) {
         Ok(CompareTarget::Version) => (
@@ -168,7 +168,7 @@ fn number(compare: &Compare, version: i64, created: i64, modified: i64, lease: i
     have.cmp(&want)
 }
 
-fn result(compare: &Compare, order: Ordering) -> bool {
+fn satisfies(compare: &Compare, order: Ordering) -> bool {
     match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => order.is_eq(),
         Ok(CompareResult::NotEqual) => order.is_ne(),
@@ -186,23 +186,28 @@ pub(crate) fn check(
     path: &Path,
     leases: &dyn LeaseSink,
 ) -> Result<(), MvccError> {
-    Check {
+    Validator {
         reader,
         leases,
-        open_delete: None,
+        deleted_from: None,
     }
-    .all(request, path.succeeded, &mut path.nested())
+    .check_branch(request, path.succeeded, &mut path.nested())
 }
 
-struct Check<'c> {
+struct Validator<'c> {
     reader: &'c Reader<'c>,
     leases: &'c dyn LeaseSink,
     /// The lowest start key of the unbounded deletes so far on the path.
-    open_delete: Option<&'c [u8]>,
+    deleted_from: Option<&'c [u8]>,
 }
 
-impl<'c> Check<'c> {
-    fn all(&mut self, request: &'c TxnRequest, succeeded: bool, nested: &mut Turns<'_>) -> Result<(), MvccError> {
+impl<'c> Validator<'c> {
+    fn check_branch(
+        &mut self,
+        request: &'c TxnRequest,
+        succeeded: bool,
+        nested: &mut Branches<'_>,
+    ) -> Result<(), MvccError> {
         for op in branch(request, succeeded) {
             match op {
                 Request::RequestRange(range) => match range.revision {
@@ -211,31 +216,31 @@ impl<'c> Check<'c> {
                     revision if revision < self.reader.compacted => return Err(MvccError::Compacted),
                     _ => {}
                 },
-                Request::RequestPut(put) => self.put(put)?,
+                Request::RequestPut(put) => self.check_put(put)?,
                 Request::RequestDeleteRange(delete) => {
                     if KeyRange::of(&delete.key, &delete.range_end).until == Until::Unbounded {
                         let from = &delete.key[..];
-                        self.open_delete = Some(self.open_delete.map_or(from, |lowest| lowest.min(from)));
+                        self.deleted_from = Some(self.deleted_from.map_or(from, |lowest| lowest.min(from)));
                     }
                 }
                 Request::RequestTxn(txn) => {
                     let succeeded = nested.take();
-                    txn.enter(|txn| self.all(txn, succeeded, nested))?;
+                    txn.enter(|txn| self.check_branch(txn, succeeded, nested))?;
                 }
             }
         }
         Ok(())
     }
 
-    fn put(&self, put: &PutRequest) -> Result<(), MvccError> {
-        if put.lease != 0 && !self.leases.exists(put.lease.into()) {
+    fn check_put(&self, check_put: &PutRequest) -> Result<(), MvccError> {
+        if check_put.lease != 0 && !self.leases.exists(check_put.lease.into()) {
             return Err(MvccError::LeaseNotFound);
         }
-        if put.ignore_value || put.ignore_lease {
+        if check_put.ignore_value || check_put.ignore_lease {
             // Request validation misses that an unbounded delete removes the key first. etcd crashes on this in the
             // middle of the transaction.
-            let gone = self.open_delete.is_some_and(|from| put.key[..] >= *from);
-            if gone || self.reader.index.get(&put.key, self.reader.current).is_none() {
+            let is_deleted = self.deleted_from.is_some_and(|from| check_put.key[..] >= *from);
+            if is_deleted || self.reader.index.get(&check_put.key, self.reader.current).is_none() {
                 return Err(MvccError::KeyNotFound);
             }
         }
@@ -249,8 +254,8 @@ pub(crate) fn read_only(reader: &Reader<'_>, request: &TxnRequest) -> Result<Txn
     let mut responses = Vec::new();
     for op in branch(request, path.succeeded) {
         if let Request::RequestRange(range) = op {
-            let answer = reader.range(range)?.into_message()?;
-            responses.push(response(Response::ResponseRange(answer)));
+            let result = reader.range(range)?.into_message()?;
+            responses.push(response(Response::ResponseRange(result)));
         }
     }
     Ok(TxnResponse {

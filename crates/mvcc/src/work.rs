@@ -13,30 +13,30 @@ pub struct Work {
 
 /// The counts of the request in progress.
 #[derive(Debug, Default)]
-pub(crate) struct Doing {
+pub(crate) struct OpCounter {
     pub ranges: u64,
     pub puts: u64,
     pub deletes: u64,
     /// Puts that read the previous pair. Each also counts as a range.
-    pub looks: u64,
+    pub prev_lookups: u64,
     /// Reads of a Txn before its first change. They count as a separate store transaction.
     pub compared: u64,
 }
 
-impl Doing {
-    pub fn done(&mut self) -> Work {
-        let Doing {
+impl OpCounter {
+    pub fn take(&mut self) -> Work {
+        let OpCounter {
             ranges,
             puts,
             deletes,
-            looks,
+            prev_lookups,
             compared,
         } = std::mem::take(self);
         Work {
-            ranges: ranges + looks + compared,
+            ranges: ranges + prev_lookups + compared,
             puts,
             deletes,
-            txns: u64::from(ranges + looks + puts + deletes > 1) + u64::from(compared > 1),
+            txns: u64::from(ranges + prev_lookups + puts + deletes > 1) + u64::from(compared > 1),
         }
     }
 }

@@ -27,10 +27,10 @@ use crate::kv::{self, Kv};
 use crate::range::Reader;
 use crate::restore::{self, Restored};
 use crate::store::{Core, Store};
-use crate::txn::{self, Turns, header, response};
+use crate::txn::{self, Branches, header, response};
 use crate::usage::{Meters, Sizes};
 use crate::watch::{Event, EventKind, Previous, TxnEvents};
-use crate::work::{Doing, Work};
+use crate::work::{OpCounter, Work};
 
 /// Small, because one event that waits for a slow watcher keeps its whole buffer alive.
 const SHARED_BUFFER_BYTES: usize = 8 << 10;
@@ -69,7 +69,7 @@ pub struct Writer {
     /// The newest revision, including the completed transactions of the current batch.
     revision: i64,
     /// The next sub revision, which is the number of changes in the current transaction.
-    changes: i64,
+    next_sub: i64,
     batch: Batch,
     buffer: BytesMut,
     /// Taken on the first read of the current batch.
@@ -79,8 +79,8 @@ pub struct Writer {
     compact_to: Option<i64>,
     /// The `scheduledCompactRev` of the `meta` bucket.
     scheduled: Option<i64>,
-    resume: Option<CompactJob>,
-    doing: Doing,
+    unfinished_compaction: Option<CompactJob>,
+    counter: OpCounter,
     meters: Arc<Meters>,
 }
 
@@ -90,18 +90,18 @@ impl Writer {
             revision: restored.core.revision(),
             core: restored.core.clone(),
             store,
-            changes: 0,
+            next_sub: 0,
             batch: Batch::new(),
             buffer: BytesMut::new(),
             view: None,
             events: Vec::new(),
             compact_to: None,
             scheduled: restored.scheduled,
-            resume: None,
-            doing: Doing::default(),
+            unfinished_compaction: None,
+            counter: OpCounter::default(),
             meters: Arc::default(),
         };
-        writer.resume = restored.unfinished.map(|unfinished| {
+        writer.unfinished_compaction = restored.unfinished.map(|unfinished| {
             CompactJob::new(&writer.store, writer.core.clone(), unfinished.to, unfinished.previous, false)
         });
         writer
@@ -113,7 +113,7 @@ impl Writer {
         if request.lease != 0 && !leases.exists(LeaseId(request.lease)) {
             return Err(MvccError::LeaseNotFound);
         }
-        let response = self.put_one(request, leases)?;
+        let response = self.apply_put(request, leases)?;
         self.end_txn();
         Ok(response)
     }
@@ -124,7 +124,7 @@ impl Writer {
         request: &DeleteRangeRequest,
         leases: &mut dyn LeaseSink,
     ) -> Result<DeleteRangeResponse, MvccError> {
-        let response = self.delete(request, leases)?;
+        let response = self.apply_delete(request, leases)?;
         self.end_txn();
         Ok(response)
     }
@@ -134,35 +134,35 @@ impl Writer {
         let reader = self.reader()?;
         let path = txn::path(&reader, request)?;
         let checked = txn::check(&reader, request, &path, leases);
-        self.doing.compared = path.compared;
+        self.counter.compared = path.compared;
         checked?;
-        let mut answer = self.execute(request, path.succeeded, &mut path.nested(), leases)?;
-        answer.header = Some(header(self.seen()));
+        let mut result = self.execute(request, path.succeeded, &mut path.nested(), leases)?;
+        result.header = Some(header(self.read_revision()));
         // Those previous pairs count twice: they are also read in the check before the first change.
-        self.doing.compared += self.doing.looks;
+        self.counter.compared += self.counter.prev_lookups;
         self.end_txn();
-        Ok(answer)
+        Ok(result)
     }
 
     /// Deletes the keys of a revoked lease in one transaction, and returns how many existed. `keys` must be sorted. The
     /// caller detaches them from the lease.
     pub fn delete_keys(&mut self, keys: &[Bytes]) -> Result<i64, MvccError> {
-        assert!(keys.is_sorted(), "keys of a lease in order");
+        assert!(keys.is_sorted(), "the keys of a lease must be sorted");
         let mut deleted = 0;
         for key in keys {
-            if self.core.index.get(key, self.seen()).is_some() {
+            if self.core.index.get(key, self.read_revision()).is_some() {
                 self.tombstone(key)?;
                 deleted += 1;
             }
         }
-        self.doing.deletes += keys.len() as u64;
+        self.counter.deletes += keys.len() as u64;
         self.end_txn();
         Ok(deleted)
     }
 
     /// Returns and resets the operation counts. Call it after each request, even a failed one.
     pub fn take_work(&mut self) -> Work {
-        self.doing.done()
+        self.counter.take()
     }
 
     /// Applies a Compaction. After [`Writer::finish`], reads below `revision` fail. Only then may the caller step the
@@ -187,7 +187,7 @@ impl Writer {
 
     /// Takes the compaction that was unfinished when the database was opened. It must run before any other.
     pub fn resume_compaction(&mut self) -> Option<CompactJob> {
-        self.resume.take()
+        self.unfinished_compaction.take()
     }
 
     /// The current batch, for changes to other buckets (leases, auth, alarms, members).
@@ -215,7 +215,7 @@ impl Writer {
     /// Ends the batch at this Raft entry. Appends the batch and its consistent index to the backend, publishes the new
     /// revision to readers, and appends the events to the watch history. Call it even if the entries changed nothing.
     pub fn finish(&mut self, index: RaftIndex, term: Term) {
-        assert!(self.changes == 0, "an entry ends between transactions");
+        assert!(self.next_sub == 0, "batch finished inside a transaction");
         self.batch.set_consistent_index(index, term);
         self.view = None;
         self.core.backend.append(std::mem::take(&mut self.batch));
@@ -234,7 +234,7 @@ impl Writer {
     /// Replaces the store's content with another database, such as a snapshot from the leader. Every [`Store`] handle
     /// follows. [`Writer::resume_compaction`] then returns any compaction that the snapshot left unfinished.
     pub fn restore(&mut self, backend: Backend, attach: &mut dyn FnMut(LeaseId, Bytes)) -> Result<(), MvccError> {
-        assert!(self.batch.is_empty() && self.changes == 0, "restored in the middle of an entry");
+        assert!(self.batch.is_empty() && self.next_sub == 0, "restored in the middle of a batch");
         let restored = restore::restore(backend, attach)?;
         let core = restored.core.clone();
         let store = self.store.clone();
@@ -255,25 +255,25 @@ impl Writer {
     }
 
     /// The revision at which the current transaction reads. After its first change, that is its own revision.
-    fn seen(&self) -> i64 {
-        self.revision + i64::from(self.changes > 0)
+    fn read_revision(&self) -> i64 {
+        self.revision + i64::from(self.next_sub > 0)
     }
 
     fn end_txn(&mut self) {
-        self.revision = self.seen();
-        self.changes = 0;
+        self.revision = self.read_revision();
+        self.next_sub = 0;
     }
 
     fn reader(&mut self) -> Result<Reader<'_>, MvccError> {
-        let current = self.seen();
+        let current = self.read_revision();
         let view = self.view.get_or_insert_with(|| self.core.backend.view());
         Ok(Reader {
             index: &self.core.index,
             keys: view.keys()?,
-            own: Some(&self.batch),
+            uncommitted: Some(&self.batch),
             current,
             compacted: self.compact_to.unwrap_or_else(|| self.core.compacted()),
-            room: Cell::new(usize::MAX),
+            byte_budget: Cell::new(usize::MAX),
         })
     }
 
@@ -281,7 +281,7 @@ impl Writer {
         &mut self,
         request: &TxnRequest,
         succeeded: bool,
-        nested: &mut Turns<'_>,
+        nested: &mut Branches<'_>,
         leases: &mut dyn LeaseSink,
     ) -> Result<TxnResponse, MvccError> {
         let ops = txn::branch(request, succeeded);
@@ -289,11 +289,11 @@ impl Writer {
         for op in ops {
             responses.push(response(match op {
                 Request::RequestRange(r) => {
-                    self.doing.ranges += 1;
+                    self.counter.ranges += 1;
                     Response::ResponseRange(self.reader()?.range(r)?.into_message()?)
                 }
-                Request::RequestPut(r) => Response::ResponsePut(self.put_one(r, leases)?),
-                Request::RequestDeleteRange(r) => Response::ResponseDeleteRange(self.delete(r, leases)?),
+                Request::RequestPut(r) => Response::ResponsePut(self.apply_put(r, leases)?),
+                Request::RequestDeleteRange(r) => Response::ResponseDeleteRange(self.apply_delete(r, leases)?),
                 Request::RequestTxn(r) => {
                     let succeeded = nested.take();
                     Response::ResponseTxn(r.enter(|r| self.execute(r, succeeded, nested, leases))?.into())
@@ -308,10 +308,10 @@ impl Writer {
         })
     }
 
-    fn put_one(&mut self, request: &PutRequest, leases: &mut dyn LeaseSink) -> Result<PutResponse, MvccError> {
+    fn apply_put(&mut self, request: &PutRequest, leases: &mut dyn LeaseSink) -> Result<PutResponse, MvccError> {
         let mut previous = None;
         if request.prev_kv || request.ignore_value || request.ignore_lease {
-            self.doing.looks += 1;
+            self.counter.prev_lookups += 1;
             previous = self.reader()?.get(&request.key)?;
             if previous.is_none() && (request.ignore_value || request.ignore_lease) {
                 return Err(MvccError::KeyNotFound);
@@ -323,20 +323,20 @@ impl Writer {
             value = if request.ignore_value { before.value } else { value };
             lease = if request.ignore_lease { before.lease } else { lease };
         }
-        self.doing.puts += 1;
-        self.enter(&request.key, value, LeaseId(lease), leases);
+        self.counter.puts += 1;
+        self.write_pair(&request.key, value, LeaseId(lease), leases);
         let prev_kv = match previous.filter(|_| request.prev_kv) {
             Some(stored) => Some(kv::message(&stored)?),
             None => None,
         };
         Ok(PutResponse {
-            header: Some(header(self.seen())),
+            header: Some(header(self.read_revision())),
             prev_kv,
         })
     }
 
     /// Assigns a revision to a put, and updates the key index, the usage, the batch, the leases and the events.
-    fn enter(&mut self, key: &[u8], value: &[u8], lease: LeaseId, leases: &mut dyn LeaseSink) {
+    fn write_pair(&mut self, key: &[u8], value: &[u8], lease: LeaseId, leases: &mut dyn LeaseSink) {
         let revision = self.next_revision();
         let size = Kv {
             key,
@@ -345,25 +345,25 @@ impl Writer {
         }
         .size();
         self.core.put_bytes.fetch_add(u64::from(size), Ordering::Relaxed);
-        let (entered, previous_size) = self.core.index.put_sized(key, revision, lease != LeaseId(0), size);
+        let (outcome, previous_size) = self.core.index.put_sized(key, revision, lease != LeaseId(0), size);
         self.account(key, Sizes::of_record(size, false, previous_size));
         let stored = Kv {
             key,
-            create_revision: entered.created,
+            create_revision: outcome.created,
             mod_revision: revision.main,
-            version: entered.version,
+            version: outcome.version,
             value,
             lease: lease.0,
         };
         // The batch and the event share these bytes.
         let stored = self.encode(&stored);
-        let key = kv::key_of(&stored).expect("encoded a moment ago");
+        let key = kv::key_of(&stored).expect("the pair was just encoded");
         self.batch.put_revision(RevisionKey::put(revision), stored.clone());
-        let previous = match entered.previous {
+        let previous = match outcome.previous {
             Some(_) => Previous::Lookup,
             None => Previous::None,
         };
-        let old_lease = entered.previous.and_then(|_| leases.lease_of(&key));
+        let old_lease = outcome.previous.and_then(|_| leases.lease_of(&key));
         if let Some(old) = old_lease {
             leases.detach(old, &key);
         }
@@ -371,30 +371,30 @@ impl Writer {
             // Copy the key: the lessor keeps it while it is attached, and a slice would keep the value alive too.
             leases.attach(lease, &Bytes::copy_from_slice(&key));
         }
-        self.event(EventKind::Put, key, stored, previous);
+        self.record_event(EventKind::Put, key, stored, previous);
     }
 
-    fn delete(
+    fn apply_delete(
         &mut self,
         request: &DeleteRangeRequest,
         leases: &mut dyn LeaseSink,
     ) -> Result<DeleteRangeResponse, MvccError> {
         let range = KeyRange::of(&request.key, &request.range_end);
         let mut found: Vec<(Bytes, Revision)> = Vec::new();
-        let seen = self.seen();
+        let revision = self.read_revision();
         if range.until == Until::Single {
-            let at = self.core.index.get(range.from, seen);
+            let at = self.core.index.get(range.from, revision);
             found.extend(at.map(|at| (request.key.clone(), at.modified)));
         } else {
-            self.core.index.range(range, seen, 0, &mut |key, at| {
+            self.core.index.range(range, revision, 0, &mut |key, at| {
                 found.push((Bytes::copy_from_slice(key), at.modified));
                 ControlFlow::Continue(())
             });
         }
-        self.doing.deletes += 1;
+        self.counter.deletes += 1;
         let mut prev_kvs: Vec<KeyValue> = Vec::new();
         if request.prev_kv {
-            self.doing.ranges += 1;
+            self.counter.ranges += 1;
             let reader = self.reader()?;
             for (_, at) in &found {
                 prev_kvs.push(kv::message(&reader.value(*at)?.to_bytes())?);
@@ -407,7 +407,7 @@ impl Writer {
             }
         }
         Ok(DeleteRangeResponse {
-            header: Some(header(self.seen())),
+            header: Some(header(self.read_revision())),
             deleted: found.len() as i64,
             prev_kvs,
         })
@@ -419,12 +419,12 @@ impl Writer {
         let change = Sizes::of_record(tombstone.size(), true, self.core.index.size(key));
         self.account(key, change);
         // The caller has just found the key in the index.
-        let gone = self.core.index.tombstone(key, revision);
-        assert!(gone.is_ok(), "deletes a key that does not exist");
+        let deleted = self.core.index.tombstone(key, revision);
+        assert!(deleted.is_ok(), "deletes a key that does not exist");
         let stored = tombstone.encode();
         let key = kv::key_of(&stored)?;
         self.batch.put_revision(RevisionKey::tombstone(revision), stored.clone());
-        self.event(EventKind::Delete, key, stored, Previous::Lookup);
+        self.record_event(EventKind::Delete, key, stored, Previous::Lookup);
         Ok(())
     }
 
@@ -448,12 +448,12 @@ impl Writer {
 
     /// Allocates the next sub revision of the current transaction.
     fn next_revision(&mut self) -> Revision {
-        let revision = Revision::new(self.revision + 1, self.changes);
-        self.changes += 1;
+        let revision = Revision::new(self.revision + 1, self.next_sub);
+        self.next_sub += 1;
         revision
     }
 
-    fn event(&mut self, kind: EventKind, key: Bytes, kv: Bytes, previous: Previous) {
+    fn record_event(&mut self, kind: EventKind, key: Bytes, kv: Bytes, previous: Previous) {
         let revision = self.revision + 1;
         let event = Event { kind, key, kv, previous };
         match self.events.last_mut() {

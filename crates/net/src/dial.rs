@@ -69,15 +69,15 @@ impl Dialler {
             let socket = UnixStream::connect(url.address()).await?;
             return self.secure(url, socket).await;
         }
-        let wrong = || io::Error::new(io::ErrorKind::InvalidInput, format!("{url} has no port"));
-        let (host, port) = url.host_port().ok_or_else(wrong)?;
+        let missing_port = || io::Error::new(io::ErrorKind::InvalidInput, format!("{url} has no port"));
+        let (host, port) = url.host_port().ok_or_else(missing_port)?;
         let proxy = match url.is_secure() {
             // The peer checks our certificate against the source address, which a proxy replaces.
             true if !self.settings.cert_file.is_empty() => ProxyUse::HttpsAsFallback,
             true => ProxyUse::Https,
             false => ProxyUse::Http,
         };
-        let socket = net::connect(&host, port.parse().map_err(|_| wrong())?, self.local, proxy).await?;
+        let socket = net::connect(&host, port.parse().map_err(|_| missing_port())?, self.local, proxy).await?;
         self.secure(url, socket).await
     }
 

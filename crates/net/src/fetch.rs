@@ -20,8 +20,10 @@ use parking_lot::Mutex;
 
 use super::dial::Dialler;
 
+pub use crate::deprecated::fetch::*;
+
 /// Generous, because a response can list all keys of a lease.
-const MAX_ANSWER_BYTES: usize = 64 << 20;
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// The pool finishes a dial in the background if another connection becomes free first.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -41,13 +43,13 @@ pub enum CallError {
 
 /// A response with its complete body.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct FullResponse {
     pub status: StatusCode,
     pub headers: HeaderMap,
     pub body: Bytes,
 }
 
-impl Answer {
+impl FullResponse {
     /// The body as text, for error messages.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).trim_end().to_owned()
@@ -100,7 +102,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`CallError`]. An HTTP error status is not an error here.
-    pub async fn call(&self, url: &Url, call: &Call, limit: Duration) -> Result<Answer, CallError> {
+    pub async fn call(&self, url: &Url, call: &Call, limit: Duration) -> Result<FullResponse, CallError> {
         tokio::time::timeout(limit, self.exchange(url, call))
             .await
             .unwrap_or(Err(CallError::TimedOut))
@@ -126,7 +128,7 @@ impl Client {
             .clone();
         pool.send(request(url, call)?)
             .await
-            .map_err(|error| broken(url, &io::Error::from(error)))
+            .map_err(|error| connection_error(url, &io::Error::from(error)))
     }
 
     fn new_pool(&self, url: &Url) -> Arc<Pool<Body>> {
@@ -137,16 +139,16 @@ impl Client {
         }))
     }
 
-    async fn exchange(&self, url: &Url, call: &Call) -> Result<Answer, CallError> {
+    async fn exchange(&self, url: &Url, call: &Call) -> Result<FullResponse, CallError> {
         let (head, incoming) = self.send(url, call).await?.into_parts();
-        let body = Limited::new(incoming, MAX_ANSWER_BYTES).collect().await.map_err(|error| {
+        let body = Limited::new(incoming, MAX_RESPONSE_BYTES).collect().await.map_err(|error| {
             if error.is::<LengthLimitError>() {
-                CallError::Answer(format!("an answer of more than {MAX_ANSWER_BYTES} bytes"))
+                CallError::Answer(format!("an answer of more than {MAX_RESPONSE_BYTES} bytes"))
             } else {
                 CallError::Connection(explain(&*error))
             }
         })?;
-        Ok(Answer {
+        Ok(FullResponse {
             status: head.status,
             headers: head.headers,
             body: body.to_bytes(),
@@ -169,7 +171,7 @@ fn request(url: &Url, call: &Call) -> Result<Request<Body>, CallError> {
     Ok(request)
 }
 
-fn broken(url: &Url, error: &(dyn Error + 'static)) -> CallError {
+fn connection_error(url: &Url, error: &(dyn Error + 'static)) -> CallError {
     CallError::Connection(format!("{url}: {}", explain(error)))
 }
 

@@ -39,7 +39,10 @@ pub fn client(
             Some(ServerName::try_from(name.to_owned()).map_err(|error| TlsError::File(format!("{name}: {error}")))?)
         }
     };
-    Ok(Client::with_connector(options, Reloading(ClientTls::new(settings, trust)?, name)))
+    Ok(Client::with_connector(
+        options,
+        ReloadingConnector(ClientTls::new(settings, trust)?, name),
+    ))
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -53,9 +56,9 @@ pub enum UpstreamError {
 }
 
 /// Connects with the current contents of the TLS files. The second field overrides the server name.
-struct Reloading(ClientTls, Option<ServerName<'static>>);
+struct ReloadingConnector(ClientTls, Option<ServerName<'static>>);
 
-impl Connector for Reloading {
+impl Connector for ReloadingConnector {
     fn connect(&self, endpoint: &Endpoint) -> BoxFuture<io::Result<Box<dyn Io>>> {
         TlsConnector::new((*self.0.config()).clone(), self.1.clone()).connect(endpoint)
     }

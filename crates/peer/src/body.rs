@@ -58,26 +58,26 @@ impl http_body::Body for Body {
     }
 }
 
-type Inner = Pin<Box<dyn http_body::Body<Data = Bytes, Error = io::Error> + Send>>;
+type BoxBody = Pin<Box<dyn http_body::Body<Data = Bytes, Error = io::Error> + Send>>;
 
 /// The body of a peer's request. The transfer may take any time, but fails if no data arrives within the idle timeout.
 pub struct RequestBody {
-    inner: Inner,
-    patience: Duration,
-    silence: Option<Pin<Box<Sleep>>>,
+    inner: BoxBody,
+    idle_timeout: Duration,
+    idle_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl RequestBody {
     /// Wraps `body`, so that a read fails after `idle_timeout` without data.
-    pub fn new<B>(body: B, patience: Duration) -> RequestBody
+    pub fn new<B>(body: B, idle_timeout: Duration) -> RequestBody
     where
         B: http_body::Body<Data = Bytes> + Send + 'static,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
         RequestBody {
-            inner: Box::pin(Adapted(Box::pin(body))),
-            patience,
-            silence: None,
+            inner: Box::pin(IoErrorBody(Box::pin(body))),
+            idle_timeout,
+            idle_timer: None,
         }
     }
 
@@ -94,15 +94,15 @@ impl RequestBody {
     /// # Errors
     /// As for [`RequestBody::chunk`]; [`io::ErrorKind::FileTooLarge`] beyond the limit.
     pub async fn read_all(mut self, limit: usize) -> io::Result<Bytes> {
-        let mut whole = BytesMut::new();
+        let mut buffer = BytesMut::new();
         while let Some(chunk) = self.chunk().await {
             let chunk = chunk?;
-            if whole.len() + chunk.len() > limit {
+            if buffer.len() + chunk.len() > limit {
                 return Err(io::Error::new(io::ErrorKind::FileTooLarge, "http: request body too large"));
             }
-            whole.extend_from_slice(&chunk);
+            buffer.extend_from_slice(&chunk);
         }
-        Ok(whole.freeze())
+        Ok(buffer.freeze())
     }
 
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
@@ -111,15 +111,17 @@ impl RequestBody {
                 Poll::Ready(None) => return Poll::Ready(None),
                 Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
                 Poll::Ready(Some(Ok(frame))) => {
-                    self.silence = None;
+                    self.idle_timer = None;
                     // Trailers are ignored.
                     if let Ok(data) = frame.into_data() {
                         return Poll::Ready(Some(Ok(data)));
                     }
                 }
                 Poll::Pending => {
-                    let silence = self.silence.get_or_insert_with(|| Box::pin(tokio::time::sleep(self.patience)));
-                    ready!(silence.as_mut().poll(cx));
+                    let idle_timer = self
+                        .idle_timer
+                        .get_or_insert_with(|| Box::pin(tokio::time::sleep(self.idle_timeout)));
+                    ready!(idle_timer.as_mut().poll(cx));
                     return Poll::Ready(Some(Err(io::ErrorKind::TimedOut.into())));
                 }
             }
@@ -127,9 +129,9 @@ impl RequestBody {
     }
 }
 
-struct Adapted<B>(Pin<Box<B>>);
+struct IoErrorBody<B>(Pin<Box<B>>);
 
-impl<B> http_body::Body for Adapted<B>
+impl<B> http_body::Body for IoErrorBody<B>
 where
     B: http_body::Body<Data = Bytes>,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,

@@ -14,17 +14,17 @@ use http::{HeaderValue, Method, Request, StatusCode};
 use hyper::body::Incoming;
 
 use crate::body::Body;
-use crate::connect::Deadlines;
-use crate::seam::{Connect, Io};
+use crate::deadlines::Deadlines;
+use crate::hooks::{Connect, Io};
 use crate::shared::Shared;
 use crate::url::PeerUrl;
 
 /// Maximum size in bytes of the response to a POST or a probe.
-const ANSWER_LIMIT: usize = 64 * 1024;
+const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 
 /// `read` and `write` limit the time without progress, not the total time. `None` disables the limit.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Patience {
+pub(crate) struct Timeouts {
     pub dial: Duration,
     pub read: Option<Duration>,
     pub write: Option<Duration>,
@@ -33,12 +33,12 @@ pub(crate) struct Patience {
 pub(crate) async fn dial(
     connector: &dyn Connect,
     url: &PeerUrl,
-    patience: Patience,
+    timeouts: Timeouts,
 ) -> io::Result<Deadlines<Box<dyn Io>>> {
-    let dialled = tokio::time::timeout(patience.dial, connector.connect(url)).await;
+    let dialled = tokio::time::timeout(timeouts.dial, connector.connect(url)).await;
     let stream = dialled
         .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, format!("dial {}: i/o timeout", url.address())))??;
-    Ok(Deadlines::new(stream, patience.read, patience.write))
+    Ok(Deadlines::new(stream, timeouts.read, timeouts.write))
 }
 
 /// Returns the next chunk of a response body.
@@ -57,15 +57,15 @@ async fn next_chunk(body: &mut Incoming) -> Option<io::Result<Bytes>> {
 
 /// Reads an entire response body, up to `limit` bytes.
 async fn read_all(mut body: Incoming, limit: usize) -> io::Result<Bytes> {
-    let mut whole = BytesMut::new();
+    let mut buffer = BytesMut::new();
     while let Some(chunk) = next_chunk(&mut body).await {
         let chunk = chunk?;
-        if whole.len() + chunk.len() > limit {
+        if buffer.len() + chunk.len() > limit {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the response is too large"));
         }
-        whole.extend_from_slice(&chunk);
+        buffer.extend_from_slice(&chunk);
     }
-    Ok(whole.freeze())
+    Ok(buffer.freeze())
 }
 
 pub(crate) fn host(url: &PeerUrl) -> HeaderValue {
@@ -78,33 +78,33 @@ pub(crate) fn request(url: &PeerUrl, method: Method, path: &str) -> http::reques
 }
 
 /// Sends one request at a time, and reuses its connection while the URL stays the same.
-pub(crate) struct Poster {
+pub(crate) struct HttpClient {
     shared: Arc<Shared>,
-    patience: Patience,
+    timeouts: Timeouts,
     pool: Option<(PeerUrl, Pool<Body>)>,
 }
 
-impl Poster {
-    pub fn new(shared: Arc<Shared>, patience: Patience) -> Poster {
-        Poster {
+impl HttpClient {
+    pub fn new(shared: Arc<Shared>, timeouts: Timeouts) -> HttpClient {
+        HttpClient {
             shared,
-            patience,
+            timeouts,
             pool: None,
         }
     }
 
     /// Sends a request and reads the entire response.
-    pub async fn ask(&mut self, url: &PeerUrl, request: Request<Body>) -> Result<(StatusCode, Bytes), Unanswered> {
-        self.pool.take_if(|(held, _)| held != url);
+    pub async fn send(&mut self, url: &PeerUrl, request: Request<Body>) -> Result<(StatusCode, Bytes), Unanswered> {
+        self.pool.take_if(|(pool_url, _)| pool_url != url);
         let (_, pool) = self.pool.get_or_insert_with(|| {
-            let (connector, to, patience) = (self.shared.connector.clone(), url.clone(), self.patience);
+            let (connector, to, timeouts) = (self.shared.connector.clone(), url.clone(), self.timeouts);
             let connect = move || {
                 let (connector, to) = (connector.clone(), to.clone());
-                async move { dial(&*connector, &to, patience).await }
+                async move { dial(&*connector, &to, timeouts).await }
             };
             (url.clone(), Pool::new(1, connect))
         });
         let (head, body) = pool.send(request).await?.into_parts();
-        Ok((head.status, read_all(body, ANSWER_LIMIT).await.map_err(Unanswered::Lost)?))
+        Ok((head.status, read_all(body, MAX_RESPONSE_BYTES).await.map_err(Unanswered::Lost)?))
     }
 }

@@ -15,9 +15,9 @@ use crate::body::{Body, RequestBody};
 use crate::codec::{
     CodecError, Frame, MessageDecoder, SNAPSHOT_MESSAGE_LIMIT, STREAM_LIMIT, decode_message, message_len,
 };
+use crate::hooks::{Level, Value};
 use crate::probe;
-use crate::seam::{Level, Value};
-use crate::shared::{LIFE, Undelivered};
+use crate::shared::{DeliveryError, INCARNATION_HEADER};
 use crate::snapshot::ImageReader;
 use crate::transport::Transport;
 use crate::version;
@@ -29,33 +29,33 @@ impl Transport {
     /// Handles a request under `/raft`, and returns 404 for other paths. `remote` is the sender's address, for metrics.
     pub async fn handle(&self, request: Request<RequestBody>, remote: &str) -> Response<Body> {
         match request.uri().path() {
-            "/raft" => self.pipeline(request, remote).await,
-            "/raft/snapshot" => self.snapshot(request, remote).await,
-            "/raft/probing" => plain(StatusCode::OK, probe::answer(SystemTime::now())),
-            path if path.starts_with("/raft/stream/") => self.stream(&request),
-            _ => text(StatusCode::NOT_FOUND, "404 page not found"),
+            "/raft" => self.handle_pipeline(request, remote).await,
+            "/raft/snapshot" => self.handle_snapshot(request, remote).await,
+            "/raft/probing" => text_response(StatusCode::OK, probe::response_body(SystemTime::now())),
+            path if path.starts_with("/raft/stream/") => self.handle_stream(&request),
+            _ => error_response(StatusCode::NOT_FOUND, "404 page not found"),
         }
     }
 
-    async fn pipeline(&self, request: Request<RequestBody>, remote: &str) -> Response<Body> {
+    async fn handle_pipeline(&self, request: Request<RequestBody>, remote: &str) -> Response<Body> {
         if request.method() != Method::POST {
-            return wrong_method("POST");
+            return method_not_allowed("POST");
         }
-        let answer = match self.admit(request.headers()) {
-            Ok(()) => self.posted_message(request, remote).await,
-            Err(refusal) => text(StatusCode::PRECONDITION_FAILED, refusal),
+        let response = match self.check_compatibility(request.headers()) {
+            Ok(()) => self.process_message_post(request, remote).await,
+            Err(reason) => error_response(StatusCode::PRECONDITION_FAILED, reason),
         };
-        self.with_cluster(answer)
+        self.with_cluster_id(response)
     }
 
-    async fn posted_message(&self, request: Request<RequestBody>, remote: &str) -> Response<Body> {
+    async fn process_message_post(&self, request: Request<RequestBody>, remote: &str) -> Response<Body> {
         self.add_remote_from(request.headers());
         let body = match request.into_body().read_all(STREAM_LIMIT as usize).await {
             Ok(body) => body,
             Err(error) => {
                 self.warn("failed to read Raft message", &error);
                 self.shared.metrics.received_failure(remote);
-                return text(StatusCode::BAD_REQUEST, "error reading raft message");
+                return error_response(StatusCode::BAD_REQUEST, "error reading raft message");
             }
         };
         let length = body.len() as u64;
@@ -64,55 +64,57 @@ impl Transport {
             Err(error) => {
                 self.warn("failed to unmarshal Raft message", &error);
                 self.shared.metrics.received_failure(remote);
-                return text(StatusCode::BAD_REQUEST, "error unmarshalling raft message");
+                return error_response(StatusCode::BAD_REQUEST, "error unmarshalling raft message");
             }
         };
         self.shared.metrics.received_bytes(MemberId(message.from()), length);
         // MsgHup is local to Raft, so on the network it is only an identity probe.
-        let asks_who = message.r#type() == MessageType::MsgHup;
+        let is_identity_probe = message.r#type() == MessageType::MsgHup;
         let Err(undelivered) = self.shared.deliver(message) else {
-            let mut answer = empty(StatusCode::NO_CONTENT);
-            if asks_who {
-                answer.headers_mut().insert(LIFE, HeaderValue::from(self.shared.config.life));
+            let mut response = empty_response(StatusCode::NO_CONTENT);
+            if is_identity_probe {
+                response
+                    .headers_mut()
+                    .insert(INCARNATION_HEADER, HeaderValue::from(self.shared.config.life));
             }
-            return answer;
+            return response;
         };
-        if let Undelivered::Refused(refusal) = &undelivered {
-            self.warn("failed to process Raft message", refusal);
+        if let DeliveryError::Refused(reason) = &undelivered {
+            self.warn("failed to process Raft message", reason);
         }
         // etcd aborts the connection here. Close it too, but after the response.
-        let mut answer = text(StatusCode::INTERNAL_SERVER_ERROR, "error processing raft message");
-        answer.headers_mut().insert("connection", HeaderValue::from_static("close"));
-        answer
+        let mut response = error_response(StatusCode::INTERNAL_SERVER_ERROR, "error processing raft message");
+        response.headers_mut().insert("connection", HeaderValue::from_static("close"));
+        response
     }
 
-    async fn snapshot(&self, request: Request<RequestBody>, remote: &str) -> Response<Body> {
+    async fn handle_snapshot(&self, request: Request<RequestBody>, remote: &str) -> Response<Body> {
         let metrics = &self.shared.metrics;
         if request.method() != Method::POST {
             metrics.snapshot_receive_failure(UNKNOWN_SENDER);
-            return wrong_method("POST");
+            return method_not_allowed("POST");
         }
-        let answer = match self.admit(request.headers()) {
-            Ok(()) => self.posted_snapshot(request, remote).await,
-            Err(refusal) => {
+        let response = match self.check_compatibility(request.headers()) {
+            Ok(()) => self.process_snapshot_post(request, remote).await,
+            Err(reason) => {
                 metrics.snapshot_receive_failure(UNKNOWN_SENDER);
-                text(StatusCode::PRECONDITION_FAILED, refusal)
+                error_response(StatusCode::PRECONDITION_FAILED, reason)
             }
         };
-        self.with_cluster(answer)
+        self.with_cluster_id(response)
     }
 
-    async fn posted_snapshot(&self, request: Request<RequestBody>, remote: &str) -> Response<Body> {
+    async fn process_snapshot_post(&self, request: Request<RequestBody>, remote: &str) -> Response<Body> {
         let started = Instant::now();
         self.add_remote_from(request.headers());
         let metrics = &self.shared.metrics;
-        let (message, image) = match read_snapshot_head(request.into_body()).await {
+        let (message, image) = match read_snapshot_message(request.into_body()).await {
             Ok(head) => head,
             Err(error) => {
                 self.warn("failed to decode Raft message", &error);
                 metrics.received_failure(remote);
                 metrics.snapshot_receive_failure("0");
-                return text(StatusCode::BAD_REQUEST, &format!("failed to decode raft message ({error})"));
+                return error_response(StatusCode::BAD_REQUEST, &format!("failed to decode raft message ({error})"));
             }
         };
         let from = MemberId(message.from());
@@ -124,21 +126,21 @@ impl Transport {
             ];
             self.shared.log(Level::Warn, "unexpected Raft message type", &fields);
             metrics.snapshot_receive_failure(&from.to_string());
-            return text(StatusCode::BAD_REQUEST, "wrong raft message type");
+            return error_response(StatusCode::BAD_REQUEST, "wrong raft message type");
         }
         // Reject the sender before its image can fill the disk.
-        if let Err(undelivered) = self.shared.admit_message(&message) {
+        if let Err(undelivered) = self.shared.check_message(&message) {
             metrics.snapshot_receive_failure(&from.to_string());
-            return unprocessed(&undelivered);
+            return delivery_failed(&undelivered);
         }
         metrics.snapshot_receive_started(from);
         let received = self.receive_snapshot(message, image).await;
         metrics.snapshot_receive_ended(from, received.is_ok().then(|| started.elapsed()));
         match received {
-            Ok(()) => empty(StatusCode::NO_CONTENT),
-            Err(answer) => {
+            Ok(()) => empty_response(StatusCode::NO_CONTENT),
+            Err(response) => {
                 metrics.snapshot_receive_failure(&from.to_string());
-                *answer
+                *response
             }
         }
     }
@@ -154,7 +156,7 @@ impl Transport {
         let saved = self.shared.host.receive_snapshot(&message, image).await;
         let size = saved.map_err(|error| {
             self.warn("failed to save incoming database snapshot", &error);
-            text(StatusCode::INTERNAL_SERVER_ERROR, &format!("failed to save KV snapshot ({error})"))
+            error_response(StatusCode::INTERNAL_SERVER_ERROR, &format!("failed to save KV snapshot ({error})"))
         })?;
         self.shared.metrics.received_bytes(from, size);
         let [sender, index] = fields;
@@ -162,26 +164,27 @@ impl Transport {
         self.shared.log(Level::Info, "received and saved database snapshot", &fields);
         self.shared.deliver(message).map_err(|undelivered| {
             self.warn("failed to process Raft message", &undelivered);
-            Box::new(unprocessed(&undelivered))
+            Box::new(delivery_failed(&undelivered))
         })
     }
 
-    fn stream(&self, request: &Request<RequestBody>) -> Response<Body> {
+    fn handle_stream(&self, request: &Request<RequestBody>) -> Response<Body> {
         if request.method() != Method::GET {
-            return wrong_method("GET");
+            return method_not_allowed("GET");
         }
-        let mut answer = match self.open_stream(request) {
-            Ok(answer) => answer,
-            Err((status, words)) => text(status, words),
+        let mut response = match self.open_stream(request) {
+            Ok(response) => response,
+            Err((status, reason)) => error_response(status, reason),
         };
         let version = self.shared.headers["x-server-version"].clone();
-        answer.headers_mut().insert("x-server-version", version);
-        self.with_cluster(answer)
+        response.headers_mut().insert("x-server-version", version);
+        self.with_cluster_id(response)
     }
 
     fn open_stream(&self, request: &Request<RequestBody>) -> Result<Response<Body>, (StatusCode, &'static str)> {
         let headers = request.headers();
-        self.admit(headers).map_err(|refusal| (StatusCode::PRECONDITION_FAILED, refusal))?;
+        self.check_compatibility(headers)
+            .map_err(|reason| (StatusCode::PRECONDITION_FAILED, reason))?;
         let path = request.uri().path().strip_prefix("/raft/stream/").unwrap_or_default();
         let (kind, from) = match path.split_once('/') {
             Some(("msgapp", from)) if !from.contains('/') => (StreamKind::MsgApp, from),
@@ -192,18 +195,18 @@ impl Transport {
         let fields = [("remote-peer-id-from", Value::from(from))];
         if self.shared.host.is_removed(from) {
             let message = "rejected stream from remote peer because it was removed";
-            self.shared.warn_seldom(message, &fields);
+            self.shared.warn_rate_limited(message, &fields);
             return Err((StatusCode::GONE, "removed member"));
         }
         if !self.is_peer(from) {
             // The sender may be a new member whose addition this member has not applied yet.
             self.add_remote_as(from, headers);
-            self.shared.warn_seldom("failed to find remote peer in cluster", &fields);
+            self.shared.warn_rate_limited("failed to find remote peer in cluster", &fields);
             return Err((StatusCode::NOT_FOUND, "error sender not found"));
         }
         let to = headers.get("x-raft-to").map_or(&b""[..], HeaderValue::as_bytes);
         if to != self.shared.id().to_string().as_bytes() {
-            self.shared.warn_seldom("ignored streaming request; ID mismatch", &fields);
+            self.shared.warn_rate_limited("ignored streaming request; ID mismatch", &fields);
             return Err((StatusCode::PRECONDITION_FAILED, "to field mismatch"));
         }
         match self.attach(from, kind, request.extensions().get().cloned()) {
@@ -214,17 +217,17 @@ impl Transport {
     }
 
     /// Checks the sender's version, then its cluster ID, like etcd's `checkClusterCompatibilityFromHeader`.
-    fn admit(&self, headers: &HeaderMap) -> Result<(), &'static str> {
+    fn check_compatibility(&self, headers: &HeaderMap) -> Result<(), &'static str> {
         let shared = &self.shared;
-        let server = version::stated(headers.get("x-server-version"));
-        let minimum = version::stated(headers.get("x-min-cluster-version"));
+        let server = version::from_header(headers.get("x-server-version"));
+        let minimum = version::from_header(headers.get("x-min-cluster-version"));
         let name = headers.get("x-server-from").and_then(|name| name.to_str().ok()).unwrap_or_default();
         let compatible = server.zip(minimum).is_some_and(|(server, minimum)| {
             version::compatible(server, minimum, shared.version, shared.min_cluster_version)
         });
         if !compatible {
             let fields = [("remote-peer-server-name", Value::from(name))];
-            shared.warn_seldom("failed version compatibility check", &fields);
+            shared.warn_rate_limited("failed version compatibility check", &fields);
             return Err("incompatible version");
         }
         let cluster = headers.get("x-etcd-cluster-id").map_or(&b""[..], HeaderValue::as_bytes);
@@ -233,7 +236,7 @@ impl Transport {
                 ("remote-peer-server-name", Value::from(name)),
                 ("remote-peer-cluster-id", String::from_utf8_lossy(cluster).into_owned().into()),
             ];
-            shared.warn_seldom("request cluster ID mismatch", &fields);
+            shared.warn_rate_limited("request cluster ID mismatch", &fields);
             return Err("cluster ID mismatch");
         }
         Ok(())
@@ -257,10 +260,10 @@ impl Transport {
         }
     }
 
-    fn with_cluster(&self, mut answer: Response<Body>) -> Response<Body> {
+    fn with_cluster_id(&self, mut response: Response<Body>) -> Response<Body> {
         let cluster = self.shared.headers["x-etcd-cluster-id"].clone();
-        answer.headers_mut().insert("x-etcd-cluster-id", cluster);
-        answer
+        response.headers_mut().insert("x-etcd-cluster-id", cluster);
+        response
     }
 
     fn warn(&self, message: &str, error: &dyn std::error::Error) {
@@ -270,14 +273,14 @@ impl Transport {
 
 /// A failure to read the MsgSnap that precedes an image.
 #[derive(Debug, thiserror::Error)]
-enum HeadError {
+enum SnapshotMessageError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
     Codec(#[from] CodecError),
 }
 
-async fn read_snapshot_head(mut body: RequestBody) -> Result<(Message, ImageReader), HeadError> {
+async fn read_snapshot_message(mut body: RequestBody) -> Result<(Message, ImageReader), SnapshotMessageError> {
     let mut decoder = MessageDecoder::with_limit(SNAPSHOT_MESSAGE_LIMIT);
     loop {
         match decoder.frame()? {
@@ -301,37 +304,37 @@ fn parse_id(text: &str) -> Option<MemberId> {
     u64::from_str_radix(text, 16).ok().filter(|_| digits).map(MemberId)
 }
 
-fn plain(status: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
-    let mut answer = Response::new(Body::full(body));
-    *answer.status_mut() = status;
+fn text_response(status: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
+    let mut response = Response::new(Body::full(body));
+    *response.status_mut() = status;
     let content_type = HeaderValue::from_static("text/plain; charset=utf-8");
-    answer.headers_mut().insert("content-type", content_type);
-    answer
+    response.headers_mut().insert("content-type", content_type);
+    response
 }
 
 /// Like Go's `http.Error`: a plain text body that ends in a newline.
-fn text(status: StatusCode, words: &str) -> Response<Body> {
-    let mut answer = plain(status, format!("{words}\n"));
+fn error_response(status: StatusCode, reason: &str) -> Response<Body> {
+    let mut response = text_response(status, format!("{reason}\n"));
     let nosniff = HeaderValue::from_static("nosniff");
-    answer.headers_mut().insert("x-content-type-options", nosniff);
-    answer
+    response.headers_mut().insert("x-content-type-options", nosniff);
+    response
 }
 
-fn wrong_method(allowed: &'static str) -> Response<Body> {
-    let mut answer = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
-    answer.headers_mut().insert("allow", HeaderValue::from_static(allowed));
-    answer
+fn method_not_allowed(allowed: &'static str) -> Response<Body> {
+    let mut response = error_response(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
+    response.headers_mut().insert("allow", HeaderValue::from_static(allowed));
+    response
 }
 
-fn unprocessed(why: &Undelivered) -> Response<Body> {
-    text(
+fn delivery_failed(error: &DeliveryError) -> Response<Body> {
+    error_response(
         StatusCode::INTERNAL_SERVER_ERROR,
-        &format!("failed to process raft message ({why})"),
+        &format!("failed to process raft message ({error})"),
     )
 }
 
-fn empty(status: StatusCode) -> Response<Body> {
-    let mut answer = Response::new(Body::Full(None));
-    *answer.status_mut() = status;
-    answer
+fn empty_response(status: StatusCode) -> Response<Body> {
+    let mut response = Response::new(Body::Full(None));
+    *response.status_mut() = status;
+    response
 }

@@ -9,15 +9,16 @@ pub mod codec;
 
 mod body;
 mod client;
-mod connect;
+mod deadlines;
+mod deprecated;
+mod direct_write;
 mod handler;
-mod outlet;
+mod hooks;
 mod peers;
 mod pipeline;
 mod probe;
 mod reader;
 mod response;
-mod seam;
 mod serve;
 mod shared;
 mod snapshot;
@@ -27,13 +28,14 @@ mod url;
 mod version;
 mod writer;
 
+pub use crate::deprecated::root::*;
 pub use body::{Body, RequestBody};
-pub use pipeline::PIPELINE_QUEUE;
-pub use seam::{
-    BoxFuture, Connect, Host, Io, Level, Log, Metrics, NoLog, NoMetrics, Pages, RECEIVE_QUEUE, Reception, Refusal,
-    Value,
+pub use hooks::{
+    BoxFuture, Connect, Host, Io, Level, Log, Metrics, NoLog, NoMetrics, PeerEndpoints, RECEIVE_QUEUE, Refusal,
+    StreamVerdict, Value,
 };
-pub use shared::{Config, ConfigError, LIFE, Timing};
+pub use pipeline::PIPELINE_QUEUE;
+pub use shared::{Config, ConfigError, INCARNATION_HEADER, Timing};
 pub use snapshot::{Image, ImageReader, ImageWriter, SNAPSHOTS_IN_FLIGHT, image};
 pub use transport::Transport;
 pub use url::{PeerUrl, UrlError};

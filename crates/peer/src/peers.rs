@@ -6,25 +6,25 @@ use api::MemberId;
 use api::pb::raftpb::{Message, MessageType};
 use tokio::sync::watch;
 
-use crate::outlet::Outlet;
+use crate::direct_write::DirectWriter;
+use crate::hooks::{Level, Value};
 use crate::pipeline::Pipeline;
 use crate::probe;
 use crate::reader::Reader;
-use crate::seam::{Level, Value};
 use crate::shared::{Shared, Task};
-use crate::snapshot::Sending;
+use crate::snapshot::SnapshotSender;
 use crate::status::Status;
-use crate::url::{PeerUrl, Urls};
-use crate::writer::{Slot, StreamBody, StreamKind, Unqueued};
+use crate::url::{PeerUrl, UrlPicker};
+use crate::writer::{EnqueueError, StreamBody, StreamKind, StreamWriter};
 
 /// A member of the cluster.
 pub(crate) struct Peer {
     shared: Arc<Shared>,
     id: MemberId,
-    urls: Arc<Urls>,
+    urls: Arc<UrlPicker>,
     pub status: Arc<Status>,
-    msgapp: Arc<Slot>,
-    message: Arc<Slot>,
+    msgapp: Arc<StreamWriter>,
+    message: Arc<StreamWriter>,
     pipeline: Pipeline,
     stop: watch::Sender<bool>,
     _tasks: [Task; 3],
@@ -32,9 +32,9 @@ pub(crate) struct Peer {
 
 impl Peer {
     pub fn start(shared: &Arc<Shared>, id: MemberId, urls: Vec<PeerUrl>) -> Peer {
-        let urls = Arc::new(Urls::new(urls));
+        let urls = Arc::new(UrlPicker::new(urls));
         let status = Arc::new(Status::new(shared.clone(), id));
-        let message = Arc::new(Slot::new(StreamKind::Message));
+        let message = Arc::new(StreamWriter::new(StreamKind::Message));
         let reader = |kind| {
             let reader = Reader {
                 shared: shared.clone(),
@@ -54,7 +54,7 @@ impl Peer {
             pipeline: Pipeline::start(shared, id, &urls, &status),
             urls,
             status,
-            msgapp: Arc::new(Slot::new(StreamKind::MsgApp)),
+            msgapp: Arc::new(StreamWriter::new(StreamKind::MsgApp)),
             message,
             stop: watch::Sender::new(false),
         }
@@ -66,38 +66,38 @@ impl Peer {
 
     /// Queues a message, or drops it if the queue is full. Never blocks.
     pub fn send(&self, message: Message) {
-        if let Err((message, channel)) = self.offer(message) {
+        if let Err((message, channel)) = self.try_enqueue(message) {
             report_dropped(&self.shared, self.id, message, channel);
         }
     }
 
     /// If the chosen queue is full, returns the message and the queue's name.
     #[allow(clippy::result_large_err)] // returns the argument to the caller
-    fn offer(&self, message: Message) -> Result<(), (Message, &'static str)> {
+    fn try_enqueue(&self, message: Message) -> Result<(), (Message, &'static str)> {
         let kind = message.r#type();
         let mut message = message;
         // A MsgSnap may be large, so it uses the pipeline, where it cannot block a stream.
         if kind != MessageType::MsgSnap {
             let appends = (kind == MessageType::MsgApp).then_some((&self.msgapp, StreamKind::MsgApp));
-            for (slot, stream) in appends.into_iter().chain([(&self.message, StreamKind::Message)]) {
-                message = match slot.offer(message) {
+            for (stream_writer, stream) in appends.into_iter().chain([(&self.message, StreamKind::Message)]) {
+                message = match stream_writer.try_enqueue(message) {
                     Ok(()) => return Ok(()),
-                    Err(Unqueued::Full(message)) => return Err((message, stream.log_name())),
-                    Err(Unqueued::Closed(message)) => message,
+                    Err(EnqueueError::Full(message)) => return Err((message, stream.log_name())),
+                    Err(EnqueueError::Closed(message)) => message,
                 }
             }
         }
-        self.pipeline.offer(message).map_err(|message| (message, "pipeline"))
+        self.pipeline.try_enqueue(message).map_err(|message| (message, "pipeline"))
     }
 
     /// Starts writing the messages that `send` queued on the streams.
-    pub fn push(&self) {
-        self.msgapp.push(&self.shared, self.id);
-        self.message.push(&self.shared, self.id);
+    pub fn flush(&self) {
+        self.msgapp.flush(&self.shared, self.id);
+        self.message.flush(&self.shared, self.id);
     }
 
-    pub fn snapshot_sending(&self) -> Sending {
-        Sending {
+    pub fn snapshot_sender(&self) -> SnapshotSender {
+        SnapshotSender {
             shared: self.shared.clone(),
             peer: self.id,
             urls: self.urls.clone(),
@@ -106,16 +106,16 @@ impl Peer {
         }
     }
 
-    pub fn attach(&self, kind: StreamKind, outlet: Option<Outlet>) -> StreamBody {
-        self.slot(kind).attach(&self.shared, self.id, &self.status, outlet)
+    pub fn attach(&self, kind: StreamKind, direct_writer: Option<DirectWriter>) -> StreamBody {
+        self.stream_writer(kind).attach(&self.shared, self.id, &self.status, direct_writer)
     }
 
     /// Whether the peer has a connection open for this outgoing stream.
     pub fn is_attached(&self, kind: StreamKind) -> bool {
-        self.slot(kind).is_open()
+        self.stream_writer(kind).is_open()
     }
 
-    fn slot(&self, kind: StreamKind) -> &Arc<Slot> {
+    fn stream_writer(&self, kind: StreamKind) -> &Arc<StreamWriter> {
         match kind {
             StreamKind::MsgApp => &self.msgapp,
             StreamKind::Message => &self.message,
@@ -140,7 +140,7 @@ pub(crate) struct Remote {
 
 impl Remote {
     pub fn start(shared: &Arc<Shared>, id: MemberId, urls: Vec<PeerUrl>) -> Remote {
-        let urls = Arc::new(Urls::new(urls));
+        let urls = Arc::new(UrlPicker::new(urls));
         let status = Arc::new(Status::new(shared.clone(), id));
         Remote {
             shared: shared.clone(),
@@ -150,7 +150,7 @@ impl Remote {
     }
 
     pub fn send(&self, message: Message) {
-        if let Err(message) = self.pipeline.offer(message) {
+        if let Err(message) = self.pipeline.try_enqueue(message) {
             report_dropped(&self.shared, self.id, message, "pipeline");
         }
     }
@@ -158,7 +158,7 @@ impl Remote {
 
 fn report_dropped(shared: &Shared, peer: MemberId, message: Message, channel: &str) {
     let kind = message.r#type();
-    shared.lost_unsent(peer, message);
+    shared.report_unsent(peer, message);
     if kind == MessageType::MsgSnap {
         shared.host.report_snapshot(peer, false);
     }

@@ -12,12 +12,12 @@ use tokio::sync::{
 };
 
 use crate::body::Body;
-use crate::client::{self, Patience, Poster, Unanswered};
+use crate::client::{self, HttpClient, Timeouts, Unanswered};
 use crate::codec::encode_message;
-use crate::reader::explain_refusal;
+use crate::reader::precondition_error;
 use crate::shared::{Shared, Task};
 use crate::status::Status;
-use crate::url::{PeerUrl, Urls};
+use crate::url::{PeerUrl, UrlPicker};
 
 /// Capacity of a pipeline's queue, in messages.
 pub const PIPELINE_QUEUE: usize = 64;
@@ -32,7 +32,7 @@ pub(crate) struct Pipeline {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PostError {
     #[error(transparent)]
-    Unanswered(#[from] Unanswered),
+    NoResponse(#[from] Unanswered),
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error("{0}")]
@@ -42,12 +42,12 @@ pub(crate) enum PostError {
 }
 
 impl Pipeline {
-    pub fn start(shared: &Arc<Shared>, peer: MemberId, urls: &Arc<Urls>, status: &Arc<Status>) -> Pipeline {
+    pub fn start(shared: &Arc<Shared>, peer: MemberId, urls: &Arc<UrlPicker>, status: &Arc<Status>) -> Pipeline {
         let (queue, queued) = mpsc::channel(PIPELINE_QUEUE);
         let queued = Arc::new(Mutex::new(queued));
         let worker = |_| {
             let timing = &shared.config.timing;
-            let patience = Patience {
+            let timeouts = Timeouts {
                 dial: timing.dial,
                 read: Some(timing.post_answer),
                 write: Some(timing.post_answer),
@@ -58,7 +58,7 @@ impl Pipeline {
                 urls: urls.clone(),
                 status: status.clone(),
                 queued: queued.clone(),
-                poster: Poster::new(shared.clone(), patience),
+                http_client: HttpClient::new(shared.clone(), timeouts),
             };
             Task::spawn(shared, worker.run())
         };
@@ -70,7 +70,7 @@ impl Pipeline {
 
     /// Returns the message if the queue is full.
     #[allow(clippy::result_large_err)] // returns the argument to the caller
-    pub fn offer(&self, message: Message) -> Result<(), Message> {
+    pub fn try_enqueue(&self, message: Message) -> Result<(), Message> {
         self.queue.try_send(message).map_err(|error| match error {
             TrySendError::Full(message) | TrySendError::Closed(message) => message,
         })
@@ -80,10 +80,10 @@ impl Pipeline {
 struct Worker {
     shared: Arc<Shared>,
     peer: MemberId,
-    urls: Arc<Urls>,
+    urls: Arc<UrlPicker>,
     status: Arc<Status>,
     queued: Arc<Mutex<mpsc::Receiver<Message>>>,
-    poster: Poster,
+    http_client: HttpClient,
 }
 
 impl Worker {
@@ -103,20 +103,21 @@ impl Worker {
         let is_snapshot = message.r#type() == MessageType::MsgSnap;
         let url = self.urls.pick();
         let posted = match post_request(&self.shared, &url, "/raft", "application/protobuf", Body::full(body)) {
-            Ok(request) => self.poster.ask(&url, request).await.map_err(PostError::from),
+            Ok(request) => self.http_client.send(&url, request).await.map_err(PostError::from),
             Err(error) => Err(error.into()),
         };
-        let judged = posted.and_then(|(status, body)| judge_answer(&self.shared, self.peer, &url, status, &body));
-        match judged {
+        let result =
+            posted.and_then(|(status, body)| check_post_response(&self.shared, self.peer, &url, status, &body));
+        match result {
             Ok(()) => {
                 self.status.activate();
                 self.shared.metrics.sent_bytes(self.peer, length);
             }
             Err(error) => {
-                self.urls.failed(&url);
+                self.urls.mark_failed(&url);
                 self.status.deactivate("pipeline", "write", &error.to_string());
                 match error {
-                    PostError::Unanswered(Unanswered::Unsent(_)) => self.shared.lost_unsent(self.peer, message),
+                    PostError::NoResponse(Unanswered::Unsent(_)) => self.shared.report_unsent(self.peer, message),
                     _ => self.shared.host.report_unreachable(self.peer),
                 }
                 self.shared.metrics.sent_failure(self.peer);
@@ -147,7 +148,7 @@ pub(crate) fn post_request(
 }
 
 /// Checks the response to a message or snapshot POST. Only stream responses can report this member's removal.
-pub(crate) fn judge_answer(
+pub(crate) fn check_post_response(
     shared: &Shared,
     peer: MemberId,
     url: &PeerUrl,
@@ -156,7 +157,7 @@ pub(crate) fn judge_answer(
 ) -> Result<(), PostError> {
     match status {
         StatusCode::NO_CONTENT => Ok(()),
-        StatusCode::PRECONDITION_FAILED => Err(PostError::Precondition(explain_refusal(shared, peer, body))),
+        StatusCode::PRECONDITION_FAILED => Err(PostError::Precondition(precondition_error(shared, peer, body))),
         status => Err(PostError::Status {
             status,
             url: url.to_string(),

@@ -10,23 +10,23 @@ use jiff::Timestamp;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::body::Body;
-use crate::client::{self, Patience, Poster};
-use crate::seam::{Level, Value};
+use crate::client::{self, HttpClient, Timeouts};
+use crate::hooks::{Level, Value};
 use crate::shared::Shared;
-use crate::url::Urls;
+use crate::url::UrlPicker;
 
 /// A larger clock drift is logged as a warning.
 const DRIFT_LIMIT: Duration = Duration::from_secs(1);
 
 /// Probes one peer until the task is dropped.
-pub(crate) async fn run(shared: Arc<Shared>, peer: MemberId, urls: Arc<Urls>) {
+pub(crate) async fn run(shared: Arc<Shared>, peer: MemberId, urls: Arc<UrlPicker>) {
     let timing = &shared.config.timing;
-    let patience = Patience {
+    let timeouts = Timeouts {
         dial: timing.dial,
         read: Some(timing.silence),
         write: Some(timing.silence),
     };
-    let mut poster = Poster::new(shared.clone(), patience);
+    let mut http_client = HttpClient::new(shared.clone(), timeouts);
     let mut ticks = interval(timing.probe);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut healthy = true;
@@ -34,16 +34,16 @@ pub(crate) async fn run(shared: Arc<Shared>, peer: MemberId, urls: Arc<Urls>) {
     loop {
         ticks.tick().await;
         let url = urls.pick();
-        let asked = Instant::now();
-        let answer = match client::request(&url, Method::GET, "/raft/probing").body(Body::Full(None)) {
-            Ok(request) => poster.ask(&url, request).await.map_err(io::Error::other),
+        let started = Instant::now();
+        let response = match client::request(&url, Method::GET, "/raft/probing").body(Body::Full(None)) {
+            Ok(request) => http_client.send(&url, request).await.map_err(io::Error::other),
             Err(error) => Err(io::Error::other(error)),
         };
-        let round_trip = asked.elapsed();
-        let problem = match answer {
+        let round_trip = started.elapsed();
+        let problem = match response {
             Ok((StatusCode::OK, body)) => {
                 shared.metrics.round_trip(peer, round_trip);
-                judge_clock(&shared, peer, &body, round_trip);
+                check_clock_drift(&shared, peer, &body, round_trip);
                 None
             }
             Ok((status, _)) => Some(format!("unexpected http status {status}")),
@@ -63,8 +63,8 @@ pub(crate) async fn run(shared: Arc<Shared>, peer: MemberId, urls: Arc<Urls>) {
     }
 }
 
-fn judge_clock(shared: &Shared, peer: MemberId, body: &[u8], round_trip: Duration) {
-    let theirs = std::str::from_utf8(body).ok().and_then(stated_time);
+fn check_clock_drift(shared: &Shared, peer: MemberId, body: &[u8], round_trip: Duration) {
+    let theirs = std::str::from_utf8(body).ok().and_then(parse_time);
     let Some(theirs) = theirs else {
         return;
     };
@@ -82,14 +82,14 @@ fn judge_clock(shared: &Shared, peer: MemberId, body: &[u8], round_trip: Duratio
 }
 
 /// The response body of `/raft/probing`.
-pub(crate) fn answer(now: SystemTime) -> String {
+pub(crate) fn response_body(now: SystemTime) -> String {
     let now = Timestamp::try_from(now).unwrap_or_default();
     format!("{{\"OK\":true,\"Now\":\"{now}\"}}\n")
 }
 
 /// Extracts the peer's time from a probe response.
-fn stated_time(answer: &str) -> Option<SystemTime> {
-    let (_, rest) = answer.split_once("\"Now\":\"")?;
+fn parse_time(body: &str) -> Option<SystemTime> {
+    let (_, rest) = body.split_once("\"Now\":\"")?;
     let time: Timestamp = rest.split('"').next()?.parse().ok()?;
     SystemTime::try_from(time).ok()
 }
@@ -100,12 +100,12 @@ mod tests {
 
     use super::*;
 
-    fn stating(time: &str) -> String {
+    fn body_with_time(time: &str) -> String {
         format!("{{\"OK\":true,\"Now\":\"{time}\"}}\n")
     }
 
     #[test]
-    fn times_as_go_writes_them() {
+    fn time_format_matches_go() {
         for (seconds, nanos, text) in [
             (0, 0, "1970-01-01T00:00:00Z"),
             (951_782_400, 500_000_000, "2000-02-29T00:00:00.5Z"),
@@ -113,12 +113,13 @@ mod tests {
             (4_102_444_799, 1, "2099-12-31T23:59:59.000000001Z"),
         ] {
             let time = UNIX_EPOCH + Duration::new(seconds, nanos);
-            assert_eq!(answer(time), stating(text));
-            assert_eq!(stated_time(&answer(time)), Some(time), "{text}");
+            assert_eq!(response_body(time), body_with_time(text));
+            assert_eq!(parse_time(&response_body(time)), Some(time), "{text}");
         }
-        let [zoned, utc] = ["2026-11-23T07:50:07.787883499+02:00", "2026-11-23T05:50:07.787883499Z"].map(stating);
-        assert!(stated_time(&utc).is_some());
-        assert_eq!(stated_time(&zoned), stated_time(&utc));
+        let [zoned, utc] =
+            ["2026-11-23T07:50:07.787883499+02:00", "2026-11-23T05:50:07.787883499Z"].map(body_with_time);
+        assert!(parse_time(&utc).is_some());
+        assert_eq!(parse_time(&zoned), parse_time(&utc));
         for text in [
             "",
             "2026",
@@ -127,7 +128,7 @@ mod tests {
             "2026-11-23T05:50:07.Z",
             "ä026-11-23T05:50:07Z",
         ] {
-            assert_eq!(stated_time(&stating(text)), None, "{text:?}");
+            assert_eq!(parse_time(&body_with_time(text)), None, "{text:?}");
         }
     }
 }

@@ -9,22 +9,22 @@ use bytes::{Bytes, BytesMut};
 use http::{HeaderValue, StatusCode};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use crate::client::{self, Patience};
+use crate::client::{self, Timeouts};
 use crate::codec::{CodecError, Frame, MessageDecoder, MsgAppDecoder, message_len};
-use crate::connect::Deadlines;
+use crate::deadlines::Deadlines;
+use crate::hooks::{Io, Level, Refusal, StreamVerdict, Value};
 use crate::response::StreamResponse;
-use crate::seam::{Io, Level, Reception, Refusal, Value};
-use crate::shared::{Shared, Undelivered};
+use crate::shared::{DeliveryError, Shared};
 use crate::status::Status;
-use crate::url::{PeerUrl, Urls};
+use crate::url::{PeerUrl, UrlPicker};
 use crate::version;
-use crate::writer::{Slot, StreamKind};
+use crate::writer::{StreamKind, StreamWriter};
 
 /// Maximum size in bytes of a 412 response body.
 const REASON_LIMIT: usize = 64 * 1024;
 
 /// The reader yields after this many messages, so that the task that drains the bounded receive queue can run.
-const MESSAGES_PER_TURN: usize = 256;
+const MESSAGES_PER_YIELD: usize = 256;
 
 type Response = StreamResponse<Deadlines<Box<dyn Io>>>;
 
@@ -32,10 +32,10 @@ pub(crate) struct Reader {
     pub shared: Arc<Shared>,
     pub peer: MemberId,
     pub kind: StreamKind,
-    pub urls: Arc<Urls>,
+    pub urls: Arc<UrlPicker>,
     pub status: Arc<Status>,
     /// The stream that the peer opens to this member.
-    pub inbound: Arc<Slot>,
+    pub inbound: Arc<StreamWriter>,
 }
 
 /// Why a stream could not be opened.
@@ -57,7 +57,7 @@ enum DialError {
 
 impl DialError {
     /// Whether nothing listens at the address. A TCP proxy shows that by closing the connection that it accepted.
-    fn is_refusal(&self) -> bool {
+    fn is_connection_refused(&self) -> bool {
         use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionRefused, ConnectionReset, UnexpectedEof};
         let DialError::Io(error) = self else { return false };
         matches!(
@@ -67,10 +67,10 @@ impl DialError {
     }
 
     /// The peer's view of this member, if the response reveals it.
-    fn reception(&self) -> Option<Reception> {
+    fn verdict(&self) -> Option<StreamVerdict> {
         match self {
-            DialError::Removed => Some(Reception::Removed),
-            DialError::NotFound { .. } | DialError::Precondition(_) => Some(Reception::Stranger),
+            DialError::Removed => Some(StreamVerdict::Removed),
+            DialError::NotFound { .. } | DialError::Precondition(_) => Some(StreamVerdict::Stranger),
             DialError::Io(_) | DialError::Unsupported | DialError::Status(_) => None,
         }
     }
@@ -95,10 +95,10 @@ impl Reader {
             let next_dial = Instant::now() + self.shared.config.timing.redial;
             let url = self.urls.pick();
             let result = self.dial_and_read(&url).await;
-            let is_refused = result.as_ref().is_err_and(DialError::is_refusal);
+            let is_refused = result.as_ref().is_err_and(DialError::is_connection_refused);
             had_stream = result.is_ok() || had_stream && is_refused;
             if let Err(error) = result {
-                self.urls.failed(&url);
+                self.urls.mark_failed(&url);
                 if !matches!(error, DialError::Unsupported) {
                     let reason = error.to_string();
                     self.shared.metrics.dialled(self.peer, Some(&reason));
@@ -116,12 +116,12 @@ impl Reader {
 
     async fn dial_and_read(&self, url: &PeerUrl) -> Result<(), DialError> {
         let timing = &self.shared.config.timing;
-        let patience = Patience {
+        let timeouts = Timeouts {
             dial: timing.dial,
             read: Some(timing.silence),
             write: Some(timing.silence),
         };
-        let io = client::dial(&*self.shared.connector, url, patience).await?;
+        let io = client::dial(&*self.shared.connector, url, timeouts).await?;
         let path = format!("/raft/stream/{}/{}", self.kind.path_name(), self.shared.id());
         let mut headers = self.shared.headers.clone();
         headers.insert("host", client::host(url));
@@ -132,8 +132,8 @@ impl Reader {
         let response = timeout(timing.dial, StreamResponse::get(io, &path, &headers)).await;
         let mut response = response.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
         let checked = self.check(&mut response).await;
-        if let Some(reception) = checked.as_ref().map_or_else(DialError::reception, |()| Some(Reception::Welcome)) {
-            self.shared.host.received(self.peer, url, reception);
+        if let Some(verdict) = checked.as_ref().map_or_else(DialError::verdict, |()| Some(StreamVerdict::Welcome)) {
+            self.shared.host.received(self.peer, url, verdict);
         }
         checked?;
         self.stream(response).await;
@@ -142,9 +142,9 @@ impl Reader {
 
     /// Checks the version header and the status of the response.
     async fn check(&self, response: &mut Response) -> Result<(), DialError> {
-        let stated = version::stated(response.server_version.as_ref());
+        let remote_version = version::from_header(response.server_version.as_ref());
         let own = self.shared.version;
-        if stated.is_none_or(|remote| !version::streams_supported(remote, own)) {
+        if remote_version.is_none_or(|remote| !version::streams_supported(remote, own)) {
             return Err(DialError::Unsupported);
         }
         match response.status {
@@ -157,7 +157,7 @@ impl Reader {
             StatusCode::PRECONDITION_FAILED => {
                 let body = timeout(self.shared.config.timing.dial, response.read_all(REASON_LIMIT)).await;
                 let body = body.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-                Err(DialError::Precondition(explain_refusal(&self.shared, self.peer, &body)))
+                Err(DialError::Precondition(precondition_error(&self.shared, self.peer, &body)))
             }
             other => Err(DialError::Status(other.as_u16())),
         }
@@ -197,7 +197,7 @@ impl Reader {
                 let Frame::Message(message) = frame else { continue };
                 self.deliver(message);
                 delivered += 1;
-                if delivered.is_multiple_of(MESSAGES_PER_TURN) {
+                if delivered.is_multiple_of(MESSAGES_PER_YIELD) {
                     tokio::task::yield_now().await;
                 }
             }
@@ -214,7 +214,7 @@ impl Reader {
         self.shared.metrics.received_bytes(from, message_len(&message) as u64);
         match self.shared.deliver(message) {
             Ok(()) => {}
-            Err(Undelivered::Refused(Refusal::Full)) => {
+            Err(DeliveryError::Refused(Refusal::Full)) => {
                 self.shared.metrics.received_failure(&from.to_string());
                 let fields = [("message-type", Value::from(kind.as_str_name())), ("from", from.into())];
                 let dropped = "dropped internal Raft message since receiving buffer is full (overloaded network)";
@@ -229,19 +229,19 @@ impl Reader {
 }
 
 /// Returns the error text for a 412 response. Only the body distinguishes the causes.
-pub(crate) fn explain_refusal(shared: &Shared, peer: MemberId, body: &[u8]) -> String {
+pub(crate) fn precondition_error(shared: &Shared, peer: MemberId, body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let text = text.strip_suffix('\n').unwrap_or(&text);
     let fields = [("remote-peer-id", Value::from(peer)), ("error", Value::from(text))];
     match text {
         "incompatible version" => {
             let message = "request sent was ignored by remote peer due to server version incompatibility";
-            shared.warn_seldom(message, &fields);
+            shared.warn_rate_limited(message, &fields);
             text.to_owned()
         }
         "cluster ID mismatch" => {
             let message = "request sent was ignored by remote peer due to cluster ID mismatch";
-            shared.warn_seldom(message, &fields);
+            shared.warn_rate_limited(message, &fields);
             text.to_owned()
         }
         _ => format!("unhandled error {text:?} when precondition failed"),

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue, StatusCode};
 use httparse::Status;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::seam::Io;
+use crate::hooks::Io;
 
 /// The size of the read buffer, which also limits the response headers.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -144,14 +144,14 @@ impl<S: Io> StreamResponse<S> {
 
     /// Reads the entire body, up to `limit` bytes.
     pub async fn read_all(&mut self, limit: usize) -> io::Result<Vec<u8>> {
-        let mut whole = Vec::new();
+        let mut buffer = Vec::new();
         while let Some(bytes) = self.next().await? {
-            if whole.len() + bytes.len() > limit {
+            if buffer.len() + bytes.len() > limit {
                 return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the response is too large"));
             }
-            whole.extend_from_slice(&bytes);
+            buffer.extend_from_slice(&bytes);
         }
-        Ok(whole)
+        Ok(buffer)
     }
 }
 
@@ -177,13 +177,13 @@ mod tests {
     }
 
     #[test]
-    fn the_request_is_written_as_by_go() {
+    fn request_format_matches_go() {
         let headers = HeaderMap::from_iter([("x-raft-to".parse().unwrap(), HeaderValue::from_static("a1"))]);
         assert_eq!(request("/raft", &headers), b"GET /raft HTTP/1.1\r\nX-Raft-To: a1\r\n\r\n");
     }
 
     #[test]
-    fn every_framing_gives_the_body() {
+    fn decodes_every_body_framing() {
         for response in [
             format!("{CHUNKED}2;name=value\r\nbo\r\n00000002\r\ndy\r\n0\r\nTrailer: x\r\n\r\n"),
             "HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 412 No\r\ncontent-length: 4\r\n\r\nbody and more".to_owned(),
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_response_is_an_error() {
+    fn rejects_malformed_and_truncated_responses() {
         use io::ErrorKind::{InvalidData, UnexpectedEof};
         for (response, kind) in [
             (String::new(), UnexpectedEof),

@@ -16,9 +16,9 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::sync::watch;
 
 use crate::body::{Body, RequestBody};
-use crate::connect::Deadlines;
-use crate::outlet;
-use crate::seam::{Io, Pages};
+use crate::deadlines::Deadlines;
+use crate::direct_write;
+use crate::hooks::{Io, PeerEndpoints};
 use crate::transport::Transport;
 
 impl Transport {
@@ -31,31 +31,31 @@ impl Transport {
         &self,
         stream: S,
         remote: String,
-        pages: Arc<dyn Pages>,
+        endpoints: Arc<dyn PeerEndpoints>,
         mut stop: watch::Receiver<bool>,
     ) -> io::Result<()>
     where
         S: Io + 'static,
     {
-        let silence = self.shared.config.timing.silence;
-        let (stream, outlet) = outlet::share(stream);
+        let idle_timeout = self.shared.config.timing.silence;
+        let (stream, direct_writer) = direct_write::share(stream);
         // No read deadline here, because nothing arrives during a response. Headers and bodies have their own.
-        let stream = TokioIo::new(Deadlines::new(stream, None, Some(silence)));
+        let stream = TokioIo::new(Deadlines::new(stream, None, Some(idle_timeout)));
         let service = service_fn(|request: Request<Incoming>| {
-            let (pages, remote, outlet) = (pages.clone(), &remote, outlet.clone());
+            let (endpoints, remote, direct_writer) = (endpoints.clone(), &remote, direct_writer.clone());
             async move {
-                let mut request = request.map(|body| RequestBody::new(body, silence));
+                let mut request = request.map(|body| RequestBody::new(body, idle_timeout));
                 // Direct writes use chunked encoding, which HTTP/1.0 lacks.
                 if request.version() == Version::HTTP_11 {
-                    request.extensions_mut().insert(outlet);
+                    request.extensions_mut().insert(direct_writer);
                 }
-                Ok::<_, Infallible>(self.route(request, remote, &*pages).await)
+                Ok::<_, Infallible>(self.route(request, remote, &*endpoints).await)
             }
         });
         let mut builder = http1::Builder::new();
         builder
             .timer(TokioTimer::new())
-            .header_read_timeout(silence)
+            .header_read_timeout(idle_timeout)
             .title_case_headers(true);
         let mut connection = pin!(builder.serve_connection(stream, service));
         let stopped = async {
@@ -68,18 +68,23 @@ impl Transport {
             done = connection.as_mut() => return done.map_err(io::Error::other),
             () = stopped => connection.as_mut().graceful_shutdown(),
         }
-        match tokio::time::timeout(silence, connection).await {
+        match tokio::time::timeout(idle_timeout, connection).await {
             Ok(done) => done.map_err(io::Error::other),
             Err(_) => Ok(()),
         }
     }
 
-    async fn route(&self, request: Request<RequestBody>, remote: &str, pages: &dyn Pages) -> Response<Body> {
+    async fn route(
+        &self,
+        request: Request<RequestBody>,
+        remote: &str,
+        endpoints: &dyn PeerEndpoints,
+    ) -> Response<Body> {
         let path = request.uri().path();
         if path == "/raft" || path.starts_with("/raft/") {
             self.handle(request, remote).await
         } else {
-            pages.answer(request).await.map(Body::full)
+            endpoints.answer(request).await.map(Body::full)
         }
     }
 }

@@ -12,15 +12,15 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-use crate::seam::{Connect, Host, Level, Log, Metrics, Refusal, Value};
+use crate::hooks::{Connect, Host, Level, Log, Metrics, Refusal, Value};
 use crate::version::{self, MajorMinor};
 
 /// The header that identifies a process incarnation, in the response to a POSTed MsgHup. Two processes may claim the
 /// same member ID, and an address may lead back to the sender. etcd does not send it.
-pub const LIFE: HeaderName = HeaderName::from_static("x-etcd-life");
+pub const INCARNATION_HEADER: HeaderName = HeaderName::from_static("x-etcd-life");
 
 /// Minimum interval between repeats of a warning that every heartbeat or dial would trigger.
-const REPETITION_PAUSE: Duration = Duration::from_secs(10);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// This member's identity and timeouts.
 #[derive(Clone, Debug)]
@@ -61,12 +61,12 @@ pub struct Timing {
 impl Timing {
     /// The defaults for the given election timeout.
     pub fn for_election(timeout: Duration) -> Timing {
-        let silence = Duration::from_secs(5);
+        let idle_timeout = Duration::from_secs(5);
         Timing {
             dial: Duration::from_secs(1) + timeout,
             redial: Duration::from_millis(100),
-            silence,
-            link_heartbeat: silence / 3,
+            silence: idle_timeout,
+            link_heartbeat: idle_timeout / 3,
             post_answer: Duration::from_secs(30),
             snapshot_answer: Duration::from_secs(300),
             probe: Duration::from_secs(1),
@@ -101,7 +101,7 @@ pub(crate) struct Shared {
     pub log: Arc<dyn Log>,
     pub runtime: Handle,
     /// When each rate-limited warning was last logged.
-    said: Mutex<HashMap<&'static str, Instant>>,
+    last_warned: Mutex<HashMap<&'static str, Instant>>,
 }
 
 impl Shared {
@@ -130,7 +130,7 @@ impl Shared {
             metrics,
             log,
             runtime,
-            said: Mutex::default(),
+            last_warned: Mutex::default(),
         })
     }
 
@@ -149,7 +149,7 @@ impl Shared {
     }
 
     /// Reports a message that was dropped before any of it was sent.
-    pub fn lost_unsent(&self, peer: MemberId, message: Message) {
+    pub fn report_unsent(&self, peer: MemberId, message: Message) {
         self.host.report_unreachable(peer);
         if message.r#type() == MessageType::MsgProp {
             self.host.unsent(message);
@@ -157,54 +157,54 @@ impl Shared {
     }
 
     /// Checks that the sender was not removed, and that the message is addressed to this member.
-    pub fn admit_message(&self, message: &Message) -> Result<(), Undelivered> {
+    pub fn check_message(&self, message: &Message) -> Result<(), DeliveryError> {
         let (from, to) = (MemberId(message.from()), MemberId(message.to()));
         if self.host.is_removed(from) {
-            self.warn_seldom("rejected Raft message from removed member", &[("removed-member-id", from.into())]);
-            return Err(Undelivered::FromRemoved);
+            self.warn_rate_limited("rejected Raft message from removed member", &[("removed-member-id", from.into())]);
+            return Err(DeliveryError::FromRemoved);
         }
         if to != self.id() {
             // An identity probe has no sender, and is expected to mismatch.
             if from.0 != 0 {
                 let fields = [("mismatch-member-id", to.into()), ("remote-peer-id", from.into())];
-                self.warn_seldom("rejected Raft message to mismatch member", &fields);
+                self.warn_rate_limited("rejected Raft message to mismatch member", &fields);
             }
-            return Err(Undelivered::NotForUs);
+            return Err(DeliveryError::WrongRecipient);
         }
         Ok(())
     }
 
     /// Logs a warning at most once per `WARNING_INTERVAL` for each `message`.
-    pub fn warn_seldom(&self, message: &'static str, fields: &[(&'static str, Value)]) {
-        let mut said = self.said.lock();
-        if said.get(message).is_none_or(|last| last.elapsed() >= REPETITION_PAUSE) {
-            said.insert(message, Instant::now());
-            drop(said);
+    pub fn warn_rate_limited(&self, message: &'static str, fields: &[(&'static str, Value)]) {
+        let mut last_warned = self.last_warned.lock();
+        if last_warned.get(message).is_none_or(|last| last.elapsed() >= WARNING_INTERVAL) {
+            last_warned.insert(message, Instant::now());
+            drop(last_warned);
             self.log(Level::Warn, message, fields);
         }
     }
 
     /// Passes a received message to the host.
-    pub fn deliver(&self, message: Message) -> Result<(), Undelivered> {
-        self.admit_message(&message)?;
+    pub fn deliver(&self, message: Message) -> Result<(), DeliveryError> {
+        self.check_message(&message)?;
         // Raft's local message types are never valid from the network, and are dropped.
         use MessageType as T;
         match message.r#type() {
             T::MsgHup | T::MsgBeat | T::MsgUnreachable | T::MsgSnapStatus | T::MsgCheckQuorum => Ok(()),
             T::MsgStorageAppend | T::MsgStorageAppendResp | T::MsgStorageApply | T::MsgStorageApplyResp => Ok(()),
-            T::MsgProp => self.host.propose(message).map_err(Undelivered::Refused),
-            _ => self.host.process(message).map_err(Undelivered::Refused),
+            T::MsgProp => self.host.propose(message).map_err(DeliveryError::Refused),
+            _ => self.host.process(message).map_err(DeliveryError::Refused),
         }
     }
 }
 
 /// Why a message did not reach Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Undelivered {
+pub(crate) enum DeliveryError {
     #[error("cannot process message from removed member")]
     FromRemoved,
     #[error("cannot process message to mismatch member")]
-    NotForUs,
+    WrongRecipient,
     #[error(transparent)]
     Refused(Refusal),
 }

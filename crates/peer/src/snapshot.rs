@@ -14,13 +14,13 @@ use bytes::{Bytes, BytesMut};
 use tokio::sync::{mpsc, watch};
 
 use crate::body::{Body, RequestBody};
-use crate::client::{Patience, Poster};
+use crate::client::{HttpClient, Timeouts};
 use crate::codec::put_stream_message;
-use crate::pipeline::{PostError, judge_answer, post_request};
-use crate::seam::{Level, Value};
+use crate::hooks::{Level, Value};
+use crate::pipeline::{PostError, check_post_response, post_request};
 use crate::shared::Shared;
 use crate::status::Status;
-use crate::url::Urls;
+use crate::url::UrlPicker;
 
 /// Maximum outgoing snapshots in flight, across all peers.
 pub const SNAPSHOTS_IN_FLIGHT: usize = 16;
@@ -31,7 +31,7 @@ const IMAGE_QUEUE: usize = 8;
 pub struct Image {
     chunks: mpsc::Receiver<io::Result<Bytes>>,
     size: u64,
-    left: u64,
+    remaining: u64,
 }
 
 /// The producer's end of an [`Image`].
@@ -42,7 +42,11 @@ pub struct ImageWriter {
 /// Creates an image of `size` bytes, and the writer that supplies them.
 pub fn image(size: u64) -> (ImageWriter, Image) {
     let (sender, chunks) = mpsc::channel(IMAGE_QUEUE);
-    let image = Image { chunks, size, left: size };
+    let image = Image {
+        chunks,
+        size,
+        remaining: size,
+    };
     (ImageWriter { chunks: sender }, image)
 }
 
@@ -72,17 +76,17 @@ impl Image {
     }
 
     pub(crate) fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
-        let wrong = |text| Poll::Ready(Some(Err(io::Error::new(io::ErrorKind::InvalidData, text))));
+        let invalid = |text| Poll::Ready(Some(Err(io::Error::new(io::ErrorKind::InvalidData, text))));
         match ready!(self.chunks.poll_recv(cx)) {
-            Some(Ok(chunk)) => match self.left.checked_sub(chunk.len() as u64) {
-                Some(left) => {
-                    self.left = left;
+            Some(Ok(chunk)) => match self.remaining.checked_sub(chunk.len() as u64) {
+                Some(remaining) => {
+                    self.remaining = remaining;
                     Poll::Ready(Some(Ok(chunk)))
                 }
-                None => wrong("the snapshot is longer than its announced size"),
+                None => invalid("the snapshot is longer than its announced size"),
             },
             Some(Err(error)) => Poll::Ready(Some(Err(error))),
-            None if self.left > 0 => wrong("the snapshot is shorter than its announced size"),
+            None if self.remaining > 0 => invalid("the snapshot is shorter than its announced size"),
             None => Poll::Ready(None),
         }
     }
@@ -116,16 +120,16 @@ impl ImageReader {
 }
 
 /// Sends one snapshot to one peer.
-pub(crate) struct Sending {
+pub(crate) struct SnapshotSender {
     pub shared: Arc<Shared>,
     pub peer: MemberId,
-    pub urls: Arc<Urls>,
+    pub urls: Arc<UrlPicker>,
     pub status: Arc<Status>,
     /// Becomes true, or closes, when the peer is removed.
     pub stop: watch::Receiver<bool>,
 }
 
-impl Sending {
+impl SnapshotSender {
     /// Sends the snapshot, and always reports the outcome to Raft.
     pub async fn run(mut self, message: Message, image: Image) {
         let started = Instant::now();
@@ -167,7 +171,7 @@ impl Sending {
 
     async fn post(&mut self, message: Message, image: Image) -> Result<u64, PostError> {
         let timing = &self.shared.config.timing;
-        let patience = Patience {
+        let timeouts = Timeouts {
             dial: timing.dial,
             read: Some(timing.snapshot_answer),
             write: Some(timing.post_answer),
@@ -181,14 +185,14 @@ impl Sending {
         };
         let url = self.urls.pick();
         let request = post_request(&self.shared, &url, "/raft/snapshot", "application/octet-stream", body)?;
-        let mut poster = Poster::new(self.shared.clone(), patience);
-        let answered = poster.ask(&url, request).await;
-        let judged = answered
+        let mut http_client = HttpClient::new(self.shared.clone(), timeouts);
+        let response = http_client.send(&url, request).await;
+        let result = response
             .map_err(PostError::from)
-            .and_then(|(status, body)| judge_answer(&self.shared, self.peer, &url, status, &body));
-        if judged.is_err() {
-            self.urls.failed(&url);
+            .and_then(|(status, body)| check_post_response(&self.shared, self.peer, &url, status, &body));
+        if result.is_err() {
+            self.urls.mark_failed(&url);
         }
-        judged.map(|()| total)
+        result.map(|()| total)
     }
 }

@@ -6,7 +6,7 @@ use std::time::Instant;
 use api::MemberId;
 use parking_lot::Mutex;
 
-use crate::seam::{Level, Value};
+use crate::hooks::{Level, Value};
 use crate::shared::Shared;
 
 /// Updated by the peer's streams, pipeline and snapshot senders. The latest report wins.

@@ -10,9 +10,9 @@ use parking_lot::RwLock;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use crate::outlet::Outlet;
+use crate::direct_write::DirectWriter;
+use crate::hooks::{Connect, Host, Level, Log, Metrics, Value};
 use crate::peers::{Peer, Remote};
-use crate::seam::{Connect, Host, Level, Log, Metrics, Value};
 use crate::shared::{Config, ConfigError, Shared};
 use crate::snapshot::{Image, SNAPSHOTS_IN_FLIGHT};
 use crate::url::{UrlError, parse_all};
@@ -58,7 +58,7 @@ impl Transport {
     }
 
     /// The number that identifies this process incarnation ([`Config::life`]).
-    pub fn life(&self) -> u64 {
+    pub fn incarnation(&self) -> u64 {
         self.shared.config.life
     }
 
@@ -160,24 +160,24 @@ impl Transport {
                 self.shared.log(Level::Debug, text, &fields);
             }
         }
-        members.peers.values().for_each(Peer::push);
+        members.peers.values().for_each(Peer::flush);
     }
 
     /// Sends a MsgSnap and its image in the background, and reports the outcome through [`Host::report_snapshot`].
     /// Fails at once if the peer is unknown, or [`SNAPSHOTS_IN_FLIGHT`] transfers are running.
     pub fn send_snapshot(&self, message: Message, image: Image) {
         let to = MemberId(message.to());
-        let sending = self.members.read().peers.get(&to.0).map(Peer::snapshot_sending);
+        let sender = self.members.read().peers.get(&to.0).map(Peer::snapshot_sender);
         let permit = self.snapshots.clone().try_acquire_owned();
-        match (sending, permit) {
-            (Some(sending), Ok(permit)) => {
+        match (sender, permit) {
+            (Some(sender), Ok(permit)) => {
                 self.shared.runtime.spawn(async move {
-                    sending.run(message, image).await;
+                    sender.run(message, image).await;
                     drop(permit);
                 });
             }
-            (sending, _) => {
-                let reason = if sending.is_none() {
+            (sender, _) => {
+                let reason = if sender.is_none() {
                     "member not found"
                 } else {
                     "too many snapshots in flight"
@@ -213,8 +213,13 @@ impl Transport {
     }
 
     /// Creates the response body for a peer's stream request; `None` if the peer is unknown.
-    pub(crate) fn attach(&self, id: MemberId, kind: StreamKind, outlet: Option<Outlet>) -> Option<StreamBody> {
-        self.members.read().peers.get(&id.0).map(|peer| peer.attach(kind, outlet))
+    pub(crate) fn attach(
+        &self,
+        id: MemberId,
+        kind: StreamKind,
+        direct_writer: Option<DirectWriter>,
+    ) -> Option<StreamBody> {
+        self.members.read().peers.get(&id.0).map(|peer| peer.attach(kind, direct_writer))
     }
 
     pub(crate) fn is_peer(&self, id: MemberId) -> bool {

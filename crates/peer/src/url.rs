@@ -25,14 +25,14 @@ impl PeerUrl {
     /// The scheme is unsupported, or a TCP address is not `host:port`.
     pub fn parse(text: &str) -> Result<PeerUrl, UrlError> {
         let text = text.trim();
-        let wrong = || UrlError(text.to_owned());
-        let (scheme, address) = text.split_once("://").ok_or_else(wrong)?;
+        let invalid = || UrlError(text.to_owned());
+        let (scheme, address) = text.split_once("://").ok_or_else(invalid)?;
         let (secure, unix) = match scheme.to_ascii_lowercase().as_str() {
             "http" => (false, false),
             "https" => (true, false),
             "unix" => (false, true),
             "unixs" => (true, true),
-            _ => return Err(wrong()),
+            _ => return Err(invalid()),
         };
         // User information is for proxies that require it. Members do not send it to each other.
         let address = if unix {
@@ -42,13 +42,14 @@ impl PeerUrl {
         };
         // The address becomes the Host header, so it must be visible ASCII.
         if address.is_empty() || !address.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(wrong());
+            return Err(invalid());
         }
         if !unix {
-            let (host, port) = address.rsplit_once(':').ok_or_else(wrong)?;
-            let bare = host.starts_with('[') == host.ends_with(']') && (host.starts_with('[') || !host.contains(':'));
-            if host.contains(['/', '?', '#']) || !bare || port.parse::<u16>().is_err() {
-                return Err(wrong());
+            let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
+            let is_valid_host =
+                host.starts_with('[') == host.ends_with(']') && (host.starts_with('[') || !host.contains(':'));
+            if host.contains(['/', '?', '#']) || !is_valid_host || port.parse::<u16>().is_err() {
+                return Err(invalid());
             }
         }
         Ok(PeerUrl {
@@ -97,20 +98,20 @@ pub fn parse_all(texts: &[String]) -> Result<Vec<PeerUrl>, UrlError> {
 }
 
 /// Picks one of a peer's URLs until it fails, then the next in round-robin order.
-pub(crate) struct Urls {
+pub(crate) struct UrlPicker {
     inner: Mutex<(Vec<PeerUrl>, usize)>,
 }
 
-impl Urls {
-    pub fn new(urls: Vec<PeerUrl>) -> Urls {
-        assert!(!urls.is_empty(), "a peer has an URL");
-        Urls {
+impl UrlPicker {
+    pub fn new(urls: Vec<PeerUrl>) -> UrlPicker {
+        assert!(!urls.is_empty(), "a peer needs at least one URL");
+        UrlPicker {
             inner: Mutex::new((urls, 0)),
         }
     }
 
     pub fn update(&self, urls: Vec<PeerUrl>) {
-        assert!(!urls.is_empty(), "a peer has an URL");
+        assert!(!urls.is_empty(), "a peer needs at least one URL");
         *self.inner.lock() = (urls, 0);
     }
 
@@ -120,7 +121,7 @@ impl Urls {
     }
 
     /// Advances to the next URL, unless another task has already moved past `url`.
-    pub fn failed(&self, url: &PeerUrl) {
+    pub fn mark_failed(&self, url: &PeerUrl) {
         let mut inner = self.inner.lock();
         let (urls, picked) = &mut *inner;
         if urls[*picked] == *url {
@@ -130,7 +131,7 @@ impl Urls {
 }
 
 /// Formats all URLs, separated by commas.
-impl fmt::Display for Urls {
+impl fmt::Display for UrlPicker {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let texts: Vec<String> = self.inner.lock().0.iter().map(ToString::to_string).collect();
         out.write_str(&texts.join(","))
@@ -142,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_a_peer_url() {
+    fn parses_peer_urls() {
         for (text, address, host) in [
             ("http://127.0.0.1:2380", "127.0.0.1:2380", "127.0.0.1"),
             ("HTTPS://a.example:1", "a.example:1", "a.example"),
@@ -173,15 +174,15 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_url_gives_way_once() {
+    fn repeated_failure_advances_picker_once() {
         let texts = ["http://a:1".to_owned(), "http://b:1".to_owned()];
-        let urls = Urls::new(parse_all(&texts).unwrap());
+        let urls = UrlPicker::new(parse_all(&texts).unwrap());
         let first = urls.pick();
         assert_eq!(first.address(), "a:1");
-        urls.failed(&first);
-        urls.failed(&first);
+        urls.mark_failed(&first);
+        urls.mark_failed(&first);
         assert_eq!(urls.pick().address(), "b:1");
-        urls.failed(&urls.pick());
+        urls.mark_failed(&urls.pick());
         assert_eq!(urls.pick().address(), "a:1");
     }
 }

@@ -4,7 +4,7 @@
 pub(crate) type MajorMinor = (u64, u64);
 
 /// The version assumed if the header is absent.
-const UNSTATED: MajorMinor = (2, 0);
+const DEFAULT_VERSION: MajorMinor = (2, 0);
 
 /// Parses a version such as `3.7.1`, with an optional pre-release or build suffix.
 pub(crate) fn parse(text: &str) -> Option<MajorMinor> {
@@ -15,8 +15,8 @@ pub(crate) fn parse(text: &str) -> Option<MajorMinor> {
 }
 
 /// Returns `None` only if the header is present and malformed.
-pub(crate) fn stated(header: Option<&http::HeaderValue>) -> Option<MajorMinor> {
-    header.map_or(Some(UNSTATED), |value| parse(value.to_str().ok()?))
+pub(crate) fn from_header(header: Option<&http::HeaderValue>) -> Option<MajorMinor> {
+    header.map_or(Some(DEFAULT_VERSION), |value| parse(value.to_str().ok()?))
 }
 
 /// Whether each side's version is at least the other's minimum cluster version.
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions() {
+    fn parses_and_compares_versions() {
         assert_eq!(parse("3.7.1"), Some((3, 7)));
         assert_eq!(parse("3.7.0-alpha.0+git"), Some((3, 7)));
         for text in ["", "3", "3.7", "3.7.x", "3.7.1.2", "v3.7.1", "3.-7.1"] {
@@ -50,6 +50,6 @@ mod tests {
         assert!(!compatible((2, 3), (2, 0), (3, 7), (3, 0)));
         assert!(!compatible((4, 0), (3, 8), (3, 7), (3, 0)));
         assert!(streams_supported((3, 5), (3, 7)) && streams_supported((3, 9), (3, 7)));
-        assert!(!streams_supported(UNSTATED, (3, 7)));
+        assert!(!streams_supported(DEFAULT_VERSION, (3, 7)));
     }
 }

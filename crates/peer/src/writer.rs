@@ -16,8 +16,8 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use crate::codec::{MsgAppEncoder, put_link_heartbeat, put_msgapp_heartbeat, put_stream_message};
-use crate::outlet::Outlet;
-use crate::seam::{Level, Value};
+use crate::direct_write::DirectWriter;
+use crate::hooks::{Level, Value};
 use crate::shared::Shared;
 use crate::status::Status;
 
@@ -28,9 +28,9 @@ const CHUNK_MESSAGES: usize = 2048;
 /// A chunk takes no further message once it has this many bytes.
 const CHUNK_BYTES: usize = 128 * 1024;
 /// Flushes at shorter intervals are left to the connection's task, which writes larger batches.
-const REST: Duration = Duration::from_micros(300);
+const MIN_DIRECT_WRITE_INTERVAL: Duration = Duration::from_micros(300);
 /// A placeholder for an HTTP/1.1 chunk size line, wide enough for any chunk.
-const CHUNK_HEAD: &[u8; 10] = b"00000000\r\n";
+const CHUNK_SIZE_LINE: &[u8; 10] = b"00000000\r\n";
 
 /// The two streams that a member opens to each peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,18 +58,18 @@ impl StreamKind {
 }
 
 /// The state that sending threads share with the connection's task.
-struct Line {
+struct SendQueue {
     queued: VecDeque<Message>,
     /// The stream ends once `queued` is drained.
     closed: bool,
     /// The connection's task, while it waits for messages.
     task: Option<Waker>,
     /// Bypasses the task. `None` if the connection does not support direct writes.
-    outlet: Option<Outlet>,
+    direct_writer: Option<DirectWriter>,
     /// A reusable buffer for direct writes.
     chunk: BytesMut,
     /// The time of the last flush that had messages.
-    pushed: Instant,
+    last_flush: Instant,
 }
 
 /// The frame encoder of one connection.
@@ -95,28 +95,28 @@ impl Encoder {
 
 /// An attached stream connection.
 struct Connection {
-    line: Mutex<Line>,
+    queue: Mutex<SendQueue>,
     /// Used by the connection's task while it has data to write, otherwise by the holder of the `queue` lock.
     encoder: Mutex<Encoder>,
 }
 
 /// Returns the message that a stream could not queue.
-pub(crate) enum Unqueued {
+pub(crate) enum EnqueueError {
     Full(Message),
     /// There is no connection.
     Closed(Message),
 }
 
 /// The outgoing stream of one kind to one peer (etcd's `streamWriter`). At most one connection is attached.
-pub(crate) struct Slot {
+pub(crate) struct StreamWriter {
     kind: StreamKind,
     attached: Mutex<Option<Arc<Connection>>>,
     detached: Notify,
 }
 
-impl Slot {
-    pub fn new(kind: StreamKind) -> Slot {
-        Slot {
+impl StreamWriter {
+    pub fn new(kind: StreamKind) -> StreamWriter {
+        StreamWriter {
             kind,
             attached: Mutex::new(None),
             detached: Notify::new(),
@@ -125,43 +125,48 @@ impl Slot {
 
     /// Queues a message, which is sent on the next [`StreamWriter::flush`].
     #[allow(clippy::result_large_err)] // returns the argument to the caller
-    pub fn offer(&self, message: Message) -> Result<(), Unqueued> {
+    pub fn try_enqueue(&self, message: Message) -> Result<(), EnqueueError> {
         let attached = self.attached.lock();
         let Some(connection) = &*attached else {
-            return Err(Unqueued::Closed(message));
+            return Err(EnqueueError::Closed(message));
         };
-        let mut line = connection.line.lock();
-        if line.queued.len() >= STREAM_QUEUE {
-            return Err(Unqueued::Full(message));
+        let mut queue = connection.queue.lock();
+        if queue.queued.len() >= STREAM_QUEUE {
+            return Err(EnqueueError::Full(message));
         }
-        line.queued.push_back(message);
+        queue.queued.push_back(message);
         Ok(())
     }
 
     /// Writes the queued messages directly if the connection is idle. Otherwise wakes the connection's task.
-    pub fn push(&self, shared: &Shared, peer: MemberId) {
+    pub fn flush(&self, shared: &Shared, peer: MemberId) {
         let Some(connection) = self.attached.lock().clone() else { return };
-        let mut line = connection.line.lock();
-        if line.queued.is_empty() {
+        let mut queue = connection.queue.lock();
+        if queue.queued.is_empty() {
             return;
         }
         let now = Instant::now();
-        let rests = now - std::mem::replace(&mut line.pushed, now) > REST && line.task.is_some();
+        let write_directly =
+            now - std::mem::replace(&mut queue.last_flush, now) > MIN_DIRECT_WRITE_INTERVAL && queue.task.is_some();
         // An unfenced proposal is not retried if it is written to a peer that has exited. Leave it to the task, which
         // first checks for a closed connection.
         let is_unfenced = |message: &Message| message.r#type() == MessageType::MsgProp && message.term() == 0;
-        let rests = rests && !line.queued.iter().any(is_unfenced);
-        if let Some(outlet) = line.outlet.clone().filter(|outlet| rests && outlet.is_free()) {
-            let Line { queued, chunk, .. } = &mut *line;
-            chunk.extend_from_slice(CHUNK_HEAD);
+        let write_directly = write_directly && !queue.queued.iter().any(is_unfenced);
+        if let Some(direct_writer) = queue
+            .direct_writer
+            .clone()
+            .filter(|direct_writer| write_directly && direct_writer.is_idle())
+        {
+            let SendQueue { queued, chunk, .. } = &mut *queue;
+            chunk.extend_from_slice(CHUNK_SIZE_LINE);
             connection.encoder.lock().put(queued, chunk);
-            let length = chunk.len() - CHUNK_HEAD.len();
-            for (place, digit) in chunk[..CHUNK_HEAD.len() - 2].iter_mut().rev().enumerate() {
-                *digit = b"0123456789abcdef"[length >> (4 * place) & 15];
+            let length = chunk.len() - CHUNK_SIZE_LINE.len();
+            for (position, digit) in chunk[..CHUNK_SIZE_LINE.len() - 2].iter_mut().rev().enumerate() {
+                *digit = b"0123456789abcdef"[length >> (4 * position) & 15];
             }
             chunk.extend_from_slice(b"\r\n");
             shared.metrics.sent_bytes(peer, length as u64);
-            let is_written = outlet.write(chunk);
+            let is_written = direct_writer.write(chunk);
             chunk.clear();
             if chunk.capacity() > CHUNK_BYTES {
                 *chunk = BytesMut::new();
@@ -170,9 +175,9 @@ impl Slot {
                 return;
             }
         }
-        let task = line.task.take();
+        let task = queue.task.take();
         // The task may run at once, and needs the lock.
-        drop(line);
+        drop(queue);
         if let Some(task) = task {
             task.wake();
         }
@@ -196,36 +201,36 @@ impl Slot {
     /// Ends the stream once the queued messages are written.
     pub fn close(&self) {
         if let Some(connection) = self.attached.lock().take() {
-            close(&connection.line);
+            close(&connection.queue);
         }
     }
 
     /// Attaches a new connection, closes any previous one, and returns the response body.
     pub fn attach(
-        self: &Arc<Slot>,
+        self: &Arc<StreamWriter>,
         shared: &Arc<Shared>,
         peer: MemberId,
         status: &Arc<Status>,
-        outlet: Option<Outlet>,
+        direct_writer: Option<DirectWriter>,
     ) -> StreamBody {
-        if let Some(outlet) = &outlet {
+        if let Some(direct_writer) = &direct_writer {
             // The response headers must be written first.
-            outlet.hold();
+            direct_writer.block_until_flush();
         }
-        let line = Line {
+        let queue = SendQueue {
             queued: VecDeque::new(),
             closed: false,
             task: None,
-            outlet: outlet.clone(),
+            direct_writer: direct_writer.clone(),
             chunk: BytesMut::new(),
-            pushed: Instant::now(),
+            last_flush: Instant::now(),
         };
         let encoder = Encoder {
             kind: self.kind,
             msgapp: MsgAppEncoder::default(),
         };
         let connection = Arc::new(Connection {
-            line: Mutex::new(line),
+            queue: Mutex::new(queue),
             encoder: Mutex::new(encoder),
         });
         let replaced = self.attached.lock().replace(connection.clone());
@@ -241,7 +246,7 @@ impl Slot {
         };
         shared.log(Level::Info, message, &fields);
         if let Some(replaced) = replaced {
-            close(&replaced.line);
+            close(&replaced.queue);
         }
         let period = shared.config.timing.link_heartbeat;
         let mut heartbeat = interval_at(Instant::now() + period, period);
@@ -250,10 +255,10 @@ impl Slot {
             shared: shared.clone(),
             peer,
             status: status.clone(),
-            slot: self.clone(),
+            writer: self.clone(),
             connection,
-            outlet,
-            taken: VecDeque::new(),
+            direct_writer,
+            batch: VecDeque::new(),
             heartbeat,
         }
     }
@@ -270,11 +275,11 @@ impl Slot {
     }
 }
 
-fn close(line: &Mutex<Line>) {
+fn close(queue: &Mutex<SendQueue>) {
     let task = {
-        let mut line = line.lock();
-        line.closed = true;
-        line.task.take()
+        let mut queue = queue.lock();
+        queue.closed = true;
+        queue.task.take()
     };
     if let Some(task) = task {
         task.wake();
@@ -286,11 +291,11 @@ pub struct StreamBody {
     shared: Arc<Shared>,
     peer: MemberId,
     status: Arc<Status>,
-    slot: Arc<Slot>,
+    writer: Arc<StreamWriter>,
     connection: Arc<Connection>,
-    outlet: Option<Outlet>,
+    direct_writer: Option<DirectWriter>,
     /// Messages taken from the queue, so that they can be encoded without holding its lock.
-    taken: VecDeque<Message>,
+    batch: VecDeque<Message>,
     heartbeat: Interval,
 }
 
@@ -299,27 +304,27 @@ impl StreamBody {
         let mut out = BytesMut::new();
         // Link heartbeats are sent at a fixed interval, even on a busy stream.
         if self.heartbeat.poll_tick(cx).is_ready() {
-            match self.slot.kind {
+            match self.writer.kind {
                 StreamKind::MsgApp => put_msgapp_heartbeat(&mut out),
                 StreamKind::Message => put_link_heartbeat(&mut out),
             }
         }
-        if self.taken.is_empty() {
-            let mut line = self.connection.line.lock();
-            std::mem::swap(&mut self.taken, &mut line.queued);
-            if self.taken.is_empty() && out.is_empty() {
-                if line.closed {
+        if self.batch.is_empty() {
+            let mut queue = self.connection.queue.lock();
+            std::mem::swap(&mut self.batch, &mut queue.queued);
+            if self.batch.is_empty() && out.is_empty() {
+                if queue.closed {
                     return Poll::Ready(None);
                 }
                 // `poll_tick` returned `Pending`, since `out` is empty, so the heartbeat timer has the waker too.
-                line.task = Some(cx.waker().clone());
+                queue.task = Some(cx.waker().clone());
                 return Poll::Pending;
             }
-            line.task = None;
+            queue.task = None;
         }
-        self.connection.encoder.lock().put(&mut self.taken, &mut out);
-        if let Some(outlet) = &self.outlet {
-            outlet.hold();
+        self.connection.encoder.lock().put(&mut self.batch, &mut out);
+        if let Some(direct_writer) = &self.direct_writer {
+            direct_writer.block_until_flush();
         }
         self.shared.metrics.sent_bytes(self.peer, out.len() as u64);
         Poll::Ready(Some(out.freeze()))
@@ -329,18 +334,18 @@ impl StreamBody {
 impl Drop for StreamBody {
     /// If the connection is still attached, the peer or the network closed it: reports that, and the unsent messages.
     fn drop(&mut self) {
-        if !self.slot.detach(&self.connection) {
+        if !self.writer.detach(&self.connection) {
             return;
         }
-        self.status.deactivate(self.slot.kind.log_name(), "write", "connection closed");
+        self.status.deactivate(self.writer.kind.log_name(), "write", "connection closed");
         let fields = [
-            ("stream-writer-type", Value::from(self.slot.kind.log_name())),
+            ("stream-writer-type", Value::from(self.writer.kind.log_name())),
             ("remote-peer-id", self.peer.into()),
         ];
         self.shared
             .log(Level::Warn, "lost TCP streaming connection with remote peer", &fields);
-        let queued = std::mem::take(&mut self.connection.line.lock().queued);
-        let unsent = self.taken.drain(..).chain(queued);
-        unsent.for_each(|message| self.shared.lost_unsent(self.peer, message));
+        let queued = std::mem::take(&mut self.connection.queue.lock().queued);
+        let unsent = self.batch.drain(..).chain(queued);
+        unsent.for_each(|message| self.shared.report_unsent(self.peer, message));
     }
 }

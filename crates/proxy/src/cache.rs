@@ -15,13 +15,13 @@ use prost::Message;
 const MAX_AGE: Duration = Duration::from_secs(1);
 const MAX_ENTRIES: usize = 2048;
 /// Larger responses are not cached.
-const MAX_BYTES: usize = 64 << 10;
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
 /// `(key, range_end)` as in etcd: an empty end means a single key, and a zero byte means no upper bound.
 pub type Interval = (Bytes, Bytes);
 
 #[derive(Clone, PartialEq, Eq, Hash)]
-struct Question {
+struct CacheKey {
     token: Bytes,
     request: Bytes,
 }
@@ -30,20 +30,20 @@ struct Entry {
     interval: Interval,
     /// The ID of the only [`Ticket`] that may fill this entry.
     ticket: u64,
-    begun: Instant,
-    answer: Option<Bytes>,
+    created_at: Instant,
+    response: Option<Bytes>,
 }
 
 /// Permits filling an entry, unless a write invalidates it or a later read replaces it first.
 pub struct Ticket {
-    question: Question,
-    number: u64,
+    key: CacheKey,
+    id: u64,
 }
 
-pub enum Found {
-    Answer(Bytes),
+pub enum Lookup {
+    Hit(Bytes),
     /// The caller forwards the read, and passes the response to [`Cache::fill`].
-    Missing(Ticket),
+    Miss(Ticket),
 }
 
 #[derive(Default)]
@@ -53,56 +53,56 @@ pub struct Cache {
 
 #[derive(Default)]
 struct State {
-    entries: HashMap<Question, Entry>,
-    tickets: u64,
+    entries: HashMap<CacheKey, Entry>,
+    last_ticket: u64,
 }
 
 impl Cache {
     /// Returns the cached response, or reserves an entry for it. A linearizable read always misses.
-    pub fn look(&self, token: &[u8], request: &RangeRequest) -> Found {
+    pub fn lookup(&self, token: &[u8], request: &RangeRequest) -> Lookup {
         // The response to a linearizable read can serve later serializable ones, so both use the same key.
-        let same = RangeRequest {
+        let normalized = RangeRequest {
             serializable: true,
             ..request.clone()
         };
-        let question = Question {
+        let key = CacheKey {
             token: Bytes::copy_from_slice(token),
-            request: same.encode_to_vec().into(),
+            request: normalized.encode_to_vec().into(),
         };
         let mut state = self.state.lock();
         if request.serializable
-            && let Some(entry) = state.entries.get(&question).filter(|entry| entry.begun.elapsed() < MAX_AGE)
-            && let Some(answer) = &entry.answer
+            && let Some(entry) = state.entries.get(&key).filter(|entry| entry.created_at.elapsed() < MAX_AGE)
+            && let Some(response) = &entry.response
         {
-            return Found::Answer(answer.clone());
+            return Lookup::Hit(response.clone());
         }
-        state.tickets += 1;
-        let number = state.tickets;
+        state.last_ticket += 1;
+        let id = state.last_ticket;
         if state.entries.len() >= MAX_ENTRIES {
-            state.entries.retain(|_, entry| entry.begun.elapsed() < MAX_AGE);
+            state.entries.retain(|_, entry| entry.created_at.elapsed() < MAX_AGE);
         }
         if state.entries.len() < MAX_ENTRIES {
             let entry = Entry {
                 interval: (request.key.clone(), request.range_end.clone()),
-                ticket: number,
-                begun: Instant::now(),
-                answer: None,
+                ticket: id,
+                created_at: Instant::now(),
+                response: None,
             };
-            state.entries.insert(question.clone(), entry);
+            state.entries.insert(key.clone(), entry);
         }
-        Found::Missing(Ticket { question, number })
+        Lookup::Miss(Ticket { key, id })
     }
 
-    pub fn fill(&self, ticket: Ticket, answer: &Bytes) {
+    pub fn fill(&self, ticket: Ticket, response: &Bytes) {
         let mut state = self.state.lock();
-        let entry = state.entries.get_mut(&ticket.question);
-        if let Some(entry) = entry.filter(|entry| entry.ticket == ticket.number && answer.len() <= MAX_BYTES) {
-            entry.answer = Some(answer.clone());
+        let entry = state.entries.get_mut(&ticket.key);
+        if let Some(entry) = entry.filter(|entry| entry.ticket == ticket.id && response.len() <= MAX_RESPONSE_BYTES) {
+            entry.response = Some(response.clone());
         }
     }
 
     /// Removes the entries that overlap `written`, including those whose response is still in flight.
-    pub fn forget(&self, written: &[Interval]) {
+    pub fn invalidate(&self, written: &[Interval]) {
         let mut state = self.state.lock();
         let touched = |entry: &Entry| written.iter().any(|interval| overlap(&entry.interval, interval));
         state.entries.retain(|_, entry| !touched(entry));
@@ -147,35 +147,35 @@ mod tests {
         (key.into(), range_end.into())
     }
 
-    fn missing(cache: &Cache, token: &str, request: &RangeRequest) -> Option<Ticket> {
-        match cache.look(token.as_bytes(), request) {
-            Found::Answer(_) => None,
-            Found::Missing(ticket) => Some(ticket),
+    fn miss(cache: &Cache, token: &str, request: &RangeRequest) -> Option<Ticket> {
+        match cache.lookup(token.as_bytes(), request) {
+            Lookup::Hit(_) => None,
+            Lookup::Miss(ticket) => Some(ticket),
         }
     }
 
     #[test]
-    fn keeps_answers_until_a_write() {
-        let (cache, asked) = (Cache::default(), request("b", "d"));
-        let ticket = missing(&cache, "t", &asked).unwrap();
+    fn responses_are_cached_until_an_overlapping_write() {
+        let (cache, read) = (Cache::default(), request("b", "d"));
+        let ticket = miss(&cache, "t", &read).unwrap();
         cache.fill(ticket, &"answer".into());
-        assert!(missing(&cache, "t", &asked).is_none());
-        assert!(missing(&cache, "other", &asked).is_some(), "another user's answer");
+        assert!(miss(&cache, "t", &read).is_none());
+        assert!(miss(&cache, "other", &read).is_some(), "another token must miss");
         let linearizable = RangeRequest {
             serializable: false,
-            ..asked.clone()
+            ..read.clone()
         };
-        assert!(missing(&cache, "t", &linearizable).is_some(), "a linearizable read from here");
+        assert!(miss(&cache, "t", &linearizable).is_some(), "a linearizable read must miss");
 
-        let ticket = missing(&cache, "t", &asked).unwrap();
+        let ticket = miss(&cache, "t", &read).unwrap();
         cache.fill(ticket, &"answer".into());
-        cache.forget(&[interval("d", ""), interval("a", "b")]);
-        assert!(missing(&cache, "t", &asked).is_none());
-        cache.forget(&[interval("c", "")]);
-        let early = missing(&cache, "t", &asked).unwrap();
-        cache.forget(&[interval("a", "\0")]);
+        cache.invalidate(&[interval("d", ""), interval("a", "b")]);
+        assert!(miss(&cache, "t", &read).is_none());
+        cache.invalidate(&[interval("c", "")]);
+        let early = miss(&cache, "t", &read).unwrap();
+        cache.invalidate(&[interval("a", "\0")]);
         cache.fill(early, &"from before the write".into());
-        assert!(missing(&cache, "t", &asked).is_some());
+        assert!(miss(&cache, "t", &read).is_some());
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use compat::cobra::{Command, Flag, Kind, Values};
-use config::{Exit, complain, say};
+use config::{Exit, print_stderr, print_stdout};
 
 /// Runs a command to completion.
 pub type Run = fn(&Values) -> Exit;
@@ -285,21 +285,21 @@ const PROXY: &[Flag] = &[
 
 /// Runs the subcommand in `arguments`, which start with the program name. Returns `None` if there is no subcommand.
 pub fn run(arguments: &[String]) -> Option<Exit> {
-    let words: Vec<OsString> = arguments.iter().skip(1).map(OsString::from).collect();
-    let first = words.first()?;
+    let args: Vec<OsString> = arguments.iter().skip(1).map(OsString::from).collect();
+    let first = args.first()?;
     ETCD.commands.iter().find(|command| first == command.name())?;
-    let said = match ETCD.call(&words) {
+    let output = match ETCD.call(&args) {
         Ok(call) => return Some((call.run)(&call.flags)),
-        Err(said) => said,
+        Err(output) => output,
     };
-    say(&said.stdout);
-    complain(&said.stderr);
-    if !said.failed {
+    print_stdout(&output.stdout);
+    print_stderr(&output.stderr);
+    if !output.failed {
         return Some(Exit::OK);
     }
     // As in etcd, the error is repeated after the usage, without a trailing newline.
-    let error = said.stderr.lines().next().unwrap_or_default();
-    complain(error.trim_start_matches("Error: "));
+    let error = output.stderr.lines().next().unwrap_or_default();
+    print_stderr(error.trim_start_matches("Error: "));
     Some(Exit::REFUSED)
 }
 
@@ -308,7 +308,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_are_the_contracts() {
+    fn flags_match_the_contract() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/contract/etcd-subcommand-flags.tsv");
         let text = std::fs::read_to_string(path).unwrap();
         let wanted: Vec<Vec<&str>> = text.lines().skip(1).map(|line| line.split('\t').take(5).collect()).collect();

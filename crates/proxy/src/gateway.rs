@@ -12,9 +12,9 @@ use std::time::Duration;
 use compat::cobra::Values;
 use compat::strconv::quote;
 use compat::url::split_host_port;
-use config::{Exit, arguments, say};
+use config::{Exit, arguments, print_stdout};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use net::accept::{self, Arrival, Listener, Places};
+use net::accept::{self, ConnectionLimiter, Incoming, Listener};
 use telemetry::log::{self, error_field, field};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -24,9 +24,9 @@ use super::discover;
 /// For endpoints without a port.
 const DEFAULT_PORT: &str = "2379";
 /// After this, the next member is tried.
-const DIAL_LIMIT: Duration = Duration::from_secs(5);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Used for `--retry-delay=0`.
-const USUAL_DELAY: Duration = Duration::from_secs(5 * 60);
+const FALLBACK_RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
 
 /// Runs the gateway until the process is killed. Returns only if startup fails.
 pub fn start(values: &Values) -> Exit {
@@ -38,8 +38,8 @@ pub fn start(values: &Values) -> Exit {
     match run() {
         Ok(()) => Exit::OK,
         // etcd also prints this to stdout.
-        Err(refusal) => {
-            say(&format!("{refusal}\n"));
+        Err(message) => {
+            print_stdout(&format!("{message}\n"));
             Exit::REFUSED
         }
     }
@@ -70,19 +70,19 @@ async fn serve(values: &Values) -> Result<(), String> {
         members,
         retry_delay: Some(values.duration("retry-delay").to_std())
             .filter(|delay| !delay.is_zero())
-            .unwrap_or(USUAL_DELAY),
-        turns: AtomicUsize::new(0),
+            .unwrap_or(FALLBACK_RETRY_DELAY),
+        picks: AtomicUsize::new(0),
     });
     let names: Vec<String> = gateway.members.iter().map(Member::address).collect();
     log::info("ready to proxy client requests", &[field("endpoints", names)]);
     if let Err(error) = host::notify_ready() {
         log::warn("failed to notify systemd for readiness", &[error_field(&error)]);
     }
-    tokio::spawn(gateway.clone().look_after_the_lost());
-    let hand_over = |arrival: Arrival| drop(tokio::spawn(gateway.clone().join(arrival)));
+    tokio::spawn(gateway.clone().reactivate_members());
+    let dispatch = |incoming: Incoming| drop(tokio::spawn(gateway.clone().forward(incoming)));
     // The gateway has no graceful shutdown, and leaves connection limits to the members.
     let (_stop, never) = watch::channel(false);
-    accept::accept(listener, Places::new(u64::MAX), never, hand_over).await;
+    accept::accept(listener, ConnectionLimiter::new(u64::MAX), never, dispatch).await;
     Ok(())
 }
 
@@ -100,14 +100,14 @@ fn address(endpoint: &str) -> String {
 /// Rejects hosts that do not resolve, and a member whose address is the gateway's own.
 async fn check_addresses(listen: &str, members: &[Member]) -> Result<(), String> {
     let (host, port) = split_host_port(listen).ok_or_else(|| format!("failed to validate listen address: {listen}"))?;
-    let own = addresses(&host)
+    let listen_ips = resolve_ips(&host)
         .await
         .map_err(|_| format!("failed to resolve listen host: {host}"))?;
     for member in members {
-        let found = addresses(&member.host)
+        let found = resolve_ips(&member.host)
             .await
             .map_err(|_| format!("failed to resolve endpoint host: {}", member.host))?;
-        let same = found.iter().find(|address| own.contains(address));
+        let same = found.iter().find(|address| listen_ips.contains(address));
         if let Some(same) = same.filter(|_| member.port.to_string() == port) {
             let (name, port) = (member.address(), member.port);
             return Err(format!(
@@ -118,7 +118,7 @@ async fn check_addresses(listen: &str, members: &[Member]) -> Result<(), String>
     Ok(())
 }
 
-async fn addresses(host: &str) -> io::Result<Vec<IpAddr>> {
+async fn resolve_ips(host: &str) -> io::Result<Vec<IpAddr>> {
     Ok(client::resolve(host, 0).await?.iter().map(SocketAddr::ip).collect())
 }
 
@@ -129,7 +129,7 @@ struct Member {
     priority: u16,
     /// The SRV weight: the share of connections among members of equal priority.
     weight: u16,
-    lost: AtomicBool,
+    is_inactive: AtomicBool,
 }
 
 impl Member {
@@ -139,7 +139,7 @@ impl Member {
             port,
             priority,
             weight,
-            lost: AtomicBool::new(false),
+            is_inactive: AtomicBool::new(false),
         }
     }
 
@@ -151,7 +151,7 @@ impl Member {
 
     async fn dial(&self) -> io::Result<TcpStream> {
         let dialling = client::dial(&self.host, self.port);
-        let stream = tokio::time::timeout(DIAL_LIMIT, dialling).await;
+        let stream = tokio::time::timeout(DIAL_TIMEOUT, dialling).await;
         stream.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))
     }
 }
@@ -159,12 +159,12 @@ impl Member {
 struct Gateway {
     members: Vec<Member>,
     retry_delay: Duration,
-    turns: AtomicUsize,
+    picks: AtomicUsize,
 }
 
 impl Gateway {
-    async fn join(self: Arc<Gateway>, arrival: Arrival) {
-        let Ok((mut client, _place)) = arrival.into_stream() else { return };
+    async fn forward(self: Arc<Gateway>, incoming: Incoming) {
+        let Ok((mut client, _slot)) = incoming.into_stream() else { return };
         while let Some(member) = self.pick() {
             match member.dial().await {
                 Ok(mut stream) => {
@@ -173,7 +173,7 @@ impl Gateway {
                     return;
                 }
                 Err(error) => {
-                    member.lost.store(true, Ordering::Relaxed);
+                    member.is_inactive.store(true, Ordering::Relaxed);
                     let fields = [
                         field("address", member.address()),
                         field("interval", self.retry_delay),
@@ -188,35 +188,35 @@ impl Gateway {
     /// Chooses among the active members with the lowest priority value: by weight, or round-robin if all weights are
     /// zero.
     fn pick(&self) -> Option<&Member> {
-        let reachable = || self.members.iter().filter(|member| !member.lost.load(Ordering::Relaxed));
+        let reachable = || self.members.iter().filter(|member| !member.is_inactive.load(Ordering::Relaxed));
         let best = reachable().map(|member| member.priority).min()?;
         let candidates: Vec<&Member> = reachable().filter(|member| member.priority == best).collect();
-        let turn = self.turns.fetch_add(1, Ordering::Relaxed);
+        let sequence = self.picks.fetch_add(1, Ordering::Relaxed);
         let total: usize = candidates.iter().map(|member| usize::from(member.weight)).sum();
         if total == 0 {
-            return Some(candidates[turn % candidates.len()]);
+            return Some(candidates[sequence % candidates.len()]);
         }
         // Fibonacci hashing spreads the picks evenly over the weights, even if there are few of them.
-        let mut place = ((turn as u32).wrapping_mul(0x9e37_79b9) as usize * total) >> 32;
+        let mut offset = ((sequence as u32).wrapping_mul(0x9e37_79b9) as usize * total) >> 32;
         candidates.into_iter().find(|member| {
             let weight = usize::from(member.weight);
-            let here = place < weight;
-            place = place.saturating_sub(weight);
-            here
+            let is_chosen = offset < weight;
+            offset = offset.saturating_sub(weight);
+            is_chosen
         })
     }
 
-    async fn look_after_the_lost(self: Arc<Gateway>) {
+    async fn reactivate_members(self: Arc<Gateway>) {
         loop {
             tokio::time::sleep(self.retry_delay).await;
-            let lost = self.members.iter().filter(|member| member.lost.load(Ordering::Relaxed));
+            let inactive = self.members.iter().filter(|member| member.is_inactive.load(Ordering::Relaxed));
             let mut dials: FuturesUnordered<_> =
-                lost.map(|member| async move { (member, member.dial().await) }).collect();
+                inactive.map(|member| async move { (member, member.dial().await) }).collect();
             while let Some((member, dialled)) = dials.next().await {
                 let mut fields = vec![field("address", member.address())];
                 match dialled {
                     Ok(_) => {
-                        member.lost.store(false, Ordering::Relaxed);
+                        member.is_inactive.store(false, Ordering::Relaxed);
                         log::info("activated", &fields);
                     }
                     Err(error) => {
@@ -247,12 +247,12 @@ mod tests {
     }
 
     #[test]
-    fn turns_follow_priority_and_weight() {
+    fn picks_follow_priority_and_weight() {
         let member = |port, priority, weight| Member::new("h".to_owned(), port, (priority, weight));
         let gateway = |members| Gateway {
             members,
             retry_delay: Duration::ZERO,
-            turns: AtomicUsize::new(0),
+            picks: AtomicUsize::new(0),
         };
         let count = |gateway: &Gateway| {
             let mut counts = [0; 4];
@@ -263,11 +263,11 @@ mod tests {
         };
         let equal = gateway(vec![member(0, 0, 0), member(1, 0, 0), member(2, 1, 9)]);
         assert_eq!(count(&equal), [500, 500, 0, 0]);
-        equal.members[0].lost.store(true, Ordering::Relaxed);
+        equal.members[0].is_inactive.store(true, Ordering::Relaxed);
         assert_eq!(count(&equal), [0, 1000, 0, 0]);
-        equal.members[1].lost.store(true, Ordering::Relaxed);
+        equal.members[1].is_inactive.store(true, Ordering::Relaxed);
         assert_eq!(count(&equal), [0, 0, 1000, 0]);
-        equal.members[2].lost.store(true, Ordering::Relaxed);
+        equal.members[2].is_inactive.store(true, Ordering::Relaxed);
         assert!(equal.pick().is_none());
 
         let weighted = count(&gateway(vec![member(0, 0, 3), member(1, 0, 1), member(2, 0, 0)]));

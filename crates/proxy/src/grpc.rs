@@ -8,9 +8,9 @@ use client::{Client, Options as ClientOptions};
 use compat::cobra::Values;
 use compat::url::{self, split_host_port};
 use config::{Exit, check_tls_versions, tls_version};
-use gateway::Doors;
-use gateway::workers::{Door, Workers};
-use net::accept::{Admission, Listener, Places};
+use gateway::ListenerKind;
+use gateway::workers::{ListenerConfig, Workers};
+use net::accept::{Admission, ConnectionLimiter, Listener};
 use net::dial::Dialler;
 use net::fetch::Client as Fetcher;
 use net::tls::{self, ServerTls, TlsSettings, Trust};
@@ -21,38 +21,38 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
 use super::discover;
+use super::endpoints::HttpEndpoints;
 use super::leasing::Leasing;
 use super::namespace::Namespace;
-use super::pages::Pages;
 use super::registry::Registry;
 use super::services::{Options, Services};
 use super::upstream::Upstream;
 
-const DIAL_LIMIT: Duration = Duration::from_secs(5);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long calls in flight may continue after SIGTERM or SIGINT.
-const DRAIN_LIMIT: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the proxy until SIGTERM or SIGINT. A nonzero `Exit` means that startup failed.
 pub fn start(values: &Values) -> Exit {
     let level = if values.flag("debug") { Level::Debug } else { Level::Info };
     log::install(log::Logger::new(level, log::Format::Json, log::Sinks::stderr()));
     let run = || {
-        check(values)?;
+        validate_flags(values)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.map_err(|error| error.to_string())?.block_on(serve(values))
     };
     match run() {
         Ok(()) => Exit::OK,
-        Err(refusal) => {
+        Err(message) => {
             log::flush();
-            eprintln!("{refusal}");
+            eprintln!("{message}");
             Exit::REFUSED
         }
     }
 }
 
 /// The checks that need only the flags, and no I/O.
-fn check(values: &Values) -> Result<(), String> {
+fn validate_flags(values: &Values) -> Result<(), String> {
     let (prefix, ttl) = (values.text("resolver-prefix"), values.int("resolver-ttl"));
     if !prefix.is_empty() && ttl < 1 {
         return Err(format!("invalid resolver-ttl {ttl}"));
@@ -73,54 +73,54 @@ fn check(values: &Values) -> Result<(), String> {
 async fn serve(values: &Values) -> Result<(), String> {
     let mut terminate = signal(SignalKind::terminate()).map_err(|error| error.to_string())?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(|error| error.to_string())?;
-    let files = listening_tls(values)?;
+    let settings = server_tls_settings(values)?;
     let address = values.text("listen-addr");
     if split_host_port(address).is_none() {
         return Err(format!("listen tcp: address {address}: missing port in address"));
     }
-    let scheme = if files.is_some() { "https" } else { "http" };
+    let scheme = if settings.is_some() { "https" } else { "http" };
     let listener = listen(&format!("{scheme}://{address}"))?;
-    let server_tls = match &files {
-        Some(files) => Some(Arc::new(ServerTls::new(files.clone()).map_err(|error| error.to_string())?)),
+    let server_tls = match &settings {
+        Some(settings) => Some(Arc::new(ServerTls::new(settings.clone()).map_err(|error| error.to_string())?)),
         None => None,
     };
     log::info("listening for gRPC proxy client requests", &[field("address", address)]);
 
     let cluster = Cluster::find(values).await?;
     let metrics = Metrics::new(false);
-    let pages = Arc::new(pages(values, &cluster, files, metrics.clone())?);
+    let endpoints = Arc::new(http_endpoints(values, &cluster, settings, metrics.clone())?);
     let options = options(values, &cluster.upstream);
 
     host::raise_file_limit();
-    let places = host::connection_limit()
-        .map(Places::new)
+    let limiter = host::connection_limit()
+        .map(ConnectionLimiter::new)
         .map_err(|limit| format!("file descriptor limit of {limit} is too low"))?;
     let (stop, shutdown) = watch::channel(false);
     let threads = host::workers();
     let workers = Workers::start(threads, shutdown).map_err(|error| error.to_string())?;
-    let door = Door {
+    let listener_config = ListenerConfig {
         services: Services::new(cluster.upstream, options, metrics),
-        http: pages,
-        doors: Doors::Client,
+        http: endpoints,
+        doors: ListenerKind::Client,
         pages: true,
         admission: Admission::of_clients(server_tls.clone()),
         config: Arc::new(transport(values)),
     };
     if let Some(metrics_address) = Some(values.text("metrics-addr")).filter(|address| !address.is_empty()) {
-        let door = Door {
-            doors: Doors::Metrics,
+        let listener_config = ListenerConfig {
+            doors: ListenerKind::Metrics,
             config: Arc::new(http2::Config {
                 grpc: false,
                 ..transport(values)
             }),
             admission: Admission::of_clients(server_tls.filter(|_| metrics_address.starts_with("https"))),
-            ..door.clone()
+            ..listener_config.clone()
         };
-        let places = Places::evicting(host::FILES_FOR_METRICS);
-        tokio::spawn(workers.clone().listen(listen(metrics_address)?, door, places));
+        let limiter = ConnectionLimiter::evicting(host::FILES_FOR_METRICS);
+        tokio::spawn(workers.clone().listen(listen(metrics_address)?, listener_config, limiter));
         log::info("gRPC proxy listening for metrics", &[field("address", metrics_address)]);
     }
-    tokio::spawn(workers.clone().listen(listener, door, places));
+    tokio::spawn(workers.clone().listen(listener, listener_config, limiter));
     log::info("started gRPC proxy", &[field("address", address)]);
     if let Err(error) = host::notify_ready() {
         log::warn("failed to notify systemd for readiness", &[error_field(&error)]);
@@ -130,26 +130,26 @@ async fn serve(values: &Values) -> Result<(), String> {
         _ = interrupt.recv() => {}
     }
     let _ = stop.send(true);
-    workers.drained(DRAIN_LIMIT).await;
+    workers.drained(DRAIN_TIMEOUT).await;
     log::info("stop listening gRPC proxy client requests", &[field("address", address)]);
     Ok(())
 }
 
 /// `/proxy/health` checks this proxy through its advertised address, so it gets a client of that address.
-fn pages(
+fn http_endpoints(
     values: &Values,
     cluster: &Cluster,
-    own_files: Option<TlsSettings>,
+    listener_tls: Option<TlsSettings>,
     metrics: Arc<Metrics>,
-) -> Result<Pages, String> {
-    let (files, trust) = cluster.tls.clone();
-    Ok(Pages {
+) -> Result<HttpEndpoints, String> {
+    let (settings, trust) = cluster.tls.clone();
+    Ok(HttpEndpoints {
         cluster: cluster.upstream.clone(),
-        own: match values.text("advertise-client-url") {
+        self_client: match values.text("advertise-client-url") {
             "" => None,
-            address => Some(own_client(address, own_files)?),
+            address => Some(self_client(address, listener_tls)?),
         },
-        fetcher: Fetcher::new(Arc::new(Dialler::new(files, trust))),
+        fetcher: Fetcher::new(Arc::new(Dialler::new(settings, trust))),
         metrics,
         profiles: values.flag("enable-pprof"),
     })
@@ -162,7 +162,7 @@ fn options(values: &Values, cluster: &Upstream) -> Options {
         prefix: values.text("resolver-prefix").trim_end_matches('/').to_owned(),
         ttl: values.int("resolver-ttl"),
     };
-    tokio::spawn(registry.clone().keep(cluster.clone()));
+    tokio::spawn(registry.clone().run(cluster.clone()));
     Options {
         leasing: Leasing::start(values.text("experimental-leasing-prefix"), cluster.clone()),
         registry,
@@ -177,29 +177,29 @@ fn listen(address: &str) -> Result<Listener, String> {
 }
 
 /// The listener's TLS settings, or `None` for plaintext. Generates the certificate for `--auto-tls`.
-fn listening_tls(values: &Values) -> Result<Option<TlsSettings>, String> {
-    let mut files = TlsSettings {
+fn server_tls_settings(values: &Values) -> Result<Option<TlsSettings>, String> {
+    let mut settings = TlsSettings {
         cert_file: values.text("cert-file").to_owned(),
         key_file: values.text("key-file").to_owned(),
         trusted_ca_file: values.text("trusted-ca-file").to_owned(),
         ..TlsSettings::default()
     };
-    if files == TlsSettings::default() {
+    if settings == TlsSettings::default() {
         if !values.flag("auto-tls") {
             return Ok(None);
         }
         let directory = Path::new(values.text("data-dir")).join("fixtures").join("proxy");
         let host = split_host_port(values.text("listen-addr")).map(|(host, _)| host);
         let years = values.uint("self-signed-cert-validity");
-        let made =
+        let generated =
             tls::auto::certificate(&directory, &Vec::from_iter(host), years).map_err(|error| error.to_string())?;
-        (files.cert_file, files.key_file) = made;
+        (settings.cert_file, settings.key_file) = generated;
     }
-    files.crl_file = values.text("client-crl-file").to_owned();
-    files.cipher_suites = values.list("listen-cipher-suites").to_vec();
-    files.min_version = values.text("tls-min-version").to_owned();
-    files.max_version = values.text("tls-max-version").to_owned();
-    Ok(Some(files))
+    settings.crl_file = values.text("client-crl-file").to_owned();
+    settings.cipher_suites = values.list("listen-cipher-suites").to_vec();
+    settings.min_version = values.text("tls-min-version").to_owned();
+    settings.max_version = values.text("tls-max-version").to_owned();
+    Ok(Some(settings))
 }
 
 /// The upstream cluster, and the TLS settings for connections to it.
@@ -210,15 +210,15 @@ struct Cluster {
 
 impl Cluster {
     async fn find(values: &Values) -> Result<Cluster, String> {
-        let files = TlsSettings {
+        let settings = TlsSettings {
             cert_file: values.text("cert").to_owned(),
             key_file: values.text("key").to_owned(),
             trusted_ca_file: values.text("cacert").to_owned(),
             ..TlsSettings::default()
         };
-        if let Some(name) = common_name(&files.cert_file).filter(|name| !name.is_empty()) {
+        if let Some(name) = common_name(&settings.cert_file).filter(|name| !name.is_empty()) {
             // The cluster would authenticate every client of the proxy as that user.
-            return Err(format!("cert has non empty Common Name ({name}): {}", files.cert_file));
+            return Err(format!("cert has non empty Common Name ({name}): {}", settings.cert_file));
         }
         let skip = values.flag("insecure-skip-tls-verify");
         if skip {
@@ -228,51 +228,51 @@ impl Cluster {
                 &[],
             );
         }
-        let secure = skip || files != TlsSettings::default();
+        let secure = skip || settings != TlsSettings::default();
         let trust = if skip { Trust::Anybody } else { Trust::Authorities };
-        let found = discover(values, &files.trusted_ca_file).await?;
+        let found = discover(values, &settings.trusted_ca_file).await?;
         let mut endpoints: Vec<String> = found.into_iter().map(|found| found.url).collect();
         if endpoints.is_empty() {
             endpoints = values.list("endpoints").to_vec();
         }
         let bytes = |flag: &str| usize::try_from(values.int(flag)).ok().filter(|bytes| *bytes > 0);
-        let usual = ClientOptions::default();
+        let defaults = ClientOptions::default();
         let options = ClientOptions {
-            dial_timeout: DIAL_LIMIT,
-            max_send_message_bytes: bytes("max-send-bytes").unwrap_or(usual.max_send_message_bytes),
-            max_receive_message_bytes: bytes("max-recv-bytes").unwrap_or(usual.max_receive_message_bytes),
+            dial_timeout: DIAL_TIMEOUT,
+            max_send_message_bytes: bytes("max-send-bytes").unwrap_or(defaults.max_send_message_bytes),
+            max_receive_message_bytes: bytes("max-recv-bytes").unwrap_or(defaults.max_receive_message_bytes),
             keepalive_interval: Some(values.duration("dial-keepalive-time").to_std()).filter(|time| !time.is_zero()),
             keepalive_timeout: values.duration("dial-keepalive-timeout").to_std(),
             keepalive_without_streams: values.flag("permit-without-stream"),
-            ..usual
+            ..defaults
         };
-        let tls = (files, trust);
-        let of_cluster = tls.clone();
+        let tls = (settings, trust);
+        let cluster_tls = tls.clone();
         let connect = move |endpoints: &[String]| {
-            upstream::client(endpoints, secure.then(|| of_cluster.clone()), options.clone())
+            upstream::client(endpoints, secure.then(|| cluster_tls.clone()), options.clone())
         };
         let client = connect(&endpoints).map_err(|error| error.to_string())?;
         let upstream = Upstream::new(client, Namespace::new(values.text("namespace")));
         let interval = values.duration("endpoints-auto-sync-interval").to_std();
         if !interval.is_zero() {
-            tokio::spawn(upstream.clone().follow_members(interval, connect));
+            tokio::spawn(upstream.clone().auto_sync(interval, connect));
         }
         Ok(Cluster { upstream, tls })
     }
 }
 
 /// A client of the proxy itself.
-fn own_client(address: &str, files: Option<TlsSettings>) -> Result<Client, String> {
-    let tls = files.map(|files| {
-        let authorities = if files.trusted_ca_file.is_empty() {
+fn self_client(address: &str, settings: Option<TlsSettings>) -> Result<Client, String> {
+    let tls = settings.map(|settings| {
+        let trust = if settings.trusted_ca_file.is_empty() {
             Trust::Anybody
         } else {
             Trust::Authorities
         };
-        (files, authorities)
+        (settings, trust)
     });
     let options = ClientOptions {
-        dial_timeout: DIAL_LIMIT,
+        dial_timeout: DIAL_TIMEOUT,
         ..ClientOptions::default()
     };
     upstream::client(&[address.to_owned()], tls, options).map_err(|error| error.to_string())
@@ -287,16 +287,18 @@ fn common_name(file: &str) -> Option<String> {
 }
 
 fn transport(values: &Values) -> http2::Config {
-    let usual = http2::Config::default();
-    let or = |flag: &str, usual: Duration| {
-        Some(values.duration(flag).to_std()).filter(|time| !time.is_zero()).unwrap_or(usual)
+    let defaults = http2::Config::default();
+    let or = |flag: &str, defaults: Duration| {
+        Some(values.duration(flag).to_std())
+            .filter(|time| !time.is_zero())
+            .unwrap_or(defaults)
     };
     http2::Config {
         max_concurrent_streams: u32::try_from(values.uint("max-concurrent-streams")).unwrap_or(u32::MAX),
-        keepalive_interval: or("grpc-keepalive-interval", usual.keepalive_interval),
-        keepalive_timeout: or("grpc-keepalive-timeout", usual.keepalive_timeout),
-        keepalive_min_interval: or("grpc-keepalive-min-time", usual.keepalive_min_interval),
-        ..usual
+        keepalive_interval: or("grpc-keepalive-interval", defaults.keepalive_interval),
+        keepalive_timeout: or("grpc-keepalive-timeout", defaults.keepalive_timeout),
+        keepalive_min_interval: or("grpc-keepalive-min-time", defaults.keepalive_min_interval),
+        ..defaults
     }
 }
 
@@ -304,11 +306,11 @@ fn transport(values: &Values) -> http2::Config {
 mod tests {
     use std::ffi::OsString;
 
-    use super::check;
+    use super::validate_flags;
     use crate::commands::ETCD;
 
     #[test]
-    fn refuses_with_etcds_words() {
+    fn invalid_flags_get_etcd_error_messages() {
         for (flags, expected) in [
             ("--resolver-ttl=3", "invalid resolver-prefix \"\""),
             ("--resolver-prefix=x", "invalid resolver-ttl 0"),
@@ -325,9 +327,9 @@ mod tests {
                 "cipher suites cannot be configured when only TLS1.3 is enabled",
             ),
         ] {
-            let words = ["grpc-proxy", "start"].into_iter().chain(flags.split(' '));
-            let call = ETCD.call(&words.map(OsString::from).collect::<Vec<_>>()).unwrap();
-            assert_eq!(check(&call.flags).unwrap_err(), expected, "{flags}");
+            let args = ["grpc-proxy", "start"].into_iter().chain(flags.split(' '));
+            let call = ETCD.call(&args.map(OsString::from).collect::<Vec<_>>()).unwrap();
+            assert_eq!(validate_flags(&call.flags).unwrap_err(), expected, "{flags}");
         }
     }
 }

@@ -41,11 +41,11 @@ const CONCURRENT_RELEASES: usize = 256;
 /// The lease's TTL in seconds, and so how long a crashed proxy keeps its keys.
 const TTL: i64 = 60;
 /// The delay before a lost lease is replaced.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A waiting write retries at this interval, because it may miss the deletion of an owner key.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a revoked key is not acquired again, because other proxies are writing it.
-const ABSTENTION: Duration = Duration::from_secs(2);
+const REACQUIRE_DELAY: Duration = Duration::from_secs(2);
 const REVOKE: &[u8] = b"REVOKE";
 
 pub struct Leasing {
@@ -61,13 +61,13 @@ pub struct Leasing {
 struct State {
     lease: i64,
     /// A lower bound on the lease's expiry.
-    good_until: Option<Instant>,
+    valid_until: Option<Instant>,
     keys: HashMap<Bytes, Owned>,
     /// Revoked keys, and when each may be acquired again.
-    given_up: HashMap<Bytes, Instant>,
+    revoked: HashMap<Bytes, Instant>,
     /// The ranges of this proxy's writes in flight.
     writes: Vec<Arc<[Interval]>>,
-    tickets: u64,
+    last_ticket: u64,
 }
 
 /// A key that this proxy owns or is acquiring.
@@ -78,46 +78,46 @@ struct Owned {
     /// Identifies the only read that may fill `cached`.
     ticket: u64,
     /// The token, and the response that it received.
-    answer: Option<(Bytes, Bytes)>,
+    cached: Option<(Bytes, Bytes)>,
 }
 
 /// Registers a write in flight. No key in its ranges is served from the cache until this is dropped.
-struct Writing<'l> {
+struct WriteGuard<'l> {
     leasing: &'l Leasing,
     keys: Arc<[Interval]>,
 }
 
 impl State {
-    fn is_written(&self, key: &Bytes) -> bool {
-        let alone = (key.clone(), Bytes::new());
-        self.writes.iter().flat_map(|keys| keys.iter()).any(|keys| overlap(keys, &alone))
+    fn is_being_written(&self, key: &Bytes) -> bool {
+        let interval = (key.clone(), Bytes::new());
+        self.writes.iter().flat_map(|keys| keys.iter()).any(|keys| overlap(keys, &interval))
     }
 
     /// Drops the cached responses in `written`, and prevents reads in flight from filling them.
-    fn forget(&mut self, written: &[Interval]) {
+    fn invalidate(&mut self, written: &[Interval]) {
         for (key, owned) in &mut self.keys {
             if written.iter().any(|keys| overlap(keys, &(key.clone(), Bytes::new()))) {
-                (owned.ticket, owned.answer) = (0, None);
+                (owned.ticket, owned.cached) = (0, None);
             }
         }
     }
 }
 
-impl<'l> Writing<'l> {
-    fn begin(leasing: &'l Leasing, keys: &[Interval]) -> Writing<'l> {
+impl<'l> WriteGuard<'l> {
+    fn begin(leasing: &'l Leasing, keys: &[Interval]) -> WriteGuard<'l> {
         let keys: Arc<[Interval]> = keys.into();
         let mut state = leasing.state.lock();
-        state.forget(&keys);
+        state.invalidate(&keys);
         state.writes.push(keys.clone());
-        Writing { leasing, keys }
+        WriteGuard { leasing, keys }
     }
 }
 
-impl Drop for Writing<'_> {
+impl Drop for WriteGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.leasing.state.lock();
         state.writes.retain(|keys| !Arc::ptr_eq(keys, &self.keys));
-        state.forget(&self.keys);
+        state.invalidate(&self.keys);
     }
 }
 
@@ -130,7 +130,7 @@ impl Leasing {
             state: Mutex::default(),
             released: Notify::new(),
         });
-        tokio::spawn(leasing.clone().own());
+        tokio::spawn(leasing.clone().run());
         Some(leasing)
     }
 
@@ -138,7 +138,7 @@ impl Leasing {
     /// forwards the read.
     pub async fn range(&self, cx: &Context, request: &RangeRequest) -> Option<Bytes> {
         let key = &request.key;
-        if key.is_empty() || *request != alone(key) {
+        if key.is_empty() || *request != single_key_read(key) {
             return None;
         }
         let token = Bytes::copy_from_slice(
@@ -149,23 +149,23 @@ impl Leasing {
         );
         let (lease, ticket) = {
             let (mut state, now) = (self.state.lock(), Instant::now());
-            if state.good_until.is_none_or(|until| until <= now)
-                || state.given_up.get(key).is_some_and(|until| *until > now)
+            if state.valid_until.is_none_or(|until| until <= now)
+                || state.revoked.get(key).is_some_and(|until| *until > now)
             {
                 return None;
             }
-            if let Some((of, answer)) = state.keys.get(key).and_then(|owned| owned.answer.as_ref())
-                && *of == token
+            if let Some((cached_token, reply)) = state.keys.get(key).and_then(|owned| owned.cached.as_ref())
+                && *cached_token == token
             {
-                return Some(answer.clone());
+                return Some(reply.clone());
             }
-            state.tickets += 1;
-            let ticket = state.tickets;
+            state.last_ticket += 1;
+            let ticket = state.last_ticket;
             state.keys.entry(key.clone()).or_default().ticket = ticket;
             (state.lease, ticket)
         };
-        let (owner, _) = self.owner(&(key.clone(), Bytes::new()));
-        let take = PutRequest {
+        let (owner, _) = self.owner_keys(&(key.clone(), Bytes::new()));
+        let acquire = PutRequest {
             key: owner.clone(),
             lease,
             ..PutRequest::default()
@@ -180,47 +180,53 @@ impl Leasing {
         };
         let txn = TxnRequest {
             compare: vec![created_before((owner.clone(), Bytes::new()), 1), without_lease],
-            success: operations([Request::RequestRange(alone(key)), Request::RequestPut(take)]),
-            failure: operations([Request::RequestRange(alone(key)), Request::RequestRange(alone(&owner))]),
+            success: operations([Request::RequestRange(single_key_read(key)), Request::RequestPut(acquire)]),
+            failure: operations([
+                Request::RequestRange(single_key_read(key)),
+                Request::RequestRange(single_key_read(&owner)),
+            ]),
         };
         // On any error, such as no permission for owner keys or a lost lease, the original read is forwarded.
-        let answer = self.txn(cx, &txn).await.ok()?;
-        let (header, succeeded) = (answer.header, answer.succeeded);
-        let mut found = answer.responses.into_iter().filter_map(|answer| match answer.response {
+        let reply = self.txn(cx, &txn).await.ok()?;
+        let (header, succeeded) = (reply.header, reply.succeeded);
+        let mut found = reply.responses.into_iter().filter_map(|reply| match reply.response {
             Some(Response::ResponseRange(found)) => Some(found),
             _ => None,
         });
-        let pair = RangeResponse { header, ..found.next()? };
+        let fetched = RangeResponse { header, ..found.next()? };
         let created = if succeeded {
             header?.revision
         } else {
             let owner = found.next().and_then(|mut owners| owners.kvs.pop());
             owner.filter(|owner| owner.lease == lease && owner.value != REVOKE)?.create_revision
         };
-        let answer = Bytes::from(pair.encode_to_vec());
+        let reply = Bytes::from(fetched.encode_to_vec());
         let mut state = self.state.lock();
-        let free = !state.is_written(key) && pair.kvs.iter().all(|pair| pair.lease == 0);
+        let is_cacheable = !state.is_being_written(key) && fetched.kvs.iter().all(|fetched| fetched.lease == 0);
         if let Some(owned) = state.keys.get_mut(key).filter(|owned| owned.ticket == ticket) {
             owned.created = created;
-            owned.answer = free.then(|| (token, answer.clone()));
+            owned.cached = is_cacheable.then(|| (token, reply.clone()));
         }
-        Some(answer)
+        Some(reply)
     }
 
     /// Performs a write once no other proxy owns a key in `written`. Revokes their ownership, and waits for the
     /// release.
     pub async fn write(&self, cx: &Context, request: Request, written: &[Interval]) -> Result<Bytes, Status> {
-        let _writing = Writing::begin(self, written);
+        let _writing = WriteGuard::begin(self, written);
         loop {
             let guard = |keys: &Interval| {
                 let created = self.state.lock().keys.get(&keys.0).map_or(0, |owned| owned.created);
                 // For a range, this proxy's own owner keys must also go: one revision cannot distinguish them from
                 // others.
-                created_before(self.owner(keys), if keys.1.is_empty() { created + 1 } else { 1 })
+                created_before(self.owner_keys(keys), if keys.1.is_empty() { created + 1 } else { 1 })
             };
             let owners = written.iter().map(|keys| {
-                let (key, range_end) = self.owner(keys);
-                Request::RequestRange(RangeRequest { range_end, ..alone(&key) })
+                let (key, range_end) = self.owner_keys(keys);
+                Request::RequestRange(RangeRequest {
+                    range_end,
+                    ..single_key_read(&key)
+                })
             });
             let txn = TxnRequest {
                 compare: written.iter().map(guard).collect(),
@@ -228,46 +234,46 @@ impl Leasing {
                 failure: operations(owners),
             };
             let released = self.released.notified();
-            let mut answer = self.txn(cx, &txn).await?;
-            if answer.succeeded {
-                let own = answer.responses.pop().and_then(|answer| answer.response);
-                return Ok(encoded(own, answer.header));
+            let mut result = self.txn(cx, &txn).await?;
+            if result.succeeded {
+                let inner = result.responses.pop().and_then(|result| result.response);
+                return Ok(encode_response(inner, result.header));
             }
-            for answer in answer.responses {
-                if let Some(Response::ResponseRange(owners)) = answer.response {
+            for result in result.responses {
+                if let Some(Response::ResponseRange(owners)) = result.response {
                     for batch in owners.kvs.chunks(CONCURRENT_RELEASES) {
                         let held = batch.iter().filter(|owner| owner.value != REVOKE);
                         try_join_all(held.map(|owner| async { self.txn(cx, &revocation(owner)).await })).await?;
                     }
                 }
             }
-            let _ = timeout(LOOK_AGAIN, released).await;
+            let _ = timeout(RECHECK_INTERVAL, released).await;
         }
     }
 
     async fn txn(&self, cx: &Context, txn: &TxnRequest) -> Result<TxnResponse, Status> {
-        let number = METHODS
+        let index = METHODS
             .iter()
             .position(|entry| entry.method == Method::Txn)
-            .expect("a method of etcd");
-        let answer = self.upstream.forward(number, cx, &txn.encode_to_vec().into()).await?;
-        TxnResponse::decode(answer).map_err(malformed)
+            .expect("Txn is in METHODS");
+        let response = self.upstream.forward(index, cx, &txn.encode_to_vec().into()).await?;
+        TxnResponse::decode(response).map_err(malformed)
     }
 
     /// Maps an interval to the interval of its owner keys.
-    fn owner(&self, (key, range_end): &Interval) -> Interval {
+    fn owner_keys(&self, (key, range_end): &Interval) -> Interval {
         let (mut key, mut range_end) = (key.clone(), range_end.clone());
-        self.owners.enclose(&mut key, &mut range_end);
+        self.owners.prefix_range(&mut key, &mut range_end);
         (key, range_end)
     }
 
-    async fn own(self: Arc<Leasing>) {
+    async fn run(self: Arc<Leasing>) {
         loop {
             let (client, mut lease) = (self.upstream.client(), 0);
-            let Err(error) = self.own_under(&client, &mut lease).await;
+            let Err(error) = self.run_session(&client, &mut lease).await;
             {
                 let mut state = self.state.lock();
-                state.good_until = None;
+                state.valid_until = None;
                 state.keys.clear();
             }
             log::warn(
@@ -279,21 +285,21 @@ impl Leasing {
             while lease != 0
                 && matches!(client.lease_revoke(&revoke).await, Err(error) if error.code == Code::Unavailable)
             {
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Grants and renews a lease, and releases keys that other proxies revoke. Returns at the first error.
-    async fn own_under(&self, client: &Client, lease: &mut i64) -> Result<Infallible, api::Status> {
-        let begun = Instant::now();
+    async fn run_session(&self, client: &Client, lease: &mut i64) -> Result<Infallible, api::Status> {
+        let start = Instant::now();
         let granted = client.lease_grant(&LeaseGrantRequest { ttl: TTL, id: 0 }).await?;
         *lease = granted.id;
-        let life = Duration::from_secs(granted.ttl.unsigned_abs());
-        let (mut key, mut range_end) = self.owners.all();
+        let ttl = Duration::from_secs(granted.ttl.unsigned_abs());
+        let (mut key, mut range_end) = self.owners.full_range();
         if let Some(namespace) = &self.upstream.namespace {
-            namespace.enclose(&mut key, &mut range_end);
+            namespace.prefix_range(&mut key, &mut range_end);
         }
         let watched = WatchCreateRequest {
             key,
@@ -302,27 +308,27 @@ impl Leasing {
             ..WatchCreateRequest::default()
         };
         let mut watch = Watch::new(client, watched);
-        let (beats, mut answers) = client.lease_keep_alive().await?;
-        let mut pace = tokio::time::interval(life / 3);
+        let (keep_alives, mut renewals) = client.lease_keep_alive().await?;
+        let mut ticker = tokio::time::interval(ttl / 3);
         // When the oldest unanswered keepalive was sent. Its response extends the lease to at least one TTL after that.
         let mut sent = None;
         {
             let mut state = self.state.lock();
-            (state.lease, state.good_until) = (granted.id, Some(begun + life));
+            (state.lease, state.valid_until) = (granted.id, Some(start + ttl));
         }
         loop {
             tokio::select! {
-                _ = pace.tick() => {
+                _ = ticker.tick() => {
                     sent.get_or_insert_with(Instant::now);
                     // If the stream has ended, the receiver reports why.
-                    let _ = beats.send(&LeaseKeepAliveRequest { id: granted.id }).await;
+                    let _ = keep_alives.send(&LeaseKeepAliveRequest { id: granted.id }).await;
                 }
-                answer = answers.message() => {
-                    if answer?.is_none_or(|answer| answer.ttl <= 0) {
+                renewal = renewals.message() => {
+                    if renewal?.is_none_or(|renewal| renewal.ttl <= 0) {
                         return Err(Error::LeaseNotFound.into());
                     }
                     if let Some(sent) = sent.take() {
-                        self.state.lock().good_until = Some(sent + life);
+                        self.state.lock().valid_until = Some(sent + ttl);
                     }
                 }
                 changes = watch.next() => {
@@ -331,11 +337,11 @@ impl Leasing {
                         return Err(api::Status::new(Code::Unavailable, changes.cancel_reason));
                     }
                     for batch in changes.events.chunks(CONCURRENT_RELEASES) {
-                        let heard = batch.iter().map(|event| {
+                        let handled = batch.iter().map(|event| {
                             let deleted = event.r#type == EventType::Delete as i32;
-                            self.hear(client, deleted, event.kv.clone().unwrap_or_default())
+                            self.on_owner_event(client, deleted, event.kv.clone().unwrap_or_default())
                         });
-                        try_join_all(heard).await?;
+                        try_join_all(handled).await?;
                     }
                 }
             }
@@ -343,24 +349,24 @@ impl Leasing {
     }
 
     /// Wakes waiting writes if an owner key was deleted, and releases the key if this proxy's ownership was revoked.
-    async fn hear(&self, client: &Client, deleted: bool, owner: KeyValue) -> Result<(), api::Status> {
+    async fn on_owner_event(&self, client: &Client, deleted: bool, owner: KeyValue) -> Result<(), api::Status> {
         if deleted {
             self.released.notify_waiters();
             return Ok(());
         }
-        let mut pair = owner.clone();
+        let mut kv = owner.clone();
         if let Some(namespace) = &self.upstream.namespace {
-            namespace.strip(&mut pair);
+            namespace.strip(&mut kv);
         }
-        self.owners.strip(&mut pair);
+        self.owners.strip(&mut kv);
         {
             let (mut state, now) = (self.state.lock(), Instant::now());
             if owner.value != REVOKE || owner.lease != state.lease {
                 return Ok(());
             }
-            state.keys.remove(&pair.key);
-            state.given_up.retain(|_, until| *until > now);
-            state.given_up.insert(pair.key, now + ABSTENTION);
+            state.keys.remove(&kv.key);
+            state.revoked.retain(|_, until| *until > now);
+            state.revoked.insert(kv.key, now + REACQUIRE_DELAY);
         }
         let delete = DeleteRangeRequest {
             key: owner.key.clone(),
@@ -376,7 +382,7 @@ impl Leasing {
 }
 
 /// A linearizable read of one key, without options.
-fn alone(key: &Bytes) -> RangeRequest {
+fn single_key_read(key: &Bytes) -> RangeRequest {
     RangeRequest {
         key: key.clone(),
         ..RangeRequest::default()
@@ -399,13 +405,13 @@ fn created_before((key, range_end): Interval, revision: i64) -> Compare {
     }
 }
 
-fn unchanged(pair: &KeyValue) -> Compare {
+fn unchanged(kv: &KeyValue) -> Compare {
     Compare {
         result: CompareResult::Equal as i32,
         target: CompareTarget::Mod as i32,
-        key: pair.key.clone(),
+        key: kv.key.clone(),
         range_end: Bytes::new(),
-        target_union: Some(TargetUnion::ModRevision(pair.mod_revision)),
+        target_union: Some(TargetUnion::ModRevision(kv.mod_revision)),
     }
 }
 
@@ -425,14 +431,14 @@ fn revocation(owner: &KeyValue) -> TxnRequest {
 }
 
 /// Encodes an operation's response from a transaction as a standalone response, with the transaction's header.
-fn encoded(answer: Option<Response>, header: Option<ResponseHeader>) -> Bytes {
-    let bytes = match answer {
-        Some(Response::ResponseRange(answer)) => RangeResponse { header, ..answer }.encode_to_vec(),
-        Some(Response::ResponsePut(answer)) => PutResponse { header, ..answer }.encode_to_vec(),
-        Some(Response::ResponseDeleteRange(answer)) => DeleteRangeResponse { header, ..answer }.encode_to_vec(),
-        Some(Response::ResponseTxn(answer)) => TxnResponse {
+fn encode_response(response: Option<Response>, header: Option<ResponseHeader>) -> Bytes {
+    let bytes = match response {
+        Some(Response::ResponseRange(response)) => RangeResponse { header, ..response }.encode_to_vec(),
+        Some(Response::ResponsePut(response)) => PutResponse { header, ..response }.encode_to_vec(),
+        Some(Response::ResponseDeleteRange(response)) => DeleteRangeResponse { header, ..response }.encode_to_vec(),
+        Some(Response::ResponseTxn(response)) => TxnResponse {
             header,
-            ..answer.into_inner()
+            ..response.into_inner()
         }
         .encode_to_vec(),
         None => Vec::new(),

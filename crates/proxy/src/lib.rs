@@ -5,11 +5,11 @@
 
 mod cache;
 pub mod commands;
+mod endpoints;
 pub mod gateway;
 pub mod grpc;
 mod leasing;
 mod namespace;
-mod pages;
 mod registry;
 mod services;
 mod upstream;
@@ -23,12 +23,12 @@ use net::tls::{ClientTls, TlsSettings, Trust};
 use telemetry::log::{self, error_field, field};
 
 /// The timeout of the reachability check for a discovered member.
-const REACH_LIMIT: Duration = Duration::from_secs(5);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The members in the SRV records of `--discovery-srv`, or none without that flag. Unless `--insecure-discovery` is
 /// set, only `https` endpoints that accept a TCP connection are kept. `ca_file` must load, but no certificate is
 /// verified here.
-async fn discover(values: &Values, authorities: &str) -> Result<Vec<Found>, String> {
+async fn discover(values: &Values, ca_file: &str) -> Result<Vec<Found>, String> {
     let (domain, name) = (
         values.text("discovery-srv").to_owned(),
         values.text("discovery-srv-name").to_owned(),
@@ -36,37 +36,38 @@ async fn discover(values: &Values, authorities: &str) -> Result<Vec<Found>, Stri
     if domain.is_empty() {
         return Ok(Vec::new());
     }
-    let asked = domain.clone();
-    let asking = tokio::task::spawn_blocking(move || srv::client_urls(&Resolver::system(), &asked, &name));
-    let mut found = asking.await.map_err(|error| error.to_string())??;
+    let query_domain = domain.clone();
+    let lookup = tokio::task::spawn_blocking(move || srv::client_urls(&Resolver::system(), &query_domain, &name));
+    let mut found = lookup.await.map_err(|error| error.to_string())??;
     let urls = |found: &[Found]| found.iter().map(|found| found.url.clone()).collect::<Vec<_>>();
-    let tell = |message: &str, found: &[Found]| {
+    let log_endpoints = |message: &str, found: &[Found]| {
         log::info(message, &[field("srv-server", &domain), field("endpoints", urls(found))])
     };
-    tell("discovered cluster from SRV", &found);
+    log_endpoints("discovered cluster from SRV", &found);
     if values.flag("insecure-discovery") {
         return Ok(found);
     }
-    tell("validating discovered SRV endpoints", &found);
-    let files = TlsSettings {
-        trusted_ca_file: authorities.to_owned(),
+    log_endpoints("validating discovered SRV endpoints", &found);
+    let settings = TlsSettings {
+        trusted_ca_file: ca_file.to_owned(),
         ..TlsSettings::default()
     };
-    if let Err(error) = ClientTls::new(files, Trust::Authorities) {
+    if let Err(error) = ClientTls::new(settings, Trust::Authorities) {
         log::warn(
             "failed to validate discovered endpoints",
             &[field("srv-server", &domain), error_field(&error)],
         );
         return Ok(Vec::new());
     }
-    let mut sound = Vec::new();
-    for one in found.drain(..) {
-        let reason = if !one.url.starts_with("https://") {
+    let mut validated = Vec::new();
+    for endpoint in found.drain(..) {
+        let reason = if !endpoint.url.starts_with("https://") {
             "is insecure".to_owned()
         } else {
-            match tokio::time::timeout(REACH_LIMIT, client::dial(&one.record.host(), one.record.port)).await {
+            match tokio::time::timeout(DIAL_TIMEOUT, client::dial(&endpoint.record.host(), endpoint.record.port)).await
+            {
                 Ok(Ok(_)) => {
-                    sound.push(one);
+                    validated.push(endpoint);
                     continue;
                 }
                 Ok(Err(error)) => compat::errno::reason(&error),
@@ -75,9 +76,9 @@ async fn discover(values: &Values, authorities: &str) -> Result<Vec<Found>, Stri
         };
         log::warn(
             "skipped a discovered endpoint",
-            &[field("endpoint", &one.url), error_field(&reason)],
+            &[field("endpoint", &endpoint.url), error_field(&reason)],
         );
     }
-    tell("using validated discovered SRV endpoints", &sound);
-    Ok(sound)
+    log_endpoints("using validated discovered SRV endpoints", &validated);
+    Ok(validated)
 }

@@ -43,7 +43,7 @@ impl Namespace {
     }
 
     /// Adds the prefix to a range. An unbounded range ends where the namespace ends.
-    pub fn enclose(&self, key: &mut Bytes, range_end: &mut Bytes) {
+    pub fn prefix_range(&self, key: &mut Bytes, range_end: &mut Bytes) {
         *key = self.with_prefix(key);
         if range_end == OPEN_END {
             range_end.clone_from(&self.end);
@@ -52,14 +52,14 @@ impl Namespace {
         }
     }
 
-    pub fn strip(&self, pair: &mut KeyValue) {
-        if pair.key.starts_with(&self.prefix) {
-            pair.key = pair.key.slice(self.prefix.len()..);
+    pub fn strip(&self, kv: &mut KeyValue) {
+        if kv.key.starts_with(&self.prefix) {
+            kv.key = kv.key.slice(self.prefix.len()..);
         }
     }
 
     /// The `(key, range_end)` of the entire namespace.
-    pub fn all(&self) -> (Bytes, Bytes) {
+    pub fn full_range(&self) -> (Bytes, Bytes) {
         (self.prefix.clone(), self.end.clone())
     }
 
@@ -67,11 +67,11 @@ impl Namespace {
     ///
     /// # Errors
     /// The request is malformed, puts the quota settings key, or has an empty key, which the prefix would make valid.
-    pub fn request(&self, method: Method, message: &Bytes) -> Result<Bytes, NamespaceError> {
-        let Some(mut operation) = operation(method, message)? else {
+    pub fn prefix_request(&self, method: Method, message: &Bytes) -> Result<Bytes, NamespaceError> {
+        let Some(mut operation) = decode_operation(method, message)? else {
             return Ok(message.clone());
         };
-        self.operation(&mut operation)?;
+        self.prefix_operation(&mut operation)?;
         let encoded = match operation {
             request_op::Request::RequestRange(request) => request.encode_to_vec(),
             request_op::Request::RequestPut(request) => request.encode_to_vec(),
@@ -81,33 +81,33 @@ impl Namespace {
         Ok(encoded.into())
     }
 
-    fn operation(&self, operation: &mut request_op::Request) -> Result<(), NamespaceError> {
+    fn prefix_operation(&self, prefix_operation: &mut request_op::Request) -> Result<(), NamespaceError> {
         use request_op::Request;
-        let (key, range_end) = match operation {
+        let (key, range_end) = match prefix_operation {
             Request::RequestRange(request) => (&mut request.key, Some(&mut request.range_end)),
             Request::RequestPut(request) if request.key == quotas::KEY => return Err(NamespaceError::Quotas),
             Request::RequestPut(request) => (&mut request.key, None),
             Request::RequestDeleteRange(request) => (&mut request.key, Some(&mut request.range_end)),
-            Request::RequestTxn(txn) => return txn.enter_mut(|txn| self.txn(txn)),
+            Request::RequestTxn(txn) => return txn.enter_mut(|txn| self.prefix_txn(txn)),
         };
-        self.checked(key, range_end)
+        self.prefix_checked(key, range_end)
     }
 
-    fn txn(&self, txn: &mut TxnRequest) -> Result<(), NamespaceError> {
-        for compare in &mut txn.compare {
-            self.checked(&mut compare.key, Some(&mut compare.range_end))?;
+    fn prefix_txn(&self, prefix_txn: &mut TxnRequest) -> Result<(), NamespaceError> {
+        for compare in &mut prefix_txn.compare {
+            self.prefix_checked(&mut compare.key, Some(&mut compare.range_end))?;
         }
-        let operations = txn.success.iter_mut().chain(&mut txn.failure);
+        let operations = prefix_txn.success.iter_mut().chain(&mut prefix_txn.failure);
         operations
             .filter_map(|RequestOp { request }| request.as_mut())
-            .try_for_each(|operation| self.operation(operation))
+            .try_for_each(|operation| self.prefix_operation(operation))
     }
 
-    fn checked(&self, key: &mut Bytes, range_end: Option<&mut Bytes>) -> Result<(), NamespaceError> {
+    fn prefix_checked(&self, key: &mut Bytes, range_end: Option<&mut Bytes>) -> Result<(), NamespaceError> {
         if key.is_empty() {
             return Err(NamespaceError::EmptyKey);
         }
-        self.enclose(key, range_end.unwrap_or(&mut Bytes::new()));
+        self.prefix_range(key, range_end.unwrap_or(&mut Bytes::new()));
         Ok(())
     }
 
@@ -115,56 +115,62 @@ impl Namespace {
     ///
     /// # Errors
     /// The response is malformed.
-    pub fn answer(&self, method: Method, message: Bytes) -> Result<Bytes, DecodeError> {
+    pub fn strip_response(&self, method: Method, message: Bytes) -> Result<Bytes, DecodeError> {
         let encoded = match method {
             Method::Range => {
-                let mut answer = RangeResponse::decode(message)?;
-                answer.kvs.iter_mut().for_each(|pair| self.strip(pair));
-                answer.encode_to_vec()
+                let mut response = RangeResponse::decode(message)?;
+                response.kvs.iter_mut().for_each(|kv| self.strip(kv));
+                response.encode_to_vec()
             }
             Method::RangeStream => {
-                let mut answer = RangeStreamResponse::decode(message)?;
-                let pairs = answer.range_response.iter_mut().flat_map(|answer| &mut answer.kvs);
-                pairs.for_each(|pair| self.strip(pair));
-                answer.encode_to_vec()
+                let mut response = RangeStreamResponse::decode(message)?;
+                let pairs = response.range_response.iter_mut().flat_map(|response| &mut response.kvs);
+                pairs.for_each(|kv| self.strip(kv));
+                response.encode_to_vec()
             }
             Method::Put => {
-                let mut answer = PutResponse::decode(message)?;
-                answer.prev_kv.iter_mut().for_each(|pair| self.strip(pair));
-                answer.encode_to_vec()
+                let mut response = PutResponse::decode(message)?;
+                response.prev_kv.iter_mut().for_each(|kv| self.strip(kv));
+                response.encode_to_vec()
             }
             Method::DeleteRange => {
-                let mut answer = DeleteRangeResponse::decode(message)?;
-                answer.prev_kvs.iter_mut().for_each(|pair| self.strip(pair));
-                answer.encode_to_vec()
+                let mut response = DeleteRangeResponse::decode(message)?;
+                response.prev_kvs.iter_mut().for_each(|kv| self.strip(kv));
+                response.encode_to_vec()
             }
             Method::Txn => {
-                let mut answer = TxnResponse::decode(message)?;
-                self.txn_answer(&mut answer);
-                answer.encode_to_vec()
+                let mut response = TxnResponse::decode(message)?;
+                self.strip_txn(&mut response);
+                response.encode_to_vec()
             }
             Method::LeaseTimeToLive => {
-                let mut answer = LeaseTimeToLiveResponse::decode(message)?;
+                let mut response = LeaseTimeToLiveResponse::decode(message)?;
                 // Hide the lease's keys that are outside the namespace.
-                answer.keys.retain(|key| key.starts_with(&self.prefix));
-                answer.keys.iter_mut().for_each(|key| *key = key.slice(self.prefix.len()..));
-                answer.encode_to_vec()
+                response.keys.retain(|key| key.starts_with(&self.prefix));
+                response.keys.iter_mut().for_each(|key| *key = key.slice(self.prefix.len()..));
+                response.encode_to_vec()
             }
             _ => return Ok(message),
         };
         Ok(encoded.into())
     }
 
-    fn txn_answer(&self, answer: &mut TxnResponse) {
+    fn strip_txn(&self, txn_response: &mut TxnResponse) {
         use response_op::Response;
-        for ResponseOp { response } in &mut answer.responses {
+        for ResponseOp { response } in &mut txn_response.responses {
             match response {
-                Some(Response::ResponseRange(answer)) => answer.kvs.iter_mut().for_each(|pair| self.strip(pair)),
-                Some(Response::ResponsePut(answer)) => answer.prev_kv.iter_mut().for_each(|pair| self.strip(pair)),
-                Some(Response::ResponseDeleteRange(answer)) => {
-                    answer.prev_kvs.iter_mut().for_each(|pair| self.strip(pair))
+                Some(Response::ResponseRange(txn_response)) => {
+                    txn_response.kvs.iter_mut().for_each(|kv| self.strip(kv))
                 }
-                Some(Response::ResponseTxn(answer)) => answer.enter_mut(|answer| self.txn_answer(answer)),
+                Some(Response::ResponsePut(txn_response)) => {
+                    txn_response.prev_kv.iter_mut().for_each(|kv| self.strip(kv))
+                }
+                Some(Response::ResponseDeleteRange(txn_response)) => {
+                    txn_response.prev_kvs.iter_mut().for_each(|kv| self.strip(kv))
+                }
+                Some(Response::ResponseTxn(txn_response)) => {
+                    txn_response.enter_mut(|txn_response| self.strip_txn(txn_response))
+                }
                 None => {}
             }
         }
@@ -172,7 +178,7 @@ impl Namespace {
 }
 
 /// Decodes a KV request as a transaction operation. Returns `None` for other methods.
-pub fn operation(method: Method, message: &Bytes) -> Result<Option<request_op::Request>, DecodeError> {
+pub fn decode_operation(method: Method, message: &Bytes) -> Result<Option<request_op::Request>, DecodeError> {
     use request_op::Request;
     Ok(Some(match method {
         Method::Range | Method::RangeStream => Request::RequestRange(RangeRequest::decode(message.clone())?),
@@ -210,7 +216,7 @@ mod tests {
             (b"\0", b"\0", (b"a/\0", b"a0")),
         ] {
             let (mut key, mut range_end) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(range_end));
-            namespace.enclose(&mut key, &mut range_end);
+            namespace.prefix_range(&mut key, &mut range_end);
             assert_eq!((&key[..], &range_end[..]), expected);
         }
         assert!(Namespace::new("").is_none());
@@ -218,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn transactions_are_changed_to_the_bottom() {
+    fn nested_transactions_are_prefixed() {
         let namespace = Namespace::new("p").unwrap();
         let put = |key: &'static str| RequestOp {
             request: Some(request_op::Request::RequestPut(PutRequest {
@@ -234,8 +240,8 @@ mod tests {
             request: Some(request_op::Request::RequestTxn(txn(vec![put(key)]).into())),
         };
         let encoded = |key| Bytes::from(txn(vec![put(key), nested(key)]).encode_to_vec());
-        assert_eq!(namespace.request(Method::Txn, &encoded("k")).unwrap(), encoded("pk"));
-        let refused = namespace.request(Method::Txn, &encoded("")).unwrap_err();
+        assert_eq!(namespace.prefix_request(Method::Txn, &encoded("k")).unwrap(), encoded("pk"));
+        let refused = namespace.prefix_request(Method::Txn, &encoded("")).unwrap_err();
         assert_eq!(refused.to_string(), "etcdserver: key is not provided");
     }
 
@@ -245,7 +251,9 @@ mod tests {
             key: quotas::KEY.into(),
             ..PutRequest::default()
         };
-        let result = Namespace::new("a/").unwrap().request(Method::Put, &put.encode_to_vec().into());
+        let result = Namespace::new("a/")
+            .unwrap()
+            .prefix_request(Method::Put, &put.encode_to_vec().into());
         assert!(matches!(result, Err(NamespaceError::Quotas)));
     }
 }

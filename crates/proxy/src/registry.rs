@@ -13,7 +13,7 @@ use telemetry::log::{self, error_field, field};
 
 use super::upstream::Upstream;
 
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The value of a proxy's key.
 #[derive(Serialize, Deserialize)]
@@ -45,7 +45,7 @@ pub struct Registry {
 
 impl Registry {
     /// Keeps this proxy registered for the rest of the process.
-    pub async fn keep(self, upstream: Upstream) {
+    pub async fn run(self, upstream: Upstream) {
         if self.prefix.is_empty() || self.address.is_empty() {
             return;
         }
@@ -56,7 +56,7 @@ impl Registry {
                     &[field("prefix", &self.prefix), error_field(&error.message)],
                 );
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -80,12 +80,12 @@ impl Registry {
             &[field("prefix", &self.prefix), field("addr", &self.address)],
         );
         let (sender, mut receiver) = client.lease_keep_alive().await?;
-        let pause = Duration::from_millis((granted.ttl.max(1) as u64 * 1000) / 3);
+        let interval = Duration::from_millis((granted.ttl.max(1) as u64 * 1000) / 3);
         loop {
             // If the stream has ended, the receiver reports why.
             let _ = sender.send(&LeaseKeepAliveRequest { id: granted.id }).await;
             match receiver.message().await? {
-                Some(answer) if answer.ttl > 0 => tokio::time::sleep(pause).await,
+                Some(response) if response.ttl > 0 => tokio::time::sleep(interval).await,
                 _ => return Ok(()),
             }
         }
@@ -109,7 +109,7 @@ impl Registry {
                 ..RangeRequest::default()
             };
             let found = client.range(&request).await?.kvs;
-            let entries = found.iter().filter_map(|pair| serde_json::from_slice::<Entry>(&pair.value).ok());
+            let entries = found.iter().filter_map(|kv| serde_json::from_slice::<Entry>(&kv.value).ok());
             let named = entries.filter_map(|entry| {
                 Some((serde_json::from_str::<Metadata>(&entry.metadata).ok()?.name, entry.address))
             });

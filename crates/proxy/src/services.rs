@@ -15,11 +15,11 @@ use prost::{DecodeError, Message};
 use telemetry::log::{self, field};
 use telemetry::metrics::Metrics;
 
-use super::cache::{Cache, Found, Interval};
+use super::cache::{Cache, Interval, Lookup};
 use super::leasing::Leasing;
-use super::namespace::operation;
+use super::namespace::decode_operation;
 use super::registry::Registry;
-use super::upstream::{Upstream, malformed, path, refused, transport};
+use super::upstream::{Upstream, malformed, namespace_status, path, to_grpc_status};
 use super::watch::Watches;
 
 /// The optional features that the flags enable.
@@ -42,7 +42,7 @@ struct Inner {
     cache: Cache,
     watches: Arc<Watches>,
     /// The highest revision that a read has returned. Tracked only if `ordered` is set.
-    seen: AtomicI64,
+    max_revision: AtomicI64,
     metrics: Arc<Metrics>,
 }
 
@@ -53,7 +53,7 @@ impl Services {
             upstream,
             options,
             cache: Cache::default(),
-            seen: AtomicI64::new(0),
+            max_revision: AtomicI64::new(0),
             metrics,
         })))
     }
@@ -64,23 +64,23 @@ impl http2::Service for Services {
         route(service, method)
     }
 
-    fn unary(&self, number: MethodId, cx: Context, message: Bytes) -> Reply {
+    fn unary(&self, index: MethodId, cx: Context, message: Bytes) -> Reply {
         let inner = self.0.clone();
-        Reply::later(async move { inner.unary(number as usize, &cx, message).await })
+        Reply::later(async move { inner.unary(index as usize, &cx, message).await })
     }
 
     fn stream(
         &self,
-        number: MethodId,
+        index: MethodId,
         cx: Context,
         requests: MessageReceiver,
-        answers: MessageSender,
+        responses: MessageSender,
     ) -> BoxFuture<Result<(), Status>> {
         let inner = self.0.clone();
-        if METHODS[number as usize].method == Method::Watch {
-            return Box::pin(inner.watches.clone().serve(cx, requests, answers));
+        if METHODS[index as usize].method == Method::Watch {
+            return Box::pin(inner.watches.clone().serve(cx, requests, responses));
         }
-        Box::pin(async move { inner.stream(number as usize, cx, requests, answers).await })
+        Box::pin(async move { inner.stream(index as usize, cx, requests, responses).await })
     }
 
     fn observe(&self, method: MethodId, event: CallEvent) {
@@ -98,115 +98,121 @@ impl http2::Service for Services {
 }
 
 impl Inner {
-    async fn unary(&self, number: usize, cx: &Context, message: Bytes) -> Result<Encoded, Status> {
-        let answer = match METHODS[number].method {
-            Method::Range => self.range(number, cx, message).await?,
+    async fn unary(&self, index: usize, cx: &Context, message: Bytes) -> Result<Encoded, Status> {
+        let response = match METHODS[index].method {
+            Method::Range => self.range(index, cx, message).await?,
             Method::Put | Method::DeleteRange | Method::Txn => {
-                if METHODS[number].method == Method::Txn {
-                    api::nested::check_depth(&message).map_err(transport)?;
+                if METHODS[index].method == Method::Txn {
+                    api::nested::check_depth(&message).map_err(to_grpc_status)?;
                 }
-                let touched = Touched::by(METHODS[number].method, &message).map_err(malformed)?;
-                let answer = match (&self.options.leasing, touched.request) {
+                let touched = Touched::from_request(METHODS[index].method, &message).map_err(malformed)?;
+                let response = match (&self.options.leasing, touched.request) {
                     (Some(leasing), Some(request)) if !touched.written.is_empty() => {
                         leasing.write(cx, request, &touched.written).await
                     }
-                    _ => self.upstream.forward(number, cx, &message).await,
+                    _ => self.upstream.forward(index, cx, &message).await,
                 };
                 // Invalidate even after an error, because the write may have been applied.
-                self.cache.forget(&touched.written);
-                self.cache.forget(&touched.compared);
-                self.count_cached();
-                answer?
+                self.cache.invalidate(&touched.written);
+                self.cache.invalidate(&touched.compared);
+                self.update_cache_metric();
+                response?
             }
             Method::Compact => {
-                let answer = self.upstream.forward(number, cx, &message).await;
+                let response = self.upstream.forward(index, cx, &message).await;
                 self.cache.clear();
-                self.count_cached();
-                answer?
+                self.update_cache_metric();
+                response?
             }
             Method::MemberList => {
-                match self.options.registry.members(&self.upstream.client()).await.map_err(transport)? {
+                match self
+                    .options
+                    .registry
+                    .members(&self.upstream.client())
+                    .await
+                    .map_err(to_grpc_status)?
+                {
                     Some(members) => {
                         return Ok(Encoded::message(&MemberListResponse { header: None, members }));
                     }
-                    None => self.upstream.forward(number, cx, &message).await?,
+                    None => self.upstream.forward(index, cx, &message).await?,
                 }
             }
-            _ => self.upstream.forward(number, cx, &message).await?,
+            _ => self.upstream.forward(index, cx, &message).await?,
         };
-        Ok(answer.into())
+        Ok(response.into())
     }
 
-    async fn range(&self, number: usize, cx: &Context, message: Bytes) -> Result<Bytes, Status> {
+    async fn range(&self, index: usize, cx: &Context, message: Bytes) -> Result<Bytes, Status> {
         let request = RangeRequest::decode(message.clone()).map_err(malformed)?;
         if let Some(leasing) = &self.options.leasing
-            && let Some(answer) = leasing.range(cx, &request).await
+            && let Some(response) = leasing.range(cx, &request).await
         {
-            return Ok(answer);
+            return Ok(response);
         }
         if self.options.ordered {
-            return self.ordered_range(number, cx, message, request).await;
+            return self.ordered_range(index, cx, message, request).await;
         }
         let token = cx.metadata.get("token").or_else(|| cx.metadata.get("authorization"));
-        let ticket = match self.cache.look(token.unwrap_or_default(), &request) {
-            Found::Answer(answer) => {
+        let ticket = match self.cache.lookup(token.unwrap_or_default(), &request) {
+            Lookup::Hit(response) => {
                 self.metrics.grpc_proxy_cache_hits_total.add(1);
-                return Ok(answer);
+                return Ok(response);
             }
-            Found::Missing(ticket) => ticket,
+            Lookup::Miss(ticket) => ticket,
         };
         if request.serializable {
             self.metrics.grpc_proxy_cache_misses_total.add(1);
         }
-        let answer = self.upstream.forward(number, cx, &message).await?;
-        self.cache.fill(ticket, &answer);
-        self.count_cached();
-        Ok(answer)
+        let response = self.upstream.forward(index, cx, &message).await?;
+        self.cache.fill(ticket, &response);
+        self.update_cache_metric();
+        Ok(response)
     }
 
     /// Repeats a serializable read as a linearizable one if its revision is older than one that was already returned.
     async fn ordered_range(
         &self,
-        number: usize,
+        index: usize,
         cx: &Context,
         message: Bytes,
         mut request: RangeRequest,
     ) -> Result<Bytes, Status> {
-        let seen = self.seen.load(Ordering::Acquire);
-        let revision = |answer: &Bytes| {
-            let decoded = RangeResponse::decode(answer.clone()).map_err(malformed)?;
+        let max_revision = self.max_revision.load(Ordering::Acquire);
+        let revision = |response: &Bytes| {
+            let decoded = RangeResponse::decode(response.clone()).map_err(malformed)?;
             Ok::<i64, Status>(decoded.header.map_or(0, |header| header.revision))
         };
-        let mut answer = self.upstream.forward(number, cx, &message).await?;
-        let mut shown = revision(&answer)?;
-        if request.serializable && shown < seen {
+        let mut response = self.upstream.forward(index, cx, &message).await?;
+        let mut returned = revision(&response)?;
+        if request.serializable && returned < max_revision {
             request.serializable = false;
-            answer = self.upstream.forward(number, cx, &request.encode_to_vec().into()).await?;
-            shown = revision(&answer)?;
+            response = self.upstream.forward(index, cx, &request.encode_to_vec().into()).await?;
+            returned = revision(&response)?;
         }
-        self.seen.fetch_max(shown, Ordering::AcqRel);
-        Ok(answer)
+        self.max_revision.fetch_max(returned, Ordering::AcqRel);
+        Ok(response)
     }
 
-    fn count_cached(&self) {
+    fn update_cache_metric(&self) {
         self.metrics.grpc_proxy_cache_keys_total.set(self.cache.len() as i64);
     }
 
     /// Forwards messages in both directions until the cluster ends the call.
     async fn stream(
         &self,
-        number: usize,
+        index: usize,
         cx: Context,
         mut requests: MessageReceiver,
-        answers: MessageSender,
+        responses: MessageSender,
     ) -> Result<(), Status> {
-        let method = METHODS[number].method;
+        let method = METHODS[index].method;
         let namespace = self.upstream.namespace.as_ref();
-        let (sender, mut receiver) = self.upstream.stream(path(number), &cx.metadata).await?;
-        let upwards = async move {
+        let (sender, mut receiver) = self.upstream.stream(path(index), &cx.metadata).await?;
+        let to_cluster = async move {
             while let Some(message) = requests.message().await? {
                 let message = match namespace {
-                    Some(namespace) => namespace.request(method, &message).map_err(refused)?,
+                    Some(namespace) => namespace.prefix_request(method, &message).map_err(namespace_status)?,
                     None => message,
                 };
                 if sender.send(message.into()).await.is_err() {
@@ -217,21 +223,21 @@ impl Inner {
             drop(sender);
             std::future::pending::<Result<(), Status>>().await
         };
-        let downwards = async {
+        let to_client = async {
             while let Some(message) = receiver.message().await? {
                 let message = match namespace {
-                    Some(namespace) => namespace.answer(method, message).map_err(malformed)?,
+                    Some(namespace) => namespace.strip_response(method, message).map_err(malformed)?,
                     None => message,
                 };
-                if answers.send(message.into()).await.is_err() {
+                if responses.send(message.into()).await.is_err() {
                     return Err(Status::canceled());
                 }
             }
             Ok(())
         };
         tokio::select! {
-            failed = upwards => failed,
-            ended = downwards => ended,
+            failed = to_cluster => failed,
+            ended = to_client => ended,
         }
     }
 }
@@ -245,8 +251,8 @@ struct Touched {
 }
 
 impl Touched {
-    fn by(method: Method, message: &Bytes) -> Result<Touched, DecodeError> {
-        let request = operation(method, message)?;
+    fn from_request(method: Method, message: &Bytes) -> Result<Touched, DecodeError> {
+        let request = decode_operation(method, message)?;
         let mut touched = Touched {
             request: None,
             written: Vec::new(),

@@ -23,8 +23,8 @@ const MAX_TRIES: u32 = 100;
 static PATHS: LazyLock<Vec<String>> =
     LazyLock::new(|| METHODS.iter().map(|entry| format!("/{}/{}", entry.service, entry.name)).collect());
 
-pub fn path(number: usize) -> &'static str {
-    &PATHS[number]
+pub fn path(index: usize) -> &'static str {
+    &PATHS[index]
 }
 
 /// The cluster to which the proxy forwards.
@@ -48,7 +48,7 @@ impl Upstream {
     }
 
     /// Refreshes the endpoints from the member list every `interval`. Calls in flight stay on their connections.
-    pub async fn follow_members<E: std::fmt::Display>(
+    pub async fn auto_sync<E: std::fmt::Display>(
         self,
         interval: Duration,
         connect: impl Fn(&[String]) -> Result<Client, E>,
@@ -84,25 +84,25 @@ impl Upstream {
     }
 
     /// Forwards a unary call, adding and stripping the namespace prefix.
-    pub async fn forward(&self, number: usize, cx: &Context, message: &Bytes) -> Result<Bytes, Status> {
-        let method = METHODS[number].method;
+    pub async fn forward(&self, index: usize, cx: &Context, message: &Bytes) -> Result<Bytes, Status> {
+        let method = METHODS[index].method;
         let Some(namespace) = &self.namespace else {
-            return self.unary(path(number), cx, message.clone()).await;
+            return self.unary(path(index), cx, message.clone()).await;
         };
-        let message = namespace.request(method, message).map_err(refused)?;
-        let answer = self.unary(path(number), cx, message).await?;
-        namespace.answer(method, answer).map_err(malformed)
+        let message = namespace.prefix_request(method, message).map_err(namespace_status)?;
+        let response = self.unary(path(index), cx, message).await?;
+        namespace.strip_response(method, response).map_err(malformed)
     }
 
     pub async fn unary(&self, path: &'static str, cx: &Context, message: impl Into<Encoded>) -> Result<Bytes, Status> {
         let message = message.into();
         let mut tries = 0;
         loop {
-            let left = cx.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+            let timeout = cx.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
             let error = match self.client().connection().await {
-                Err(error) => transport(error),
-                Ok(connection) => match connection.unary(path, &cx.metadata, left, message.clone()).await {
-                    Ok(answer) => return Ok(answer),
+                Err(error) => to_grpc_status(error),
+                Ok(connection) => match connection.unary(path, &cx.metadata, timeout, message.clone()).await {
+                    Ok(response) => return Ok(response),
                     Err(error) if !error.unprocessed => return Err(error.status),
                     Err(error) => error.status,
                 },
@@ -120,11 +120,15 @@ impl Upstream {
         path: &'static str,
         metadata: &Metadata,
     ) -> Result<(MessageSender, MessageReceiver), Status> {
-        self.client().connection().await.map_err(transport)?.stream(path, metadata, None)
+        self.client()
+            .connection()
+            .await
+            .map_err(to_grpc_status)?
+            .stream(path, metadata, None)
     }
 }
 
-pub fn transport(status: api::Status) -> Status {
+pub fn to_grpc_status(status: api::Status) -> Status {
     Status::new(http2::Code(status.code as u8), status.message)
 }
 
@@ -132,10 +136,10 @@ pub fn malformed(error: DecodeError) -> Status {
     Status::new(Code::INTERNAL, format!("grpc: error unmarshalling request: {error}"))
 }
 
-pub fn refused(error: NamespaceError) -> Status {
+pub fn namespace_status(error: NamespaceError) -> Status {
     match error {
-        NamespaceError::EmptyKey => transport(api::Error::EmptyKey.into()),
-        NamespaceError::Quotas => transport(api::Status::new(api::Code::FailedPrecondition, error.to_string())),
+        NamespaceError::EmptyKey => to_grpc_status(api::Error::EmptyKey.into()),
+        NamespaceError::Quotas => to_grpc_status(api::Status::new(api::Code::FailedPrecondition, error.to_string())),
         NamespaceError::Decode(error) => malformed(error),
     }
 }

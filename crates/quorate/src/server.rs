@@ -95,7 +95,7 @@ impl Server {
     /// # Errors
     /// The member failed to start, or has stopped.
     pub async fn ready(&self) -> Result<(), Error> {
-        if self.reaches(Phase::Ready).await == Phase::Ready {
+        if self.wait_for_phase(Phase::Ready).await == Phase::Ready {
             return Ok(());
         }
         Err(self.startup_error().unwrap_or(Error::Stopped))
@@ -104,7 +104,7 @@ impl Server {
     /// Completes when the member stops without a call to [`Server::shutdown`]: it failed to start, or was removed from
     /// the cluster.
     pub async fn stopped(&self) {
-        self.reaches(Phase::Stopped).await;
+        self.wait_for_phase(Phase::Stopped).await;
     }
 
     /// Stops the member gracefully, as SIGTERM stops `etcd`: it transfers leadership, drains its clients and closes its
@@ -128,10 +128,10 @@ impl Server {
         self.failure.lock().take().map_or(Ok(()), Err)
     }
 
-    async fn reaches(&self, wanted: Phase) -> Phase {
+    async fn wait_for_phase(&self, target: Phase) -> Phase {
         let mut phase = self.phase.clone();
         phase
-            .wait_for(|phase| *phase >= wanted)
+            .wait_for(|phase| *phase >= target)
             .await
             .map_or(Phase::Stopped, |phase| *phase)
     }

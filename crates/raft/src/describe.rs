@@ -16,9 +16,9 @@ use crate::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, NONE, ReadState, Ready, Sof
 pub fn hard_state(state: &HardState) -> String {
     let mut text = format!("Term:{}", state.term());
     if state.vote() != 0 {
-        put(&mut text, format_args!(" Vote:{}", state.vote()));
+        push_fmt(&mut text, format_args!(" Vote:{}", state.vote()));
     }
-    put(&mut text, format_args!(" Commit:{}", state.commit()));
+    push_fmt(&mut text, format_args!(" Commit:{}", state.commit()));
     text
 }
 
@@ -59,27 +59,27 @@ fn is_empty(snapshot: &Snapshot) -> bool {
 pub fn ready(ready: &Ready) -> String {
     let mut text = String::new();
     if let Some(state) = &ready.soft_state {
-        put(&mut text, format_args!("{}\n", soft_state(state)));
+        push_fmt(&mut text, format_args!("{}\n", soft_state(state)));
     }
     if let Some(state) = &ready.hard_state {
-        put(&mut text, format_args!("HardState {}\n", hard_state(state)));
+        push_fmt(&mut text, format_args!("HardState {}\n", hard_state(state)));
     }
     if !ready.read_states.is_empty() {
-        put(&mut text, format_args!("ReadStates {}\n", List(&ready.read_states)));
+        push_fmt(&mut text, format_args!("ReadStates {}\n", List(&ready.read_states)));
     }
     if !ready.entries.is_empty() {
-        put(&mut text, format_args!("Entries:\n{}", entries(&ready.entries)));
+        push_fmt(&mut text, format_args!("Entries:\n{}", entries(&ready.entries)));
     }
     if let Some(newest) = ready.snapshot.as_ref().filter(|snapshot| !is_empty(snapshot)) {
-        put(&mut text, format_args!("Snapshot {}\n", snapshot(newest)));
+        push_fmt(&mut text, format_args!("Snapshot {}\n", snapshot(newest)));
     }
     if !ready.committed_entries.is_empty() {
-        put(&mut text, format_args!("CommittedEntries:\n{}", entries(&ready.committed_entries)));
+        push_fmt(&mut text, format_args!("CommittedEntries:\n{}", entries(&ready.committed_entries)));
     }
     if !ready.messages.is_empty() {
         text.push_str("Messages:\n");
         for one in &ready.messages {
-            put(&mut text, format_args!("{}\n", message(one)));
+            push_fmt(&mut text, format_args!("{}\n", message(one)));
         }
     }
     if text.is_empty() {
@@ -91,16 +91,16 @@ pub fn ready(ready: &Ready) -> String {
 /// `1->2 MsgApp Term:1 Log:1/11 Commit:11 Entries:[1/12 EntryNormal "x"]`.
 pub fn message(message: &Message) -> String {
     let mut text = String::new();
-    put_message(&mut text, "", message);
+    push_message(&mut text, "", message);
     text
 }
 
-fn put_message(text: &mut String, indent: &str, message: &Message) {
+fn push_message(text: &mut String, indent: &str, message: &Message) {
     let kind = match kind_of(message) {
         Some(kind) => kind.as_str_name().to_owned(),
         None => message.r#type.unwrap_or_default().to_string(),
     };
-    put(
+    push_fmt(
         text,
         format_args!(
             "{indent}{}->{} {kind} Term:{} Log:{}/{}",
@@ -112,35 +112,35 @@ fn put_message(text: &mut String, indent: &str, message: &Message) {
         ),
     );
     if message.reject() {
-        put(text, format_args!(" Rejected (Hint: {})", message.reject_hint()));
+        push_fmt(text, format_args!(" Rejected (Hint: {})", message.reject_hint()));
     }
     if message.commit() != 0 {
-        put(text, format_args!(" Commit:{}", message.commit()));
+        push_fmt(text, format_args!(" Commit:{}", message.commit()));
     }
     if message.vote() != 0 {
-        put(text, format_args!(" Vote:{}", message.vote()));
+        push_fmt(text, format_args!(" Vote:{}", message.vote()));
     }
     match message.entries.as_slice() {
         [] => {}
-        [only] => put(text, format_args!(" Entries:[{}]", entry(only))),
+        [only] => push_fmt(text, format_args!(" Entries:[{}]", entry(only))),
         many => {
             text.push_str(" Entries:[");
             for one in many {
-                put(text, format_args!("\n{indent}  {}", entry(one)));
+                push_fmt(text, format_args!("\n{indent}  {}", entry(one)));
             }
-            put(text, format_args!("\n{indent}]"));
+            push_fmt(text, format_args!("\n{indent}]"));
         }
     }
     if let Some(carried) = message.snapshot.as_ref().filter(|snapshot| !is_empty(snapshot)) {
-        put(text, format_args!("\n{indent}  Snapshot: {}", snapshot(carried)));
+        push_fmt(text, format_args!("\n{indent}  Snapshot: {}", snapshot(carried)));
     }
     if !message.responses.is_empty() {
         text.push_str(" Responses:[");
         for response in &message.responses {
             text.push('\n');
-            put_message(text, &format!("{indent}  "), response);
+            push_message(text, &format!("{indent}  "), response);
         }
-        put(text, format_args!("\n{indent}]"));
+        push_fmt(text, format_args!("\n{indent}]"));
     }
 }
 
@@ -169,21 +169,21 @@ pub fn entry(entry: &Entry) -> String {
         }
         Err(_) => (number.to_string(), String::new()),
     };
-    let gap = if content.is_empty() { "" } else { " " };
-    format!("{}/{} {kind}{gap}{content}", entry.term(), entry.index())
+    let separator = if content.is_empty() { "" } else { " " };
+    format!("{}/{} {kind}{separator}{content}", entry.term(), entry.index())
 }
 
 /// One [`entry`] per line.
 pub fn entries(entries: &[Entry]) -> String {
     let mut text = String::new();
     for one in entries {
-        put(&mut text, format_args!("{}\n", entry(one)));
+        push_fmt(&mut text, format_args!("{}\n", entry(one)));
     }
     text
 }
 
-fn put(text: &mut String, part: fmt::Arguments<'_>) {
-    text.write_fmt(part).expect("a String takes all");
+fn push_fmt(text: &mut String, part: fmt::Arguments<'_>) {
+    text.write_fmt(part).expect("writing to a String cannot fail");
 }
 
 /// `[1 2 3]`.
@@ -193,8 +193,8 @@ impl<T: Display> Display for List<'_, T> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         f.write_str("[")?;
         for (nth, item) in self.0.iter().enumerate() {
-            let gap = if nth > 0 { " " } else { "" };
-            write!(f, "{gap}{item}")?;
+            let separator = if nth > 0 { " " } else { "" };
+            write!(f, "{separator}{item}")?;
         }
         f.write_str("]")
     }
@@ -214,8 +214,8 @@ impl Display for Quoted<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         f.write_char('"')?;
         for chunk in self.0.utf8_chunks() {
-            for letter in chunk.valid().chars() {
-                match letter {
+            for ch in chunk.valid().chars() {
+                match ch {
                     '"' => f.write_str("\\\"")?,
                     '\\' => f.write_str("\\\\")?,
                     '\x07' => f.write_str("\\a")?,
@@ -268,13 +268,13 @@ impl Display for ProtoText<'_> {
             ("voters_outgoing", &self.0.voters_outgoing),
             ("learners_next", &self.0.learners_next),
         ];
-        let mut gap = "";
+        let mut separator = "";
         for (name, id) in lists.into_iter().flat_map(|(name, ids)| ids.iter().map(move |id| (name, id))) {
-            write!(f, "{gap}{name}:{id}")?;
-            gap = " ";
+            write!(f, "{separator}{name}:{id}")?;
+            separator = " ";
         }
         match self.0.auto_leave {
-            Some(leave) => write!(f, "{gap}auto_leave:{leave}"),
+            Some(leave) => write!(f, "{separator}auto_leave:{leave}"),
             None => Ok(()),
         }
     }

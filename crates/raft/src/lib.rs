@@ -6,6 +6,7 @@
 
 pub mod conf_change;
 mod config;
+mod deprecated;
 pub mod describe;
 mod error;
 mod log;

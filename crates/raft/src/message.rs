@@ -6,7 +6,7 @@ use crate::log::EntryId;
 use crate::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, NONE, StepError};
 
 /// No real cluster reaches this term or index, and arithmetic on smaller values cannot overflow.
-const FARTHEST: u64 = 1 << 62;
+const TERM_AND_INDEX_LIMIT: u64 = 1 << 62;
 
 pub(crate) fn message(kind: MessageType, to: u64) -> Message {
     Message {
@@ -62,7 +62,7 @@ pub(crate) fn is_response(kind: MessageType) -> bool {
 ///
 /// # Errors
 /// `Malformed`. No correct node sends such a message. Go raft panics on some, and mishandles others.
-pub(crate) fn check(message: &Message, kind: MessageType, own_id: u64) -> Result<(), StepError> {
+pub(crate) fn validate(message: &Message, kind: MessageType, own_id: u64) -> Result<(), StepError> {
     use MessageType::*;
     let from = message.from();
     let snapshot = message.snapshot.as_ref().map_or(EntryId::default(), EntryId::of_snapshot);
@@ -75,11 +75,11 @@ pub(crate) fn check(message: &Message, kind: MessageType, own_id: u64) -> Result
         snapshot.term,
         snapshot.index,
     ];
-    let sane = numbers.iter().all(|number| *number < FARTHEST)
+    let is_valid = numbers.iter().all(|number| *number < TERM_AND_INDEX_LIMIT)
         && !is_local_target(from)
         && match kind {
-            MsgApp => asks(message, own_id) && is_slice(message),
-            MsgVote | MsgPreVote | MsgHeartbeat | MsgSnap => asks(message, own_id),
+            MsgApp => is_valid_request(message, own_id) && is_valid_log_slice(message),
+            MsgVote | MsgPreVote | MsgHeartbeat | MsgSnap => is_valid_request(message, own_id),
             // A leader never rejects its own append.
             MsgAppResp if from == own_id => message.term() != 0 && !message.reject(),
             MsgAppResp | MsgVoteResp | MsgPreVoteResp | MsgHeartbeatResp => from != NONE && message.term() != 0,
@@ -87,30 +87,30 @@ pub(crate) fn check(message: &Message, kind: MessageType, own_id: u64) -> Result
             MsgReadIndex => message.entries.len() == 1,
             _ => true,
         };
-    if sane { Ok(()) } else { Err(StepError::Malformed) }
+    if is_valid { Ok(()) } else { Err(StepError::Malformed) }
 }
 
 /// A request must have a term, and a sender other than this node.
-fn asks(message: &Message, own_id: u64) -> bool {
+fn is_valid_request(message: &Message, own_id: u64) -> bool {
     let from = message.from();
     from != NONE && from != own_id && message.term() != 0
 }
 
 /// Whether the entries of a `MsgApp` continue from its previous entry without a gap, with terms that never decrease and
 /// do not exceed the sender's.
-fn is_slice(message: &Message) -> bool {
-    let mut before = EntryId {
+fn is_valid_log_slice(message: &Message) -> bool {
+    let mut prev = EntryId {
         term: message.log_term(),
         index: message.index(),
     };
     message.entries.iter().all(|entry| {
-        let follows = entry.index() == before.index + 1 && entry.term() >= before.term.max(1);
-        before = EntryId {
+        let follows = entry.index() == prev.index + 1 && entry.term() >= prev.term.max(1);
+        prev = EntryId {
             term: entry.term(),
             index: entry.index(),
         };
         follows
-    }) && before.term <= message.term()
+    }) && prev.term <= message.term()
 }
 
 pub(crate) fn last_index(entries: &[Entry]) -> Option<u64> {

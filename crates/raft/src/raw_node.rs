@@ -12,7 +12,7 @@ use crate::conf_change::ChangeError;
 use crate::log::Storage;
 use crate::log::size::encoded_size;
 use crate::logger::fatal;
-use crate::message::{check, is_local, is_local_target, is_response, kind_of, last_index, message};
+use crate::message::{is_local, is_local_target, is_response, kind_of, last_index, message, validate};
 use crate::progress::Progress;
 use crate::quorum::VoteResult;
 use crate::raft::Raft;
@@ -27,7 +27,7 @@ pub struct RawNode<S> {
     soft_state: SoftState,
     hard_state: HardState,
     /// Messages to this node, which `advance` steps.
-    on_advance: Vec<Message>,
+    steps_on_advance: Vec<Message>,
 }
 
 impl<S: Storage> RawNode<S> {
@@ -43,7 +43,7 @@ impl<S: Storage> RawNode<S> {
             async_storage_writes,
             soft_state: raft.soft_state(),
             hard_state: raft.hard_state(),
-            on_advance: Vec::new(),
+            steps_on_advance: Vec::new(),
             raft,
         })
     }
@@ -123,16 +123,16 @@ impl<S: Storage> RawNode<S> {
     pub fn step(&mut self, message: Message) -> Result<(), StepError> {
         let kind = kind_of(&message).ok_or(StepError::Malformed)?;
         let from = message.from();
-        let own = is_local_target(from)
+        let is_storage_response = is_local_target(from)
             && matches!(kind, MessageType::MsgStorageAppendResp | MessageType::MsgStorageApplyResp);
-        if !own {
+        if !is_storage_response {
             if is_local(kind) {
                 return Err(StepError::LocalMessage);
             }
             if is_response(kind) && !self.raft.tracker.progress.contains_key(&from) {
                 return Err(StepError::PeerNotFound);
             }
-            check(&message, kind, self.raft.id)?;
+            validate(&message, kind, self.raft.id)?;
         }
         self.raft.step(message)
     }
@@ -154,7 +154,7 @@ impl<S: Storage> RawNode<S> {
             || (hard_state != self.hard_state && !is_empty(&hard_state))
             || raft.log.unstable.next_snapshot().is_some()
             || !raft.messages.is_empty()
-            || !raft.after_append.is_empty()
+            || !raft.messages_after_append.is_empty()
             || raft.log.unstable.has_next_entries()
             || raft.log.has_next_committed(!self.async_storage_writes)
             || !raft.read_states.is_empty()
@@ -182,31 +182,32 @@ impl<S: Storage> RawNode<S> {
             ready.messages.extend(raft.storage_append(&ready));
             ready.messages.extend(raft.storage_apply(&ready.committed_entries));
         } else {
-            self.note_advance(&mut ready);
+            self.queue_sync_responses(&mut ready);
         }
-        self.accept(&ready);
+        self.accept_ready(&ready);
         ready
     }
 
     /// Without asynchronous writes, responses to peers go into `ready`, because the caller writes before it sends.
     /// Responses to this node wait for `advance`.
-    fn note_advance(&mut self, ready: &mut Ready) {
+    fn queue_sync_responses(&mut self, ready: &mut Ready) {
         let raft = &mut self.raft;
-        if !self.on_advance.is_empty() {
+        if !self.steps_on_advance.is_empty() {
             fatal!(raft.logger, "two accepted Ready structs without call to Advance");
         }
         let id = raft.id;
-        let (own, others): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut raft.after_append).into_iter().partition(|m| m.to() == id);
+        let (own, others): (Vec<_>, Vec<_>) = std::mem::take(&mut raft.messages_after_append)
+            .into_iter()
+            .partition(|m| m.to() == id);
         ready.messages.extend(others);
-        self.on_advance = own;
-        self.on_advance.extend(raft.storage_append_response(ready));
+        self.steps_on_advance = own;
+        self.steps_on_advance.extend(raft.storage_append_response(ready));
         if !ready.committed_entries.is_empty() {
-            self.on_advance.push(raft.storage_apply_response(&ready.committed_entries));
+            self.steps_on_advance.push(raft.storage_apply_response(&ready.committed_entries));
         }
     }
 
-    fn accept(&mut self, ready: &Ready) {
+    fn accept_ready(&mut self, ready: &Ready) {
         if let Some(state) = ready.soft_state {
             self.soft_state = state;
         }
@@ -226,7 +227,7 @@ impl<S: Storage> RawNode<S> {
         if self.async_storage_writes {
             fatal!(self.raft.logger, "Advance must not be called when using AsyncStorageWrites");
         }
-        for message in std::mem::take(&mut self.on_advance) {
+        for message in std::mem::take(&mut self.steps_on_advance) {
             // These messages are the node's own, so an error needs no handling.
             let _ = self.raft.step(message);
         }
@@ -299,7 +300,7 @@ impl<S: Storage> RawNode<S> {
 
     /// Reports that the last message to `id` could not be sent.
     pub fn report_unreachable(&mut self, id: u64) {
-        self.report(Message {
+        self.step_infallible(Message {
             from: Some(id),
             ..message(MessageType::MsgUnreachable, self.raft.id)
         });
@@ -307,7 +308,7 @@ impl<S: Storage> RawNode<S> {
 
     /// Reports whether the snapshot for `id` was delivered.
     pub fn report_snapshot(&mut self, id: u64, ok: bool) {
-        self.report(Message {
+        self.step_infallible(Message {
             from: Some(id),
             reject: Some(!ok),
             ..message(MessageType::MsgSnapStatus, self.raft.id)
@@ -316,7 +317,7 @@ impl<S: Storage> RawNode<S> {
 
     /// Asks the leader to transfer leadership to `transferee`.
     pub fn transfer_leader(&mut self, transferee: u64) {
-        self.report(Message {
+        self.step_infallible(Message {
             from: Some(transferee),
             ..message(MessageType::MsgTransferLeader, self.raft.id)
         });
@@ -334,7 +335,7 @@ impl<S: Storage> RawNode<S> {
     /// Requests a read index, which appears in [`Ready::read_states`] with the same context. The request can be lost,
     /// so the caller must retry.
     pub fn read_index(&mut self, context: Bytes) {
-        self.report(Message {
+        self.step_infallible(Message {
             entries: vec![Entry {
                 data: Some(context),
                 ..Entry::default()
@@ -344,7 +345,7 @@ impl<S: Storage> RawNode<S> {
     }
 
     /// Steps a local message whose type cannot fail.
-    fn report(&mut self, message: Message) {
+    fn step_infallible(&mut self, message: Message) {
         let _ = self.raft.step(message);
     }
 

@@ -32,8 +32,8 @@ impl Requests {
 
     pub fn add_slow(&self, now: Duration, request: Request) {
         let mut slowest = self.slowest.lock();
-        let place = slowest.partition_point(|(_, other)| other.duration_us >= request.duration_us);
-        slowest.insert(place, (now, request));
+        let position = slowest.partition_point(|(_, other)| other.duration_us >= request.duration_us);
+        slowest.insert(position, (now, request));
         slowest.truncate(SLOWEST);
         self.publish_threshold(&slowest);
     }

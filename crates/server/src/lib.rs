@@ -33,7 +33,7 @@ pub mod serve {
     use crate::grpc::Services;
 
     /// The configuration of one listener, with a member's services as the default.
-    pub type Door<S = Services> = gateway::workers::Door<S>;
+    pub type Door<S = Services> = gateway::workers::ListenerConfig<S>;
     pub type Workers<S = Services> = gateway::workers::Workers<S>;
 }
 

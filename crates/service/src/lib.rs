@@ -4,7 +4,9 @@
 //! `node`; `tracing`, `peer_client`; `auth`; `queues`.
 
 pub mod auth;
+mod background;
 mod backup;
+mod deprecated;
 pub mod grpc;
 pub mod node;
 mod peer_client;
@@ -14,6 +16,5 @@ mod report;
 pub mod run;
 pub mod threads;
 mod tracing;
-mod upkeep;
 
-pub use upkeep::files::warn_of_open_files;
+pub use background::files::warn_of_open_files;

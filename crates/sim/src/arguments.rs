@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use sim::cluster::{Operations, PARTS, Planted, Settings};
+use sim::cluster::{InjectedBug, Operations, PARTS, Settings};
 
 const OPERATIONS: [(&str, Operations); 5] = [
     ("none", Operations::None),
@@ -36,13 +36,13 @@ pub fn usage() -> String {
          faults: {}",
         names(&mut OPERATIONS.iter().map(|(name, _)| *name)),
         PARTS.join(" "),
-        names(&mut Planted::ALL.iter().map(|(name, ..)| *name)).replace('|', " "),
+        names(&mut InjectedBug::ALL.iter().map(|(name, ..)| *name)).replace('|', " "),
     )
 }
 
 impl Arguments {
     /// Returns `None` for an unknown flag, or a missing or invalid value.
-    pub fn read() -> Option<Arguments> {
+    pub fn parse() -> Option<Arguments> {
         let mut parsed = Arguments {
             seeds: 100,
             from: 1,
@@ -54,21 +54,21 @@ impl Arguments {
             canaries: 0,
             report: None,
         };
-        let mut list = std::env::args().skip(1);
-        while let Some(name) = list.next() {
+        let mut args = std::env::args().skip(1);
+        while let Some(name) = args.next() {
             match name.as_str() {
                 "--backups" => parsed.backups = true,
                 "--keep-going" => parsed.keeps_going = true,
                 "--long-delays" => parsed.settings.long_delays = true,
                 "--shrink" => parsed.shrinks = true,
                 "--verbose" => parsed.verbose = true,
-                _ => parsed.take(&name, &list.next()?)?,
+                _ => parsed.set_option(&name, &args.next()?)?,
             }
         }
         Some(parsed)
     }
 
-    fn take(&mut self, name: &str, value: &str) -> Option<()> {
+    fn set_option(&mut self, name: &str, value: &str) -> Option<()> {
         let settings = &mut self.settings;
         match name {
             "--seeds" => self.seeds = value.parse().ok()?,
@@ -79,7 +79,7 @@ impl Arguments {
             "--until" => settings.until = Some(value.parse().ok()?),
             "--members" => settings.members = Some(value.parse().ok().filter(|members| (1..=7).contains(members))?),
             "--quota" => settings.quota = Some(value.parse().ok()?),
-            "--planted" => settings.planted = Some(Planted::named(value)?),
+            "--planted" => settings.planted = Some(InjectedBug::from_name(value)?),
             "--operations" => settings.operations = Some(OPERATIONS.iter().find(|(known, _)| *known == value)?.1),
             "--without" => {
                 for part in value.split(',') {
@@ -93,7 +93,7 @@ impl Arguments {
 }
 
 /// The shell command that replays `seed` with `settings`.
-pub fn command(seed: u64, settings: &Settings) -> String {
+pub fn replay_command(seed: u64, settings: &Settings) -> String {
     let mut command = format!("cargo run -p sim -- --from {seed} --seeds 1");
     if let Some(members) = settings.members {
         command += &format!(" --members {members}");
@@ -110,7 +110,7 @@ pub fn command(seed: u64, settings: &Settings) -> String {
     if let Some((name, _)) = OPERATIONS.iter().find(|(_, operations)| Some(*operations) == settings.operations) {
         command += &format!(" --operations {name}");
     }
-    if let Some((name, ..)) = Planted::ALL.iter().find(|(_, planted, _)| Some(*planted) == settings.planted) {
+    if let Some((name, ..)) = InjectedBug::ALL.iter().find(|(_, bug, _)| Some(*bug) == settings.planted) {
         command += &format!(" --planted {name}");
     }
     if settings.long_delays {

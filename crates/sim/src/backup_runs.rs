@@ -8,13 +8,15 @@ use sim::backups::{Bug, Counts, run};
 use crate::SEED;
 use crate::arguments::Arguments;
 
-pub fn play(arguments: &Arguments) -> ExitCode {
+pub fn run_seeds(arguments: &Arguments) -> ExitCode {
     let (mut counts, mut passed, mut failed) = (Counts::new(), 0, 0);
     for seed in arguments.from..arguments.from + arguments.seeds {
         SEED.store(seed, Ordering::Relaxed);
         match run(seed, None, arguments.verbose) {
-            Ok(own) => {
-                own.into_iter().for_each(|(what, count)| *counts.entry(what).or_default() += count);
+            Ok(run_counts) => {
+                run_counts
+                    .into_iter()
+                    .for_each(|(what, count)| *counts.entry(what).or_default() += count);
                 passed += 1;
             }
             Err(violation) => {

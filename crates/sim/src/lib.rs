@@ -11,4 +11,5 @@
 pub mod backups;
 pub mod checkers;
 pub mod cluster;
+mod deprecated;
 pub mod recovery;

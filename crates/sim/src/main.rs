@@ -5,21 +5,21 @@
 mod arguments;
 mod backup_runs;
 mod canaries;
-mod page;
+mod summary;
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use arguments::Arguments;
-use page::Page;
 use sim::cluster::{run, shrink};
+use summary::Summary;
 
 /// The current seed, for the panic hook.
 static SEED: AtomicU64 = AtomicU64::new(0);
 
 fn main() -> ExitCode {
-    let Some(arguments) = Arguments::read() else {
+    let Some(arguments) = Arguments::parse() else {
         eprintln!("{}", arguments::usage());
         return ExitCode::from(2);
     };
@@ -29,29 +29,29 @@ fn main() -> ExitCode {
         default(panic);
     }));
     if arguments.backups {
-        return backup_runs::play(&arguments);
+        return backup_runs::run_seeds(&arguments);
     }
-    let mut page = play(&arguments);
+    let mut summary = run_seeds(&arguments);
     if arguments.canaries > 0 {
-        page.canaries = canaries::hunt(arguments.canaries, arguments.from, &arguments.settings);
+        summary.canaries = canaries::measure(arguments.canaries, arguments.from, &arguments.settings);
     }
-    println!("{page}");
+    println!("{summary}");
     if let Some(path) = &arguments.report
-        && let Err(error) = std::fs::write(path, page.to_string())
+        && let Err(error) = std::fs::write(path, summary.to_string())
     {
         eprintln!("{}: {error}", path.display());
         return ExitCode::FAILURE;
     }
-    if page.failed.is_empty() && page.canaries.iter().all(|canary| canary.is_caught()) {
+    if summary.failed.is_empty() && summary.canaries.iter().all(|canary| canary.is_caught()) {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
     }
 }
 
-fn play(arguments: &Arguments) -> Page {
-    let begun = Instant::now();
-    let mut page = Page::new(arguments.from);
+fn run_seeds(arguments: &Arguments) -> Summary {
+    let started = Instant::now();
+    let mut summary = Summary::new(arguments.from);
     for seed in arguments.from..arguments.from + arguments.seeds {
         SEED.store(seed, Ordering::Relaxed);
         match run(seed, &arguments.settings) {
@@ -59,28 +59,28 @@ fn play(arguments: &Arguments) -> Page {
                 if arguments.verbose {
                     println!("seed {seed}: {report:x?}");
                 }
-                page.add(&report);
+                summary.add(&report);
             }
             Err(failure) => {
-                let what = failure.what.clone();
+                let reason = failure.what.clone();
                 let (settings, failure) = if arguments.shrinks {
                     shrink(seed, &arguments.settings, failure)
                 } else {
                     (arguments.settings.clone(), failure)
                 };
-                let command = arguments::command(failure.options.seed, &settings);
+                let command = arguments::replay_command(failure.options.seed, &settings);
                 println!("{failure}\nto play it again: {command}");
-                page.failed.push((seed, what, command));
+                summary.failed.push((seed, reason, command));
             }
         }
-        page.seeds += 1;
-        page.took = begun.elapsed();
-        if page.seeds.is_multiple_of(200) {
-            println!("{}", page.progress());
+        summary.seeds += 1;
+        summary.elapsed = started.elapsed();
+        if summary.seeds.is_multiple_of(200) {
+            println!("{}", summary.progress());
         }
-        if !page.failed.is_empty() && !arguments.keeps_going {
+        if !summary.failed.is_empty() && !arguments.keeps_going {
             break;
         }
     }
-    page
+    summary
 }

@@ -2,9 +2,11 @@
 
 use world::recovery::Way;
 
+pub use crate::deprecated::recovery::*;
+
 /// The reason why runs need not reach a recovery path, or `None` if a few hundred runs must reach it.
-pub fn why_not(way: Way) -> Option<&'static str> {
-    Some(match way {
+pub fn exemption(path: Way) -> Option<&'static str> {
+    Some(match path {
         Way::VoterCorrected => "only databases of etcd 3.5 are wrong about that (`crates/member/tests/it/sets.rs`)",
         Way::LeaseMissing => "only databases of older etcds hold such keys",
         Way::FileShort => "only a file whose pages are smaller than those of the machine can end so",

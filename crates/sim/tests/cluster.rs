@@ -5,36 +5,36 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use member::bootstrap::{self, Config};
-use sim::cluster::{Operations, Planted, Report, Settings, run};
-use sim::recovery::why_not;
+use sim::cluster::{InjectedBug, Operations, Report, Settings, run};
+use sim::recovery::exemption;
 use world::recovery::Way;
 use world::sim::{Fault, SimDisk};
 
-fn hold(seeds: std::ops::Range<u64>, settings: &Settings) -> Report {
-    let mut sum = Report::default();
+fn run_passing_seeds(seeds: std::ops::Range<u64>, settings: &Settings) -> Report {
+    let mut totals = Report::default();
     for seed in seeds {
         let report = run(seed, settings).unwrap_or_else(|failure| panic!("{failure}"));
-        sum.answered += report.answered;
-        sum.restarts += report.restarts;
-        sum.terms += report.terms;
-        sum.watched += report.watched;
-        sum.joined += report.joined;
-        sum.removed += report.removed;
-        sum.contradicted += report.contradicted;
-        for (path, times) in report.reached {
-            *sum.reached.entry(path).or_default() += times;
+        totals.answered += report.answered;
+        totals.restarts += report.restarts;
+        totals.terms += report.terms;
+        totals.watched += report.watched;
+        totals.joined += report.joined;
+        totals.removed += report.removed;
+        totals.contradicted += report.contradicted;
+        for (path, count) in report.reached {
+            *totals.reached.entry(path).or_default() += count;
         }
-        for (way, times) in report.recoveries {
-            *sum.recoveries.entry(way).or_default() += times;
+        for (recovery, count) in report.recoveries {
+            *totals.recoveries.entry(recovery).or_default() += count;
         }
     }
-    sum
+    totals
 }
 
 /// Checks a regression seed: it must pass, and still reach the path on which it found its bug. Any change to the
 /// product or the simulator can move a seed off its path; the failure then names a replacement.
 fn holds_on_path(seed: u64, settings: &Settings, path: &str) {
-    let reaches = |seed: &u64| hold(*seed..seed + 1, settings).reached.contains_key(path);
+    let reaches = |seed: &u64| run_passing_seeds(*seed..seed + 1, settings).reached.contains_key(path);
     assert!(
         reaches(&seed),
         "seed {seed} no longer reaches {path:?}; replace it with {:?}",
@@ -50,31 +50,31 @@ fn of_members(members: usize) -> Settings {
 }
 
 #[test]
-fn three_members_hold() {
-    let sum = hold(1..121, &of_members(3));
+fn invariants_hold_with_three_members() {
+    let totals = run_passing_seeds(1..121, &of_members(3));
     // Passing proves nothing if the runs did no work.
     assert!(
-        sum.answered > 10_000 && sum.restarts > 100 && sum.terms > 200 && sum.watched > 5_000,
-        "{sum:?}"
+        totals.answered > 10_000 && totals.restarts > 100 && totals.terms > 200 && totals.watched > 5_000,
+        "{totals:?}"
     );
     for path in ["a database was defragmented", "a member ended on an error of its disk"] {
-        assert!(sum.reached.contains_key(path), "{path}: {:#?}", sum.reached);
+        assert!(totals.reached.contains_key(path), "{path}: {:#?}", totals.reached);
     }
 }
 
 #[test]
-fn one_member_holds() {
-    let sum = hold(1_000..1_040, &of_members(1));
-    assert!(sum.answered > 500 && sum.restarts > 10, "{sum:?}");
+fn invariants_hold_with_one_member() {
+    let totals = run_passing_seeds(1_000..1_040, &of_members(1));
+    assert!(totals.answered > 500 && totals.restarts > 10, "{totals:?}");
 }
 
 #[test]
-fn five_members_hold() {
-    let sum = hold(2_000..2_020, &of_members(5));
-    assert!(sum.answered > 300 && sum.restarts > 3, "{sum:?}");
+fn invariants_hold_with_five_members() {
+    let totals = run_passing_seeds(2_000..2_020, &of_members(5));
+    assert!(totals.answered > 300 && totals.restarts > 3, "{totals:?}");
 }
 
-fn with(members: usize, operations: Operations) -> Settings {
+fn with_operations(members: usize, operations: Operations) -> Settings {
     Settings {
         operations: Some(operations),
         ..of_members(members)
@@ -82,50 +82,53 @@ fn with(members: usize, operations: Operations) -> Settings {
 }
 
 #[test]
-fn members_come_and_go() {
-    let mut sum = hold(3_000..3_080, &with(3, Operations::ChangeMembers));
-    let two = hold(3_100..3_140, &with(2, Operations::ChangeMembers));
-    sum.joined += two.joined;
-    sum.removed += two.removed;
-    assert!(sum.joined > 20 && sum.removed > 15, "{sum:?}");
+fn invariants_hold_during_membership_changes() {
+    let mut totals = run_passing_seeds(3_000..3_080, &with_operations(3, Operations::ChangeMembers));
+    let two = run_passing_seeds(3_100..3_140, &with_operations(2, Operations::ChangeMembers));
+    totals.joined += two.joined;
+    totals.removed += two.removed;
+    assert!(totals.joined > 20 && totals.removed > 15, "{totals:?}");
 }
 
 #[test]
-fn disks_that_are_put_back_make_no_second_history() {
-    let sum = hold(4_000..4_120, &with(3, Operations::PutDisksBack));
-    assert!(sum.contradicted > 10, "{sum:?}");
+fn disk_rollback_leaves_one_history_in_service() {
+    let totals = run_passing_seeds(4_000..4_120, &with_operations(3, Operations::PutDisksBack));
+    assert!(totals.contradicted > 10, "{totals:?}");
 }
 
 /// A disk copy taken after a member learns of a term, but before it votes, would let it vote twice in that term.
 #[test]
-fn disks_that_are_put_back_forget_no_deciding_vote() {
+fn disk_rollback_keeps_deciding_votes() {
     let path = "a copy of a disk was discarded, because it lacked a deciding vote";
-    holds_on_path(19, &with(3, Operations::PutDisksBack), path);
+    holds_on_path(19, &with_operations(3, Operations::PutDisksBack), path);
 }
 
 /// NOSPACE recovery must not compact to a revision that clients saw only before the rollback.
 #[test]
-fn a_full_database_gets_room_after_disks_were_put_back() {
+fn full_database_recovers_after_disk_rollback() {
     let full = Settings {
         quota: Some(128 << 10),
         seconds: Some(14),
         without: vec!["rot", "misplaced-write", "settings", "auth", "downgrade", "leases"],
-        ..with(3, Operations::PutDisksBack)
+        ..with_operations(3, Operations::PutDisksBack)
     };
-    let sum = hold(4_330..4_340, &full);
-    assert!(sum.reached.contains_key("a database was full"), "{sum:?}");
+    let totals = run_passing_seeds(4_330..4_340, &full);
+    assert!(totals.reached.contains_key("a database was full"), "{totals:?}");
 }
 
 #[test]
-fn one_member_begins_a_new_cluster_when_all_others_are_lost() {
-    let sum = hold(5_000..5_040, &with(3, Operations::ForceNewCluster));
-    assert!(sum.recoveries.get(&Way::ClusterForced).is_some_and(|times| *times > 10), "{sum:?}");
+fn survivor_forces_new_cluster() {
+    let totals = run_passing_seeds(5_000..5_040, &with_operations(3, Operations::ForceNewCluster));
+    assert!(
+        totals.recoveries.get(&Way::ClusterForced).is_some_and(|count| *count > 10),
+        "{totals:?}"
+    );
 }
 
 /// Guards against a scenario silently dropping out of the simulation.
 #[test]
-fn rare_things_happen() {
-    let sum = hold(6_500..6_600, &Settings::default());
+fn rare_paths_are_reached() {
+    let totals = run_passing_seeds(6_500..6_600, &Settings::default());
     for path in [
         "a lease request was forwarded",
         "a lease checkpoint was reset",
@@ -149,30 +152,30 @@ fn rare_things_happen() {
         "a message of another cluster was turned away",
         "a cluster was well, and heard messages of minutes ago",
     ] {
-        assert!(sum.reached.contains_key(path), "{path}: {:#?}", sum.reached);
+        assert!(totals.reached.contains_key(path), "{path}: {:#?}", totals.reached);
     }
 }
 
 /// Some run must reach each recovery path that `sim::recovery` does not exempt.
 #[test]
-fn every_way_of_recovery_is_taken() {
-    let mut left: BTreeSet<Way> = Way::ALL
+fn every_recovery_path_is_reached() {
+    let mut unreached: BTreeSet<Way> = Way::ALL
         .iter()
-        .map(|(way, ..)| *way)
-        .filter(|way| why_not(*way).is_none())
+        .map(|(recovery, ..)| *recovery)
+        .filter(|recovery| exemption(*recovery).is_none())
         .collect();
     for seed in 6_000..8_000 {
         let report = run(seed, &Settings::default()).unwrap_or_else(|failure| panic!("{failure}"));
-        left.retain(|way| !report.recoveries.contains_key(way));
-        if left.is_empty() {
+        unreached.retain(|recovery| !report.recoveries.contains_key(recovery));
+        if unreached.is_empty() {
             return;
         }
     }
-    panic!("no life has taken {left:?}");
+    panic!("no run reached {unreached:?}");
 }
 
 #[test]
-fn a_seed_is_the_same_run_twice() {
+fn runs_are_deterministic() {
     let settings = Settings::default();
     for seed in [1, 2, 3, 4, 5, 6, 7, 8] {
         let first = run(seed, &settings).unwrap_or_else(|failure| panic!("{failure}"));
@@ -186,130 +189,133 @@ fn a_seed_is_the_same_run_twice() {
 }
 
 /// Returns the failure text of the first seed that catches an injected bug. The same seed must pass without the bug.
-fn found(planted: Planted, within: u64, operations: Operations) -> String {
-    found_with(planted, within, with(3, operations))
+fn catch(bug: InjectedBug, max_seeds: u64, operations: Operations) -> String {
+    catch_with(bug, max_seeds, with_operations(3, operations))
 }
 
-fn found_with(planted: Planted, within: u64, without: Settings) -> String {
+fn catch_with(bug: InjectedBug, max_seeds: u64, baseline: Settings) -> String {
     let settings = Settings {
-        planted: Some(planted),
-        ..without.clone()
+        planted: Some(bug),
+        ..baseline.clone()
     };
-    let failure = (1..=within).find_map(|seed| run(seed, &settings).err());
-    let failure = failure.unwrap_or_else(|| panic!("{planted:?} is not found within {within} seeds"));
-    println!("{planted:?}: seed {}: {}", failure.options.seed, failure.what);
-    hold(failure.options.seed..failure.options.seed + 1, &without);
+    let failure = (1..=max_seeds).find_map(|seed| run(seed, &settings).err());
+    let failure = failure.unwrap_or_else(|| panic!("{bug:?} is not found within {max_seeds} seeds"));
+    println!("{bug:?}: seed {}: {}", failure.options.seed, failure.what);
+    run_passing_seeds(failure.options.seed..failure.options.seed + 1, &baseline);
     failure.what.clone()
 }
 
 #[test]
-fn an_acknowledgement_before_the_sync_is_found() {
-    found(Planted::AckBeforeSync, 60, Operations::None);
+fn ack_before_sync_is_caught() {
+    catch(InjectedBug::AckBeforeSync, 60, Operations::None);
 }
 
 #[test]
-fn an_entry_applied_twice_after_a_crash_is_found() {
-    found(Planted::ApplyTwice, 60, Operations::None);
+fn double_apply_after_crash_is_caught() {
+    catch(InjectedBug::ApplyTwice, 60, Operations::None);
 }
 
 /// The corruption check also uses a read index, so a stale one can surface as a follower that is ahead of the leader.
-fn is_stale_read(what: &str) -> bool {
-    what.contains("not linearizable") || what.contains("went back") || what.contains("revision from follower")
+fn is_stale_read(failure: &str) -> bool {
+    failure.contains("not linearizable") || failure.contains("went back") || failure.contains("revision from follower")
 }
 
 #[test]
-fn a_read_served_by_a_deposed_leader_is_found() {
-    let what = found(Planted::ReadOfTheDeposed, 200, Operations::None);
-    assert!(is_stale_read(&what), "{what}");
+fn read_from_deposed_leader_is_caught() {
+    let failure = catch(InjectedBug::ReadOfTheDeposed, 200, Operations::None);
+    assert!(is_stale_read(&failure), "{failure}");
 }
 
 #[test]
-fn a_read_served_by_a_removed_member_is_found() {
-    let what = found(Planted::ReadOfTheRemoved, 200, Operations::ChangeMembers);
-    assert!(is_stale_read(&what), "{what}");
+fn read_from_removed_member_is_caught() {
+    let failure = catch(InjectedBug::ReadOfTheRemoved, 200, Operations::ChangeMembers);
+    assert!(is_stale_read(&failure), "{failure}");
 }
 
 #[test]
-fn a_lease_ended_by_a_deposed_leader_is_found() {
-    let what = found(Planted::LeaseOfTheDeposed, 400, Operations::None);
-    assert!(what.contains("lease"), "{what}");
+fn lease_expiry_by_deposed_leader_is_caught() {
+    let failure = catch(InjectedBug::LeaseOfTheDeposed, 400, Operations::None);
+    assert!(failure.contains("lease"), "{failure}");
 }
 
 #[test]
-fn a_member_that_keeps_a_lost_history_is_found() {
-    found(Planted::LostHistory, 60, Operations::PutDisksBack);
+fn member_serving_lost_history_is_caught() {
+    catch(InjectedBug::LostHistory, 60, Operations::PutDisksBack);
 }
 
 #[test]
-fn a_bug_in_each_decision_is_found() {
+fn bugs_in_shared_decisions_are_caught() {
     use Operations::{ChangeMembers, None};
-    for (planted, operations, symptom) in [
-        (Planted::ForwardFailureIsNotFound, None, "is reported as not found"),
-        (Planted::CheckpointKept, None, "had to live until"),
-        (Planted::GuardsIgnoreLinks, ChangeMembers, "leaves no quorum"),
-        (Planted::FirstClaimBelieved, None, "stops as removed"),
-        (Planted::CompactionsConfused, None, "false CORRUPT alarm"),
-        (Planted::CheckSkipsReadIndex, None, "false CORRUPT alarm"),
-        (Planted::RetentionShort, None, "compacts to revision"),
-        (Planted::DefragStopsEarly, None, "ends a defragmentation"),
-        (Planted::AnswerBeforeApplied, ChangeMembers, "still holds as pending"),
-        (Planted::RetryWithoutFence, None, "is committed twice"),
-        (Planted::RetryAcrossSnapshot, None, "is committed twice"),
+    for (bug, operations, symptom) in [
+        (InjectedBug::ForwardFailureIsNotFound, None, "is reported as not found"),
+        (InjectedBug::CheckpointKept, None, "had to live until"),
+        (InjectedBug::GuardsIgnoreLinks, ChangeMembers, "leaves no quorum"),
+        (InjectedBug::FirstClaimBelieved, None, "stops as removed"),
+        (InjectedBug::CompactionsConfused, None, "false CORRUPT alarm"),
+        (InjectedBug::CheckSkipsReadIndex, None, "false CORRUPT alarm"),
+        (InjectedBug::RetentionShort, None, "compacts to revision"),
+        (InjectedBug::DefragStopsEarly, None, "ends a defragmentation"),
+        (InjectedBug::AnswerBeforeApplied, ChangeMembers, "still holds as pending"),
+        (InjectedBug::RetryWithoutFence, None, "is committed twice"),
+        (InjectedBug::RetryAcrossSnapshot, None, "is committed twice"),
     ] {
-        let what = found(planted, 1_000, operations);
-        assert!(what.contains(symptom), "{planted:?}: {what}");
+        let failure = catch(bug, 1_000, operations);
+        assert!(failure.contains(symptom), "{bug:?}: {failure}");
     }
-    let what = found(Planted::TimeoutIsRejection, 1_000, None);
-    assert!(what.contains("not linearizable") || what.contains("nobody wrote"), "{what}");
+    let failure = catch(InjectedBug::TimeoutIsRejection, 1_000, None);
+    assert!(
+        failure.contains("not linearizable") || failure.contains("nobody wrote"),
+        "{failure}"
+    );
     // The symptom varies: a rejected write takes effect, or the overload never ends.
-    found(Planted::ShedWriteSubmitted, 1_000, None);
+    catch(InjectedBug::ShedWriteSubmitted, 1_000, None);
 }
 
 #[test]
-fn a_former_only_voter_that_reads_locally_is_found() {
-    let what = found_with(Planted::ReadsStayLocal, 2_000, with(1, Operations::ChangeMembers));
-    assert!(is_stale_read(&what), "{what}");
+fn local_read_by_former_sole_voter_is_caught() {
+    let failure = catch_with(InjectedBug::ReadsStayLocal, 2_000, with_operations(1, Operations::ChangeMembers));
+    assert!(is_stale_read(&failure), "{failure}");
 }
 
 #[test]
-fn each_shortcut_that_lost_or_hid_data_is_found() {
-    for (planted, symptom) in [
-        (Planted::NotCanonical, "etcd would encode differently"),
-        (Planted::OverwrittenEntriesReturn, "starts with overwritten entries"),
-        (Planted::CompactionAnnouncedLate, "installs a snapshot, a watcher"),
-        (Planted::LeasesRunFromElection, "nobody could renew"),
-        (Planted::EmptyRevisionCompared, "false CORRUPT alarm"),
+fn bugs_that_lose_or_hide_data_are_caught() {
+    for (bug, symptom) in [
+        (InjectedBug::NotCanonical, "etcd would encode differently"),
+        (InjectedBug::OverwrittenEntriesReturn, "starts with overwritten entries"),
+        (InjectedBug::CompactionAnnouncedLate, "installs a snapshot, a watcher"),
+        (InjectedBug::LeasesRunFromElection, "nobody could renew"),
+        (InjectedBug::EmptyRevisionCompared, "false CORRUPT alarm"),
     ] {
-        let what = found(planted, 3_000, Operations::None);
-        assert!(what.contains(symptom), "{planted:?}: {what}");
+        let failure = catch(bug, 3_000, Operations::None);
+        assert!(failure.contains(symptom), "{bug:?}: {failure}");
     }
 }
 
 /// The only voter must not skip the read index while a learner, or a member that is being promoted, can be ahead of it.
 #[test]
-fn a_cluster_that_grows_from_one_member_serves_no_stale_read() {
+fn cluster_growing_from_one_member_serves_no_stale_read() {
     let path = "a former only voter with a learner waited for a read index";
-    holds_on_path(2, &with(1, Operations::ChangeMembers), path);
+    holds_on_path(2, &with_operations(1, Operations::ChangeMembers), path);
 }
 
 /// The leader's hash of a revision without keys must not be compared with a follower's hash of a compaction to that
 /// revision.
 #[test]
-fn an_empty_store_raises_no_false_alarm() {
+fn empty_store_raises_no_false_corrupt_alarm() {
     holds_on_path(12, &of_members(3), "a leader hashed a store without keys");
     holds_on_path(17, &of_members(3), "a leader had the hash of a compacted revision without keys");
 }
 
 /// A learner that has caught up and then failed must not be promoted.
 #[test]
-fn a_promotion_keeps_the_quorum() {
+fn promotion_keeps_quorum() {
     let path = "a guard rejected the promotion of a learner that had caught up";
-    holds_on_path(219, &with(2, Operations::ChangeMembers), path);
+    holds_on_path(219, &with_operations(2, Operations::ChangeMembers), path);
 }
 
 /// A leader without a quorum cannot revoke an expired lease, so it must not report the lease as not found.
 #[test]
-fn a_lease_that_cannot_be_revoked_is_not_reported_as_gone() {
+fn unrevoked_expired_lease_is_not_reported_as_not_found() {
     holds_on_path(886, &Settings::default(), "a renewal of an expired lease timed out");
 }
 
@@ -319,7 +325,7 @@ fn overwritten_entries_stay_overwritten() {
 }
 
 #[test]
-fn a_watch_has_no_gap_while_a_snapshot_is_installed() {
+fn watch_has_no_gap_during_snapshot_install() {
     let path = "watchers ran while a snapshot from beyond a compaction was installed";
     holds_on_path(15, &of_members(3), path);
 }
@@ -336,12 +342,12 @@ fn leases_outlive_a_slow_catch_up() {
 /// A killed start can leave directories that it created but did not sync. The next start must sync them, or a later
 /// power cut loses the entire data directory, with all acknowledged writes.
 #[test]
-fn a_killed_first_start_leaves_no_folder_that_a_power_cut_takes() {
+fn data_dir_survives_power_cut_after_killed_first_start() {
     let config = Config::single("m0", PathBuf::from("/var/data"), "http://10.0.0.1:2380", "http://10.0.0.1:2379");
     let open = |disk: &SimDisk| bootstrap::open(&disk.dyn_disk(), &config, Duration::ZERO, 1);
-    let whole = SimDisk::new();
-    open(&whole).expect("starts");
-    for at in 1..=whole.calls() {
+    let intact = SimDisk::new();
+    open(&intact).expect("starts");
+    for at in 1..=intact.calls() {
         let disk = SimDisk::new();
         disk.fault_at(at, Fault::Kill);
         assert!(open(&disk).is_err(), "call {at}");
@@ -350,7 +356,7 @@ fn a_killed_first_start_leaves_no_folder_that_a_power_cut_takes() {
         let disk = disk.crash_losing_all();
         assert!(
             bootstrap::has_log(&disk.dyn_disk(), &config).expect("reads"),
-            "killed in call {at}: the log is gone"
+            "killed in call {at}: the WAL is lost"
         );
     }
 }

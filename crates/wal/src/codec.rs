@@ -55,12 +55,12 @@ impl Frame {
     }
 
     /// Whether a WAL writer could have produced `field`, which decoded to this frame. The oldest WALs have no padding.
-    pub(crate) fn is_written_as(self, field: u64) -> bool {
+    pub(crate) fn is_valid_encoding(self, field: u64) -> bool {
         self.encode() == field && (self.pad == 0 || self == Frame::of(self.len))
     }
 
     /// The size of the length field, the record and the padding together.
-    pub(crate) fn total(self) -> u64 {
+    pub(crate) fn total_len(self) -> u64 {
         FRAME_BYTES + self.len + self.pad
     }
 }
@@ -126,7 +126,7 @@ impl Encoder {
     }
 
     pub(crate) fn entry(&mut self, entry: &Entry) {
-        let mut head = Small::new();
+        let mut head = FieldBuffer::new();
         head.field(1, varint_of(entry.r#type));
         head.field(2, entry.term.unwrap_or(0));
         head.field(3, entry.index.unwrap_or(0));
@@ -140,7 +140,7 @@ impl Encoder {
     }
 
     pub(crate) fn hard_state(&mut self, state: &HardState) {
-        let mut body = Small::new();
+        let mut body = FieldBuffer::new();
         body.field(1, state.term.unwrap_or(0));
         body.field(2, state.vote.unwrap_or(0));
         body.field(3, state.commit.unwrap_or(0));
@@ -148,7 +148,7 @@ impl Encoder {
     }
 
     pub(crate) fn snapshot(&mut self, snapshot: &walpb::Snapshot) {
-        let mut head = Small::new();
+        let mut head = FieldBuffer::new();
         head.field(1, snapshot.index.unwrap_or(0));
         head.field(2, snapshot.term.unwrap_or(0));
         match &snapshot.conf_state {
@@ -169,7 +169,7 @@ impl Encoder {
     }
 
     fn frame(&mut self, kind: i64, data: Option<(&[u8], &[u8])>) {
-        let mut head = Small::new();
+        let mut head = FieldBuffer::new();
         head.field(1, kind.cast_unsigned());
         head.field(2, u64::from(self.crc));
         let data = data.filter(|(first, second)| !first.is_empty() || !second.is_empty());
@@ -194,22 +194,22 @@ fn varint_of(value: Option<i32>) -> u64 {
 /// Encodes a `ConfState` with unpacked lists, and with `auto_leave` always present.
 pub(crate) fn encode_conf_state(conf_state: &ConfState) -> Vec<u8> {
     use prost::Message;
-    let all = ConfState {
+    let complete = ConfState {
         auto_leave: Some(conf_state.auto_leave.unwrap_or(false)),
         ..conf_state.clone()
     };
-    all.encode_to_vec()
+    complete.encode_to_vec()
 }
 
 /// A stack buffer for up to four protobuf fields, each a tag and a varint of at most ten bytes.
-struct Small {
+struct FieldBuffer {
     bytes: [u8; 44],
     len: usize,
 }
 
-impl Small {
-    fn new() -> Small {
-        Small { bytes: [0; 44], len: 0 }
+impl FieldBuffer {
+    fn new() -> FieldBuffer {
+        FieldBuffer { bytes: [0; 44], len: 0 }
     }
 
     fn bytes(&self) -> &[u8] {
@@ -245,19 +245,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_say_their_padding_in_the_top_byte() {
+    fn length_field_encodes_padding_in_the_top_byte() {
         for (len, field) in [(4, 0x8400_0000_0000_0004), (18, 0x8600_0000_0000_0012), (8, 8)] {
             let frame = Frame::of(len);
             assert_eq!(frame.encode(), field);
             assert_eq!(Frame::decode(field), frame);
-            assert_eq!(frame.total() % 8, 0);
+            assert_eq!(frame.total_len() % 8, 0);
         }
         assert_eq!(Frame::decode(0x7f00_0000_0000_0001), Frame { len: 1, pad: 0 });
     }
 
     /// The expected bytes are from etcd's test data. See `docs/data-directory.md#records`.
     #[test]
-    fn the_start_of_a_segment_is_etcds() {
+    fn segment_header_matches_etcd() {
         let mut encoder = Encoder::new(0);
         encoder.crc();
         encoder.metadata(b"somedata");
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_what_protobuf_would_write() {
+    fn entry_encoding_matches_prost() {
         use prost::Message;
         let entry = Entry {
             r#type: Some(1),

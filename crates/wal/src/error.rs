@@ -112,12 +112,12 @@ pub enum SnapError {
 }
 
 /// Adds the operation and the path to an `io::Error`.
-pub(crate) trait At<T> {
+pub(crate) trait IoContext<T> {
     fn at(self, call: &'static str, path: &Path) -> Result<T, WalError>;
     fn at_snap(self, call: &'static str, path: &Path) -> Result<T, SnapError>;
 }
 
-impl<T> At<T> for io::Result<T> {
+impl<T> IoContext<T> for io::Result<T> {
     fn at(self, call: &'static str, path: &Path) -> Result<T, WalError> {
         self.map_err(|source| WalError::Disk {
             call,

@@ -5,6 +5,7 @@
 //! when to sync, and a failed write is never retried.
 
 mod codec;
+mod deprecated;
 mod error;
 mod names;
 mod open;

@@ -6,7 +6,7 @@ use std::path::Path;
 use world::DynDisk;
 
 use crate::WalError;
-use crate::error::At;
+use crate::error::IoContext;
 
 /// A segment's name: its sequence number, and the Raft index expected first in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,15 +62,19 @@ pub fn exists(disk: &DynDisk, dir: &Path) -> Result<bool, WalError> {
 }
 
 /// Returns the segments needed to replay from `index`: the last one whose name is not above it, and all later ones.
-pub(crate) fn choose(mut names: Vec<SegmentName>, index: u64, dir: &Path) -> Result<Vec<SegmentName>, WalError> {
+pub(crate) fn select_segments(
+    mut names: Vec<SegmentName>,
+    index: u64,
+    dir: &Path,
+) -> Result<Vec<SegmentName>, WalError> {
     let Some(first) = names.iter().rposition(|name| name.index <= index) else {
         return Err(WalError::FileNotFound {
             index,
             dir: dir.to_owned(),
         });
     };
-    let chosen = names.split_off(first);
-    for pair in chosen.windows(2) {
+    let selected = names.split_off(first);
+    for pair in selected.windows(2) {
         // As in etcd, a gap after sequence number 0 is not detected.
         if pair[0].sequence != 0 && Some(pair[1].sequence) != pair[0].sequence.checked_add(1) {
             return Err(WalError::NotContinuous {
@@ -79,7 +83,7 @@ pub(crate) fn choose(mut names: Vec<SegmentName>, index: u64, dir: &Path) -> Res
             });
         }
     }
-    Ok(chosen)
+    Ok(selected)
 }
 
 #[cfg(test)]
@@ -87,11 +91,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_strictly() {
+    fn segment_names_are_parsed_strictly() {
         let name = SegmentName { sequence: 2, index: 0xf0 };
         assert_eq!(name.to_string(), "0000000000000002-00000000000000f0.wal");
         assert_eq!(SegmentName::parse(&name.to_string()), Some(name));
-        for odd in [
+        for invalid in [
             "",
             "0.tmp",
             "zz.txt",
@@ -99,7 +103,7 @@ mod tests {
             "0000000000000002-00000000000000F0.wal",
             "2-f0.wal",
         ] {
-            assert_eq!(SegmentName::parse(odd), None, "{odd}");
+            assert_eq!(SegmentName::parse(invalid), None, "{invalid}");
         }
     }
 
@@ -108,14 +112,14 @@ mod tests {
         let name = |sequence, index| SegmentName { sequence, index };
         let dir = Path::new("/wal");
         let names = vec![name(0, 0), name(1, 10), name(2, 20)];
-        assert_eq!(choose(names.clone(), 9, dir).unwrap(), names);
-        assert_eq!(choose(names.clone(), 10, dir).unwrap(), names[1..]);
-        assert_eq!(choose(names.clone(), 1000, dir).unwrap(), names[2..]);
+        assert_eq!(select_segments(names.clone(), 9, dir).unwrap(), names);
+        assert_eq!(select_segments(names.clone(), 10, dir).unwrap(), names[1..]);
+        assert_eq!(select_segments(names.clone(), 1000, dir).unwrap(), names[2..]);
         assert!(matches!(
-            choose(names[1..].to_vec(), 9, dir),
+            select_segments(names[1..].to_vec(), 9, dir),
             Err(WalError::FileNotFound { index: 9, .. })
         ));
-        let hole = vec![name(3, 10), name(5, 20)];
-        assert!(matches!(choose(hole, 12, dir), Err(WalError::NotContinuous { .. })));
+        let gap = vec![name(3, 10), name(5, 20)];
+        assert!(matches!(select_segments(gap, 12, dir), Err(WalError::NotContinuous { .. })));
     }
 }

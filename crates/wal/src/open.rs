@@ -9,13 +9,13 @@ use world::recovery::{Way, takes};
 use world::{DiskFile, DynDisk, OpenMode};
 
 use crate::codec::Encoder;
-use crate::error::At;
-use crate::names::{SegmentName, choose, exists, segments};
+use crate::error::IoContext;
+use crate::names::{SegmentName, exists, segments, select_segments};
 use crate::overwritten::Overwritten;
 use crate::records::Records;
 use crate::replay::Replay;
 use crate::segment::{DIR_MODE, SEGMENT_MODE, lock, prepare_sparse, tmp_path};
-use crate::writer::{Segment, Tail, Wal};
+use crate::writer::{AppendState, Segment, Wal};
 use crate::{Options, WalError};
 
 /// A WAL that is open for appending, and its content after the start snapshot.
@@ -64,25 +64,25 @@ impl Wal {
             return Err(WalError::AlreadyExists { dir: dir.to_owned() });
         }
         if disk.exists(dir).at("look for", dir)? {
-            check_names_to_come(disk, dir)?;
+            check_temporary_names(disk, dir)?;
         } else {
             disk.create_dir(dir, DIR_MODE).at("create", dir)?;
         }
         let name = SegmentName { sequence: 0, index: 0 };
         let path = dir.join(name.to_string());
-        let unfinished = with_suffix(&path, ".tmp");
-        let file = prepare_sparse(disk, unfinished.clone(), options.segment_bytes)?.file;
+        let temporary = with_suffix(&path, ".tmp");
+        let file = prepare_sparse(disk, temporary.clone(), options.segment_bytes)?.file;
         let mut encoder = Encoder::new(0);
         encoder.crc();
         encoder.metadata(metadata);
         encoder.snapshot(&walpb::Snapshot::default());
-        file.write_at(encoder.bytes(), 0).at("write to", &unfinished)?;
-        file.sync_data().at("sync", &unfinished)?;
+        file.write_at(encoder.bytes(), 0).at("write to", &temporary)?;
+        file.sync_data().at("sync", &temporary)?;
         disk.sync_name(dir).at("sync the name of", dir)?;
-        disk.rename(&unfinished, &path).at("rename to", &path)?;
+        disk.rename(&temporary, &path).at("rename to", &path)?;
         disk.sync_dir(dir).at("sync", dir)?;
         let written_to = encoder.bytes().len() as u64;
-        let tail = Tail {
+        let tail = AppendState {
             hard_state: HardState::default(),
             last_index: 0,
             overwritten: Overwritten::default(),
@@ -91,7 +91,7 @@ impl Wal {
             filled_to: written_to,
         };
         let metadata = Bytes::copy_from_slice(metadata);
-        Ok(Wal::assemble(disk, dir, options, metadata, vec![Segment { name, file }], tail))
+        Ok(Wal::from_parts(disk, dir, options, metadata, vec![Segment { name, file }], tail))
     }
 
     /// Opens a WAL for appending: locks and replays the segments from the `start` snapshot on, and zeroes the space
@@ -134,7 +134,7 @@ impl Scanned {
     /// # Errors
     /// As [`Wal::open`].
     pub fn read(disk: &DynDisk, dir: &Path, start: &walpb::Snapshot, is_settled: bool) -> Result<Scanned, WalError> {
-        let names = choose(segments(disk, dir)?, start.index(), dir)?;
+        let names = select_segments(segments(disk, dir)?, start.index(), dir)?;
         let mut files = Vec::with_capacity(names.len());
         for name in names {
             let path = dir.join(name.to_string());
@@ -150,7 +150,7 @@ impl Scanned {
         let mut records = if is_settled {
             Records::at_start(files)
         } else {
-            Records::over(files)
+            Records::settle_and_start(files)
         }?;
         let mut replay = Replay::new(start);
         let torn = replay.run(&mut records)?;
@@ -185,15 +185,15 @@ impl Scanned {
         let metadata = replay.metadata.take().ok_or_else(|| records.no_metadata(torn.as_deref()))?;
         let files = records.into_files();
         let segments: Vec<Segment> = files.into_iter().map(|(name, file)| Segment { name, file }).collect();
-        let last = segments.last().expect("at least one was chosen");
+        let last = segments.last().expect("at least one segment is selected");
         let path = dir.join(last.name.to_string());
         let repaired = match torn {
             None => None,
             Some(reason) => Some(repair(disk, dir, &*last.file, &path, written_to, reason)?),
         };
-        clean_end(&*last.file, &path, written_to, options)?;
+        zero_tail(&*last.file, &path, written_to, options)?;
 
-        let tail = Tail {
+        let tail = AppendState {
             hard_state: replay.hard_state,
             last_index: replay.last_index.max(self.start_index),
             overwritten: replay.overwritten,
@@ -202,7 +202,7 @@ impl Scanned {
             filled_to: written_to,
         };
         Ok(Opened {
-            wal: Wal::assemble(disk, dir, options, metadata.clone(), segments, tail),
+            wal: Wal::from_parts(disk, dir, options, metadata.clone(), segments, tail),
             metadata,
             hard_state: replay.hard_state,
             entries: replay.entries,
@@ -213,7 +213,7 @@ impl Scanned {
 }
 
 /// Fails if a foreign file has one of the temporary segment names, because the WAL would overwrite it later.
-fn check_names_to_come(disk: &DynDisk, dir: &Path) -> Result<(), WalError> {
+fn check_temporary_names(disk: &DynDisk, dir: &Path) -> Result<(), WalError> {
     for path in [tmp_path(dir, 0), tmp_path(dir, 1)] {
         if disk.exists(&path).at("look for", &path)? {
             let file = disk.open(&path, OpenMode::Read).at("open", &path)?;
@@ -230,7 +230,7 @@ fn check_names_to_come(disk: &DynDisk, dir: &Path) -> Result<(), WalError> {
 
 /// Durably replaces everything after the last record with zeros. Torn write detection relies on them, and stale bytes
 /// must not reappear after new records.
-fn clean_end(file: &dyn DiskFile, path: &Path, end: u64, options: Options) -> Result<(), WalError> {
+fn zero_tail(file: &dyn DiskFile, path: &Path, end: u64, options: Options) -> Result<(), WalError> {
     file.set_len(end).at("cut", path)?;
     if end < options.segment_bytes {
         file.set_len(options.segment_bytes).at("extend", path)?;

@@ -17,7 +17,7 @@ pub(crate) struct Overwritten {
 
 impl Overwritten {
     /// Call this with the last entry of each append.
-    pub fn note(&mut self, entry: &Entry) {
+    pub fn track(&mut self, entry: &Entry) {
         self.highest = self.highest.max(entry.index());
         self.last = (entry.index() < self.highest).then(|| entry.clone());
     }

@@ -5,7 +5,7 @@ use std::path::Path;
 use world::{DynDisk, OpenMode};
 
 use crate::WalError;
-use crate::error::At;
+use crate::error::IoContext;
 use crate::names::segments;
 
 /// Removes the oldest segments until `keep` remain (0 disables purging), and returns their names. Stops at the first

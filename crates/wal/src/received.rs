@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use world::recovery::{Way, takes};
 use world::{DiskFile, DynDisk, OpenMode};
 
-use crate::error::{At, SnapError};
+use crate::error::{IoContext, SnapError};
 use crate::snap::{MODE, database_path};
 
 /// A partly received database image. Dropping it before [`ReceivedDatabase::finish`] removes the file.
@@ -99,7 +99,7 @@ mod tests {
     use crate::snap::{find_database, remove_leftovers};
 
     #[test]
-    fn only_a_whole_image_gets_its_name() {
+    fn only_a_finished_image_is_renamed_into_place() {
         let disk = world::sim::SimDisk::new().dyn_disk();
         let dir = Path::new("snap");
         disk.create_dir(dir, 0o700).unwrap();

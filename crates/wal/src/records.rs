@@ -20,7 +20,7 @@ use world::{DiskFile, DynDisk, OpenMode};
 
 use crate::WalError;
 use crate::codec::{FRAME_BYTES, Frame, kind, may_begin_record, record_len};
-use crate::error::At;
+use crate::error::IoContext;
 use crate::names::SegmentName;
 
 /// The unit that a disk writes atomically.
@@ -67,7 +67,7 @@ impl Records {
     /// # Errors
     /// If one cannot be opened or settled.
     pub fn open(disk: &DynDisk, dir: &Path, names: &[SegmentName]) -> Result<Records, WalError> {
-        Records::over(open_all(disk, dir, names)?)
+        Records::settle_and_start(open_all(disk, dir, names)?)
     }
 
     /// Opens segments that this process is writing, at `offset` in the first one. `crc` is the rolling CRC at that
@@ -75,7 +75,7 @@ impl Records {
     ///
     /// # Errors
     /// If one cannot be opened.
-    pub(crate) fn live(
+    pub(crate) fn open_live(
         disk: &DynDisk,
         dir: &Path,
         names: &[SegmentName],
@@ -88,7 +88,7 @@ impl Records {
     }
 
     /// Starts reading open files after `DiskFile::settle`. `files` must not be empty.
-    pub(crate) fn over(files: Vec<Segment>) -> Result<Records, WalError> {
+    pub(crate) fn settle_and_start(files: Vec<Segment>) -> Result<Records, WalError> {
         for (_, file) in &files {
             file.settle().at("sync", file.path())?;
         }
@@ -96,7 +96,7 @@ impl Records {
     }
 
     pub(crate) fn at_start(files: Vec<Segment>) -> Result<Records, WalError> {
-        assert!(!files.is_empty(), "a log without a segment");
+        assert!(!files.is_empty(), "a WAL needs at least one segment");
         let mut records = Records {
             files,
             current: 0,
@@ -107,7 +107,7 @@ impl Records {
             chunk_start: 0,
             done: false,
         };
-        records.enter(0)?;
+        records.seek_to_file(0)?;
         Ok(records)
     }
 
@@ -135,7 +135,7 @@ impl Records {
         self.crc
     }
 
-    fn enter(&mut self, file: usize) -> Result<(), WalError> {
+    fn seek_to_file(&mut self, file: usize) -> Result<(), WalError> {
         self.current = file;
         self.offset = 0;
         self.chunk.clear();
@@ -152,20 +152,20 @@ impl Records {
     #[allow(clippy::should_implement_trait)] // Not an iterator: an error is final, and callers query the position between records.
     pub fn next(&mut self) -> Result<Option<Record>, WalError> {
         while !self.done {
-            if let Some(frame) = self.frame()? {
-                return self.record(frame).map(Some);
+            if let Some(frame) = self.read_frame()? {
+                return self.read_record(frame).map(Some);
             }
             if self.in_last_file() {
                 self.done = true;
             } else {
-                self.enter(self.current + 1)?;
+                self.seek_to_file(self.current + 1)?;
             }
         }
         Ok(None)
     }
 
     /// Reads the length field at the current position. Returns `None` at the end of the segment.
-    fn frame(&mut self) -> Result<Option<Frame>, WalError> {
+    fn read_frame(&mut self) -> Result<Option<Frame>, WalError> {
         let rest = self.size - self.offset;
         if rest == 0 {
             return Ok(None);
@@ -173,24 +173,24 @@ impl Records {
         if rest < FRAME_BYTES {
             return Err(self.unexpected_eof(format!("the length field needs 8 bytes, the file has {rest} more")));
         }
-        let field = self.bytes(self.offset, FRAME_BYTES)?;
+        let field = self.read_bytes(self.offset, FRAME_BYTES)?;
         let field = u64::from_le_bytes(field.try_into().expect("eight bytes"));
         let frame = Frame::decode(field);
         if field == 0 {
             self.check_length(frame)?;
             let in_sector = (SECTOR - self.offset % SECTOR).min(rest);
-            if self.in_last_file() && !is_zero(self.bytes(self.offset, in_sector)?) {
-                return Err(self.rotten_length("it is zero, but data follows in the same sector"));
+            if self.in_last_file() && !is_zero(self.read_bytes(self.offset, in_sector)?) {
+                return Err(self.corrupt_length("it is zero, but data follows in the same sector"));
             }
             return Ok(None);
         }
-        if !frame.is_written_as(field) {
-            return Err(self.rotten_length(&format!("{field:#x} is not a valid length field")));
+        if !frame.is_valid_encoding(field) {
+            return Err(self.corrupt_length(&format!("{field:#x} is not a valid length field")));
         }
-        if frame.total() > rest {
+        if frame.total_len() > rest {
             self.check_length(frame)?;
-            if !self.is_record(frame)? {
-                return Err(self.rotten_length(&format!("it is {}, but no record of that length follows", frame.len)));
+            if !self.is_plausible_record(frame)? {
+                return Err(self.corrupt_length(&format!("it is {}, but no record of that length follows", frame.len)));
             }
             let detail = format!(
                 "a record of {} bytes and {} of padding, the file has {rest} more",
@@ -201,8 +201,8 @@ impl Records {
         Ok(Some(frame))
     }
 
-    fn record(&mut self, frame: Frame) -> Result<Record, WalError> {
-        let bytes = self.bytes(self.offset + FRAME_BYTES, frame.len + frame.pad)?;
+    fn read_record(&mut self, frame: Frame) -> Result<Record, WalError> {
+        let bytes = self.read_bytes(self.offset + FRAME_BYTES, frame.len + frame.pad)?;
         let record = match walpb::Record::decode(&bytes[..frame.len as usize]) {
             Ok(record) => record,
             Err(error) => {
@@ -212,19 +212,19 @@ impl Records {
                     file: self.file_name(self.current),
                     offset: self.offset,
                 };
-                return Err(self.torn(frame)?.unwrap_or(undecodable));
+                return Err(self.torn_write_error(frame)?.unwrap_or(undecodable));
             }
         };
         let (kind, crc) = (record.r#type.unwrap_or(0), record.crc.unwrap_or(0));
         let data = record.data.unwrap_or_default();
-        let computed = self.sum(kind, crc, &data);
+        let computed = self.expected_crc(kind, crc, &data);
         if computed != crc {
             let mismatch = self.crc_mismatch(crc, computed);
-            return Err(self.torn(frame)?.unwrap_or(mismatch));
+            return Err(self.torn_write_error(frame)?.unwrap_or(mismatch));
         }
         self.crc = crc;
         let offset = self.offset;
-        self.offset += frame.total();
+        self.offset += frame.total_len();
         Ok(Record {
             kind,
             crc,
@@ -237,7 +237,7 @@ impl Records {
     }
 
     /// The rolling CRC that the next record must carry.
-    fn sum(&self, kind: i64, crc: u32, data: &[u8]) -> u32 {
+    fn expected_crc(&self, kind: i64, crc: u32, data: &[u8]) -> u32 {
         match kind {
             // Reading started at a later segment, so its CRC record seeds the chain.
             kind::CRC if self.crc == 0 => crc,
@@ -257,27 +257,27 @@ impl Records {
         if rest == 0 || (frame.len == 0 && start.is_multiple_of(SECTOR)) {
             return Ok(());
         }
-        let len = record_len(self.bytes(start, rest.min(HEAD_BYTES))?);
+        let len = record_len(self.read_bytes(start, rest.min(HEAD_BYTES))?);
         let Some(len) = len.filter(|len| *len <= rest && *len != frame.len) else {
             return Ok(());
         };
-        let Ok(record) = walpb::Record::decode(self.bytes(start, len)?) else {
+        let Ok(record) = walpb::Record::decode(self.read_bytes(start, len)?) else {
             return Ok(());
         };
         let crc = record.crc.unwrap_or(0);
-        if self.sum(record.r#type.unwrap_or(0), crc, &record.data.unwrap_or_default()) != crc {
+        if self.expected_crc(record.r#type.unwrap_or(0), crc, &record.data.unwrap_or_default()) != crc {
             return Ok(());
         }
-        Err(self.rotten_length(&format!("it is {}, but an intact record of {len} bytes follows", frame.len)))
+        Err(self.corrupt_length(&format!("it is {}, but an intact record of {len} bytes follows", frame.len)))
     }
 
     /// Whether the bytes after the length field are zeros, or the start of a record of that length. Examines only the
     /// field's own sector, which was written atomically with it.
-    fn is_record(&mut self, frame: Frame) -> Result<bool, WalError> {
+    fn is_plausible_record(&mut self, frame: Frame) -> Result<bool, WalError> {
         let start = self.offset + FRAME_BYTES;
         let in_sector = start.next_multiple_of(SECTOR) - start;
         let len = in_sector.min(self.size - start).min(frame.len).min(HEAD_BYTES);
-        let head = self.bytes(start, len)?;
+        let head = self.read_bytes(start, len)?;
         Ok(if is_zero(head) {
             true
         } else if len == HEAD_BYTES || len == frame.len {
@@ -297,7 +297,7 @@ impl Records {
         }
     }
 
-    fn rotten_length(&self, detail: &str) -> WalError {
+    fn corrupt_length(&self, detail: &str) -> WalError {
         WalError::Undecodable {
             what: "a record's length",
             detail: detail.to_owned(),
@@ -308,9 +308,9 @@ impl Records {
 
     /// Returns a range of the current segment, which must lie within the file. The file size therefore bounds the
     /// allocation, even for a corrupt length.
-    fn bytes(&mut self, offset: u64, len: u64) -> Result<&[u8], WalError> {
-        let have = self.chunk_start + self.chunk.len() as u64;
-        if offset < self.chunk_start || offset + len > have {
+    fn read_bytes(&mut self, offset: u64, len: u64) -> Result<&[u8], WalError> {
+        let chunk_end = self.chunk_start + self.chunk.len() as u64;
+        if offset < self.chunk_start || offset + len > chunk_end {
             let file = &self.files[self.current].1;
             let want =
                 usize::try_from((self.size - offset).min(len.max(CHUNK as u64))).expect("a file fits into memory");
@@ -331,8 +331,8 @@ impl Records {
     }
 
     /// Returns `UnexpectedEof` if the invalid record at the current position is a torn write.
-    fn torn(&mut self, frame: Frame) -> Result<Option<WalError>, WalError> {
-        if !self.in_last_file() || !self.is_record(frame)? || !self.lacks_sector(frame)? {
+    fn torn_write_error(&mut self, frame: Frame) -> Result<Option<WalError>, WalError> {
+        if !self.in_last_file() || !self.is_plausible_record(frame)? || !self.has_zero_sector(frame)? {
             return Ok(None);
         }
         self.check_length(frame)?;
@@ -342,12 +342,12 @@ impl Records {
 
     /// Whether one of the record's sectors was never written: it is zero from its start, or from the end of the length
     /// field, to its end, even beyond the record.
-    fn lacks_sector(&mut self, frame: Frame) -> Result<bool, WalError> {
+    fn has_zero_sector(&mut self, frame: Frame) -> Result<bool, WalError> {
         let mut at = self.offset + FRAME_BYTES;
         let end = at + frame.len;
         while at < end {
             let next = (at + 1).next_multiple_of(SECTOR);
-            if is_zero(self.bytes(at, next.min(self.size) - at)?) {
+            if is_zero(self.read_bytes(at, next.min(self.size) - at)?) {
                 return Ok(true);
             }
             at = next;

@@ -11,7 +11,7 @@ use world::recovery::{Way, takes};
 
 use crate::WalError;
 use crate::codec::kind;
-use crate::names::{choose, segments};
+use crate::names::{segments, select_segments};
 use crate::overwritten::Overwritten;
 use crate::records::{Record, Records};
 
@@ -43,7 +43,7 @@ pub struct End {
 /// # Errors
 /// Corruption, with its file and offset, or an I/O error.
 pub fn read(disk: &DynDisk, dir: &Path, start: &walpb::Snapshot) -> Result<ReadOutcome, WalError> {
-    let names = choose(segments(disk, dir)?, start.index.unwrap_or(0), dir)?;
+    let names = select_segments(segments(disk, dir)?, start.index.unwrap_or(0), dir)?;
     let mut records = Records::open(disk, dir, &names)?;
     let mut replay = Replay::new(start);
     let torn = replay.run(&mut records)?;
@@ -81,7 +81,7 @@ pub fn valid_snapshots(disk: &DynDisk, dir: &Path) -> Result<Vec<walpb::Snapshot
         match record.kind {
             kind::SNAPSHOT => snapshots.push(decode("a snapshot record", &record, &records)?),
             kind::HARD_STATE => {
-                commit = hard_state_of(&record, &records)?.commit.unwrap_or(0);
+                commit = decode_hard_state(&record, &records)?.commit.unwrap_or(0);
             }
             _ => {}
         }
@@ -108,10 +108,10 @@ pub(crate) fn decode<M: Message + Default>(
     record: &Record,
     records: &Records,
 ) -> Result<M, WalError> {
-    M::decode(record.data.clone()).map_err(|error| rotten(what, error.to_string(), record, records))
+    M::decode(record.data.clone()).map_err(|error| undecodable(what, error.to_string(), record, records))
 }
 
-pub(crate) fn entry_of(record: &Record, records: &Records) -> Result<Entry, WalError> {
+pub(crate) fn decode_entry(record: &Record, records: &Records) -> Result<Entry, WalError> {
     let mut entry: Entry = decode("an entry", record, records)?;
     // etcd 3.7 omits zero fields. Restore them, because the entry may be sent to a 3.5 member, which always writes
     // them.
@@ -120,22 +120,27 @@ pub(crate) fn entry_of(record: &Record, records: &Records) -> Result<Entry, WalE
     let kind = *entry.r#type.get_or_insert(0);
     // The CRC does not cover the record type, so this may be a hard state with a corrupt type byte.
     if EntryType::try_from(kind).is_err() {
-        return Err(rotten("an entry", format!("there is no entry type {kind}"), record, records));
+        return Err(undecodable("an entry", format!("there is no entry type {kind}"), record, records));
     }
     if kind != EntryType::EntryNormal as i32 && entry.data.is_none() {
-        return Err(rotten("an entry", "a membership change without data".to_owned(), record, records));
+        return Err(undecodable(
+            "an entry",
+            "a membership change without data".to_owned(),
+            record,
+            records,
+        ));
     }
     Ok(entry)
 }
 
-pub(crate) fn hard_state_of(record: &Record, records: &Records) -> Result<HardState, WalError> {
+pub(crate) fn decode_hard_state(record: &Record, records: &Records) -> Result<HardState, WalError> {
     let state: HardState = decode("a hard state", record, records)?;
     // Detect an entry with a corrupt record type. It either has an extra data field, or decodes with term 0, because
     // field 1 is the entry type and is usually zero.
     let is_entry =
         state.encoded_len() != record.data.len() || (state.term.unwrap_or(0) == 0 && state.commit.unwrap_or(0) > 0);
     if is_entry {
-        return Err(rotten(
+        return Err(undecodable(
             "a hard state",
             "the record holds another kind of data".to_owned(),
             record,
@@ -145,7 +150,7 @@ pub(crate) fn hard_state_of(record: &Record, records: &Records) -> Result<HardSt
     Ok(state)
 }
 
-fn rotten(what: &'static str, detail: String, record: &Record, records: &Records) -> WalError {
+fn undecodable(what: &'static str, detail: String, record: &Record, records: &Records) -> WalError {
     WalError::Undecodable {
         what,
         detail,
@@ -190,35 +195,35 @@ impl Replay {
     pub(crate) fn run(&mut self, records: &mut Records) -> Result<Option<String>, WalError> {
         loop {
             match next_or_torn(records)? {
-                (Some(record), _) => self.feed(&record, records)?,
+                (Some(record), _) => self.apply_record(&record, records)?,
                 (None, torn) => return Ok(torn),
             }
         }
     }
 
-    fn feed(&mut self, record: &Record, records: &Records) -> Result<(), WalError> {
-        let here = || (records.file_name(record.file), record.offset);
+    fn apply_record(&mut self, record: &Record, records: &Records) -> Result<(), WalError> {
+        let location = || (records.file_name(record.file), record.offset);
         match record.kind {
             kind::CRC => {}
             kind if kind != kind::METADATA && self.metadata.is_none() => {
                 let detail = format!("found a record of type {kind} instead");
-                return Err(rotten("the WAL metadata", detail, record, records));
+                return Err(undecodable("the WAL metadata", detail, record, records));
             }
             kind::METADATA => match &self.metadata {
                 Some(first) if *first != record.data => {
-                    let (file, offset) = here();
+                    let (file, offset) = location();
                     return Err(WalError::MetadataConflict { file, offset });
                 }
                 _ => self.metadata = Some(record.data.clone()),
             },
-            kind::ENTRY => self.entry(record, records)?,
-            kind::HARD_STATE => self.hard_state = hard_state_of(record, records)?,
+            kind::ENTRY => self.apply_entry(record, records)?,
+            kind::HARD_STATE => self.hard_state = decode_hard_state(record, records)?,
             kind::SNAPSHOT => {
                 let snapshot: walpb::Snapshot = decode("a snapshot record", record, records)?;
                 let (index, term) = (snapshot.index.unwrap_or(0), snapshot.term.unwrap_or(0));
                 if index == self.start_index {
                     if term != self.start_term {
-                        let (file, offset) = here();
+                        let (file, offset) = location();
                         return Err(WalError::SnapshotMismatch {
                             index,
                             wanted: self.start_term,
@@ -228,7 +233,7 @@ impl Replay {
                         });
                     }
                     self.start_found = true;
-                    if self.term_at_start.take().is_some_and(|own| own != term) {
+                    if self.term_at_start.take().is_some_and(|entry_term| entry_term != term) {
                         // A leader's snapshot has replaced the history that these entries continue.
                         self.entries.clear();
                     }
@@ -236,7 +241,7 @@ impl Replay {
                 self.snapshots.push(snapshot);
             }
             kind => {
-                let (file, offset) = here();
+                let (file, offset) = location();
                 return Err(WalError::UnknownRecord { kind, file, offset });
             }
         }
@@ -244,11 +249,11 @@ impl Replay {
     }
 
     /// An entry at an existing index replaces that entry and all later ones, because Raft has overwritten them.
-    fn entry(&mut self, record: &Record, records: &Records) -> Result<(), WalError> {
-        let entry = entry_of(record, records)?;
+    fn apply_entry(&mut self, record: &Record, records: &Records) -> Result<(), WalError> {
+        let entry = decode_entry(record, records)?;
         let (index, term) = (entry.index.unwrap_or(0), entry.term.unwrap_or(0));
         self.last_index = index;
-        self.overwritten.note(&entry);
+        self.overwritten.track(&entry);
         if index <= self.start_index {
             self.term_at_start = (index == self.start_index).then_some(term);
             self.entries.clear();

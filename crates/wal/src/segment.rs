@@ -9,7 +9,7 @@ use world::recovery::{Way, takes};
 use world::{DiskFile, DynDisk, OpenMode};
 
 use crate::WalError;
-use crate::error::At;
+use crate::error::IoContext;
 
 /// Permission bits of segments.
 pub(crate) const SEGMENT_MODE: u32 = 0o600;
@@ -60,12 +60,12 @@ impl PrepareJob {
     /// # Errors
     /// On an I/O error. It is not fatal: the WAL then creates the segment itself when it needs one.
     pub fn run(self, disk: &DynDisk) -> Result<Prepared, WalError> {
-        let filled = self.write(disk);
-        if filled.is_err() {
+        let result = self.write(disk);
+        if result.is_err() {
             // Free the space, in case the disk is full. If this fails, opening the WAL ignores the file.
             let _ = disk.remove_file(&self.path);
         }
-        filled
+        result
     }
 
     fn write(&self, disk: &DynDisk) -> Result<Prepared, WalError> {
@@ -94,11 +94,11 @@ pub(crate) fn prepare_sparse(disk: &DynDisk, path: PathBuf, bytes: u64) -> Resul
 
 /// Opens and locks a temporary file, and discards any content from an earlier process.
 fn open_empty(disk: &DynDisk, path: &Path) -> Result<Box<dyn DiskFile>, WalError> {
-    let was_left = disk.exists(path).at("look for", path)?;
+    let existed = disk.exists(path).at("look for", path)?;
     let file = disk.open(path, OpenMode::CreateIfMissing(SEGMENT_MODE)).at("create", path)?;
     lock(&*file, path)?;
     file.set_len(0).at("empty", path)?;
-    if was_left {
+    if existed {
         takes(Way::SegmentLeft);
         // The earlier process may have exited because a sync of this file failed.
         file.settle().at("sync", path)?;

@@ -14,8 +14,10 @@ use world::recovery::{Way, takes};
 use world::{DynDisk, OpenMode};
 
 use crate::SnapError;
-use crate::error::At;
+use crate::error::IoContext;
 use crate::names::parse_hex16;
+
+pub use crate::deprecated::snap::*;
 
 /// Permission bits before the umask, as in etcd.
 pub(crate) const MODE: u32 = 0o666;
@@ -36,7 +38,7 @@ pub fn parse_name(name: &str) -> Option<(u64, u64)> {
 /// # Errors
 /// If the directory cannot be read.
 pub fn newest_name(disk: &DynDisk, dir: &Path) -> Result<Option<(u64, u64)>, SnapError> {
-    let names = names_ending(disk, dir, ".snap")?;
+    let names = names_with_suffix(disk, dir, ".snap")?;
     Ok(names.iter().filter_map(|name| parse_name(name)).max_by_key(|(_, index)| *index))
 }
 
@@ -45,7 +47,7 @@ pub fn encode(snapshot: &raftpb::Snapshot) -> Vec<u8> {
     let metadata = snapshot.metadata.clone().unwrap_or_default();
     let mut conf_state = metadata.conf_state.unwrap_or_default();
     conf_state.auto_leave.get_or_insert(false);
-    let all = raftpb::Snapshot {
+    let complete = raftpb::Snapshot {
         data: snapshot.data.clone(),
         metadata: Some(SnapshotMetadata {
             conf_state: Some(conf_state),
@@ -53,7 +55,7 @@ pub fn encode(snapshot: &raftpb::Snapshot) -> Vec<u8> {
             term: Some(metadata.term.unwrap_or(0)),
         }),
     };
-    let data = Bytes::from(all.encode_to_vec());
+    let data = Bytes::from(complete.encode_to_vec());
     let envelope = snappb::Snapshot {
         crc: Some(crc32c::crc32c(&data)),
         data: Some(data),
@@ -75,18 +77,18 @@ pub enum Saved {
 /// # Errors
 /// On an I/O error. The file is then removed.
 pub fn save(disk: &DynDisk, dir: &Path, snapshot: &raftpb::Snapshot) -> Result<(), SnapError> {
-    save_telling(disk, dir, snapshot, &mut |_| {})
+    save_with_progress(disk, dir, snapshot, &mut |_| {})
 }
 
 /// Like [`save`], and calls `on_progress` after each stage.
 ///
 /// # Errors
 /// As [`save`].
-pub fn save_telling(
+pub fn save_with_progress(
     disk: &DynDisk,
     dir: &Path,
     snapshot: &raftpb::Snapshot,
-    done: &mut dyn FnMut(Saved),
+    on_progress: &mut dyn FnMut(Saved),
 ) -> Result<(), SnapError> {
     let metadata = snapshot.metadata.as_ref();
     let index = metadata.and_then(|metadata| metadata.index).unwrap_or(0);
@@ -96,7 +98,7 @@ pub fn save_telling(
     }
     let path = dir.join(file_name(term, index));
     let content = encode(snapshot);
-    done(Saved::Encoded);
+    on_progress(Saved::Encoded);
     let write = || {
         let file = disk.open(&path, OpenMode::CreateIfMissing(MODE)).at_snap("create", &path)?;
         file.set_len(0).at_snap("empty", &path)?;
@@ -109,7 +111,7 @@ pub fn save_telling(
         // If the partial file cannot be removed, the next startup renames it to `.broken`.
         let _ = disk.remove_file(&path);
     } else {
-        done(Saved::Synced);
+        on_progress(Saved::Synced);
     }
     written
 }
@@ -167,22 +169,23 @@ pub struct Loaded {
 /// `NoSnapshot` if there is none, or an I/O error.
 pub fn load_newest(disk: &DynDisk, dir: &Path, valid: &[walpb::Snapshot]) -> Result<Loaded, SnapError> {
     let mut broken = Vec::new();
-    for name in names_ending(disk, dir, ".snap")?.into_iter().rev() {
+    for name in names_with_suffix(disk, dir, ".snap")?.into_iter().rev() {
         let path = dir.join(&name);
         let snapshot = match read(disk, &path) {
             Ok(snapshot) => snapshot,
             Err(error @ SnapError::Disk { .. }) => return Err(error),
             Err(error) => {
                 takes(Way::SnapBroken);
-                let aside = dir.join(format!("{name}.broken"));
-                disk.rename(&path, &aside).at_snap("set aside", &path)?;
-                broken.push((aside, error.to_string()));
+                let broken_path = dir.join(format!("{name}.broken"));
+                disk.rename(&path, &broken_path).at_snap("set aside", &path)?;
+                broken.push((broken_path, error.to_string()));
                 continue;
             }
         };
         let metadata = snapshot.metadata.clone().unwrap_or_default();
-        let place = (metadata.term.unwrap_or(0), metadata.index.unwrap_or(0));
-        let is_valid = |record: &walpb::Snapshot| (record.term.unwrap_or(0), record.index.unwrap_or(0)) == place;
+        let term_and_index = (metadata.term.unwrap_or(0), metadata.index.unwrap_or(0));
+        let is_valid =
+            |record: &walpb::Snapshot| (record.term.unwrap_or(0), record.index.unwrap_or(0)) == term_and_index;
         if valid.iter().any(is_valid) {
             return Ok(Loaded { snapshot, path, broken });
         }
@@ -201,7 +204,7 @@ pub fn purge(disk: &DynDisk, dir: &Path, keep: usize) -> Result<Vec<String>, Sna
         return Ok(removed);
     }
     for suffix in [".snap", ".snap.db"] {
-        let mut names = names_ending(disk, dir, suffix)?;
+        let mut names = names_with_suffix(disk, dir, suffix)?;
         names.truncate(names.len().saturating_sub(keep));
         for name in names {
             remove(disk, dir, name, &mut removed)?;
@@ -234,11 +237,11 @@ pub fn find_database(disk: &DynDisk, dir: &Path, index: u64) -> Result<PathBuf, 
 /// On an I/O error.
 pub fn remove_databases_below(disk: &DynDisk, dir: &Path, index: u64) -> Result<Vec<String>, SnapError> {
     let mut removed = Vec::new();
-    for name in names_ending(disk, dir, ".snap.db")? {
+    for name in names_with_suffix(disk, dir, ".snap.db")? {
         if name
             .strip_suffix(".snap.db")
             .and_then(parse_hex16)
-            .is_some_and(|theirs| theirs < index)
+            .is_some_and(|image_index| image_index < index)
         {
             takes(Way::ImageOvertaken);
             remove(disk, dir, name, &mut removed)?;
@@ -270,7 +273,7 @@ fn remove(disk: &DynDisk, dir: &Path, name: String, removed: &mut Vec<String>) -
     Ok(())
 }
 
-fn names_ending(disk: &DynDisk, dir: &Path, suffix: &str) -> Result<Vec<String>, SnapError> {
+fn names_with_suffix(disk: &DynDisk, dir: &Path, suffix: &str) -> Result<Vec<String>, SnapError> {
     let entries = disk.list(dir).at_snap("list", dir)?;
     let files = entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| entry.name);
     Ok(files.filter(|name| name.ends_with(suffix)).collect())

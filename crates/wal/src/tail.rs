@@ -10,14 +10,14 @@ use api::pb::walpb;
 use world::DynDisk;
 
 use crate::codec::kind;
-use crate::names::{SegmentName, choose, segments};
+use crate::names::{SegmentName, segments, select_segments};
 use crate::records::Records;
-use crate::replay::{decode, entry_of, hard_state_of};
+use crate::replay::{decode, decode_entry, decode_hard_state};
 use crate::{Record, WalError};
 
 /// The position after a record, and the rolling CRC there.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct Cursor {
     segment: SegmentName,
     offset: u64,
     crc: u32,
@@ -29,7 +29,7 @@ pub struct Tail {
     dir: PathBuf,
     /// The index of the next entry to return.
     next: u64,
-    place: Option<Place>,
+    cursor: Option<Cursor>,
 }
 
 impl Tail {
@@ -39,7 +39,7 @@ impl Tail {
             disk: disk.clone(),
             dir: dir.to_owned(),
             next,
-            place: None,
+            cursor: None,
         }
     }
 
@@ -54,68 +54,68 @@ impl Tail {
     ///
     /// # Errors
     /// `FileNotFound` if the segment was purged, `Gap` if a snapshot replaced the entries, corruption, or an I/O error.
-    pub fn read(&mut self, applied: (u64, u64), most: usize) -> Result<Vec<Entry>, WalError> {
-        let (mut records, segments) = self.records()?;
-        let mut found = Found::new(self.next, most);
+    pub fn read(&mut self, applied: (u64, u64), max_bytes: usize) -> Result<Vec<Entry>, WalError> {
+        let (mut records, segments) = self.open_records()?;
+        let mut buffer = EntryBuffer::new(self.next, max_bytes);
         loop {
             let record = match records.next() {
                 Ok(Some(record)) => record,
                 Ok(None) => break,
                 Err(error @ WalError::Disk { .. }) => return Err(error),
                 // The end of the last segment may be in the middle of a write, but an applied entry is complete.
-                Err(_) if records.in_last_file() && (self.next > applied.0 || found.has_committed()) => break,
+                Err(_) if records.in_last_file() && (self.next > applied.0 || buffer.has_committed()) => break,
                 Err(error) => return Err(error),
             };
             match record.kind {
                 kind::ENTRY => {
-                    let place = Place {
+                    let cursor = Cursor {
                         segment: segments[record.file],
                         offset: records.position().1,
                         crc: record.crc,
                     };
-                    found.add(entry_of(&record, &records)?, place, &record, &records)?;
-                    let last = (found.last_seen.0, found.last_seen.1);
+                    buffer.add(decode_entry(&record, &records)?, cursor, &record, &records)?;
+                    let last = (buffer.last_seen.0, buffer.last_seen.1);
                     if last == applied {
-                        found.committed = found.committed.max(applied.0);
+                        buffer.committed = buffer.committed.max(applied.0);
                     }
                 }
                 kind::HARD_STATE => {
-                    let state = hard_state_of(&record, &records)?;
-                    found.committed = found.committed.max(state.commit.unwrap_or(0));
+                    let state = decode_hard_state(&record, &records)?;
+                    buffer.committed = buffer.committed.max(state.commit.unwrap_or(0));
                 }
-                kind::SNAPSHOT => found.snapshot(&decode("a snapshot record", &record, &records)?),
+                kind::SNAPSHOT => buffer.on_snapshot(&decode("a snapshot record", &record, &records)?),
                 _ => {}
             }
-            if found.is_complete(applied.0) {
+            if buffer.is_complete(applied.0) {
                 break;
             }
         }
-        let entries = found.take();
-        if let Some((last, place)) = entries.last() {
+        let entries = buffer.into_committed();
+        if let Some((last, cursor)) = entries.last() {
             self.next = last.index.unwrap_or(0) + 1;
-            self.place = Some(*place);
+            self.cursor = Some(*cursor);
         }
         Ok(entries.into_iter().map(|(entry, _)| entry).collect())
     }
 
     /// Opens the WAL at the cursor, or at the start of the segment that holds the next entry.
-    fn records(&self) -> Result<(Records, Vec<SegmentName>), WalError> {
-        let names = choose(segments(&self.disk, &self.dir)?, self.next, &self.dir)?;
+    fn open_records(&self) -> Result<(Records, Vec<SegmentName>), WalError> {
+        let names = select_segments(segments(&self.disk, &self.dir)?, self.next, &self.dir)?;
         // The next entry may be the first of a later segment.
-        let place = self.place.filter(|place| place.segment == names[0]);
-        let (offset, crc) = place.map_or((0, 0), |place| (place.offset, place.crc));
-        Ok((Records::live(&self.disk, &self.dir, &names, offset, crc)?, names))
+        let cursor = self.cursor.filter(|cursor| cursor.segment == names[0]);
+        let (offset, crc) = cursor.map_or((0, 0), |cursor| (cursor.offset, cursor.crc));
+        Ok((Records::open_live(&self.disk, &self.dir, &names, offset, crc)?, names))
     }
 }
 
 /// The entries from `first` on, as of the last record read. Uncommitted ones may still be overwritten.
-struct Found {
+struct EntryBuffer {
     first: u64,
-    entries: Vec<(Entry, Place)>,
+    entries: Vec<(Entry, Cursor)>,
     bytes: usize,
-    most: usize,
+    max_bytes: usize,
     /// Later entries were skipped, because `max_bytes` was reached.
-    cut: bool,
+    truncated: bool,
     /// Index and term of the entry read last.
     last_seen: (u64, u64),
     /// The first index of each term that was read.
@@ -123,14 +123,14 @@ struct Found {
     committed: u64,
 }
 
-impl Found {
-    fn new(first: u64, most: usize) -> Found {
-        Found {
+impl EntryBuffer {
+    fn new(first: u64, max_bytes: usize) -> EntryBuffer {
+        EntryBuffer {
             first,
             entries: Vec::new(),
             bytes: 0,
-            most,
-            cut: false,
+            max_bytes,
+            truncated: false,
             last_seen: (0, 0),
             terms: Vec::new(),
             committed: 0,
@@ -138,7 +138,7 @@ impl Found {
     }
 
     /// An entry at an existing index replaces that entry and all later ones, because Raft has overwritten them.
-    fn add(&mut self, entry: Entry, place: Place, record: &Record, records: &Records) -> Result<(), WalError> {
+    fn add(&mut self, entry: Entry, cursor: Cursor, record: &Record, records: &Records) -> Result<(), WalError> {
         let (index, term) = (entry.index.unwrap_or(0), entry.term.unwrap_or(0));
         self.last_seen = (index, term);
         self.terms.retain(|(first, _)| *first < index);
@@ -153,8 +153,8 @@ impl Found {
         if position < self.entries.len() {
             self.drop_from(position);
         }
-        if self.cut || self.bytes >= self.most {
-            self.cut = true;
+        if self.truncated || self.bytes >= self.max_bytes {
+            self.truncated = true;
             return Ok(());
         }
         if position > self.entries.len() {
@@ -169,15 +169,15 @@ impl Found {
             });
         }
         self.bytes += entry.data.as_ref().map_or(0, bytes::Bytes::len);
-        self.entries.push((entry, place));
+        self.entries.push((entry, cursor));
         Ok(())
     }
 
     /// A snapshot from the leader replaces the log. The commit index after it does not cover the old entries.
-    fn snapshot(&mut self, snapshot: &walpb::Snapshot) {
-        let index = snapshot.index.unwrap_or(0);
-        let own_term = self.terms.iter().rfind(|(first, _)| *first <= index).map(|(_, term)| *term);
-        if index >= self.first && (index > self.last_seen.0 || own_term != snapshot.term) {
+    fn on_snapshot(&mut self, on_snapshot: &walpb::Snapshot) {
+        let index = on_snapshot.index.unwrap_or(0);
+        let entry_term = self.terms.iter().rfind(|(first, _)| *first <= index).map(|(_, term)| *term);
+        if index >= self.first && (index > self.last_seen.0 || entry_term != on_snapshot.term) {
             self.drop_from(
                 self.entries
                     .partition_point(|(entry, _)| entry.index.unwrap_or(0) <= self.committed),
@@ -189,13 +189,13 @@ impl Found {
         for (entry, _) in self.entries.drain(position..) {
             self.bytes -= entry.data.as_ref().map_or(0, bytes::Bytes::len);
         }
-        self.cut = false;
+        self.truncated = false;
     }
 
     /// Whether reading can stop: all buffered entries are committed, and either the buffer is full or the commit index
     /// has reached `applied`.
     fn is_complete(&self, applied: u64) -> bool {
-        let enough = self.cut || self.bytes >= self.most || self.committed >= applied;
+        let enough = self.truncated || self.bytes >= self.max_bytes || self.committed >= applied;
         enough
             && self
                 .entries
@@ -208,7 +208,7 @@ impl Found {
         self.entries.first().is_some_and(|(entry, _)| entry.index() <= self.committed)
     }
 
-    fn take(mut self) -> Vec<(Entry, Place)> {
+    fn into_committed(mut self) -> Vec<(Entry, Cursor)> {
         let committed = self
             .entries
             .partition_point(|(entry, _)| entry.index.unwrap_or(0) <= self.committed);

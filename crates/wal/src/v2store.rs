@@ -32,7 +32,7 @@ pub struct Membership {
 pub struct DecodeError(pub String);
 
 /// The size of the store's event ring. Unused slots are written as `null`.
-const HISTORY: usize = 1000;
+const EVENT_HISTORY_CAPACITY: usize = 1000;
 const PERMANENT: &str = "0001-01-01T00:00:00Z";
 
 /// Encodes the membership as etcd 3.6 and 3.7 do. Members and removed members are set in the given order.
@@ -156,21 +156,29 @@ impl Store {
         let mut json = String::from("{\"Root\":");
         write_node(&mut json, "/", "", &self.tree());
         json.push_str(",\"WatcherHub\":{\"EventHistory\":{\"Queue\":{\"Events\":[");
-        for slot in 0..HISTORY {
+        for slot in 0..EVENT_HISTORY_CAPACITY {
             if slot > 0 {
                 json.push(',');
             }
             // The list is a ring buffer, so each slot holds the last event that maps to it.
-            match (slot..count).step_by(HISTORY).next_back() {
+            match (slot..count).step_by(EVENT_HISTORY_CAPACITY).next_back() {
                 Some(i) => self.write_event(&mut json, i),
                 None => json.push_str("null"),
             }
         }
-        let front = if count > HISTORY { count % HISTORY } else { 0 };
-        let start_index = if count > HISTORY { count - HISTORY + 1 } else { count.min(1) };
-        let (size, back) = (count.min(HISTORY), count % HISTORY);
+        let front = if count > EVENT_HISTORY_CAPACITY {
+            count % EVENT_HISTORY_CAPACITY
+        } else {
+            0
+        };
+        let start_index = if count > EVENT_HISTORY_CAPACITY {
+            count - EVENT_HISTORY_CAPACITY + 1
+        } else {
+            count.min(1)
+        };
+        let (size, back) = (count.min(EVENT_HISTORY_CAPACITY), count % EVENT_HISTORY_CAPACITY);
         json.push_str(&format!(
-            "],\"Size\":{size},\"Front\":{front},\"Back\":{back},\"Capacity\":{HISTORY}}},\"StartIndex\":{start_index},\"LastIndex\":{count}}}}},\"CurrentIndex\":{count},\"Stats\":{{\"getsSuccess\":0,\"getsFail\":1,\"setsSuccess\":{},\"setsFail\":0,\"deleteSuccess\":0,\"deleteFail\":0,\"updateSuccess\":0,\"updateFail\":0,\"createSuccess\":{},\"createFail\":0,\"compareAndSwapSuccess\":0,\"compareAndSwapFail\":0,\"compareAndDeleteSuccess\":0,\"compareAndDeleteFail\":0,\"expireCount\":0,\"watchers\":0}},\"CurrentVersion\":2}}",
+            "],\"Size\":{size},\"Front\":{front},\"Back\":{back},\"Capacity\":{EVENT_HISTORY_CAPACITY}}},\"StartIndex\":{start_index},\"LastIndex\":{count}}}}},\"CurrentIndex\":{count},\"Stats\":{{\"getsSuccess\":0,\"getsFail\":1,\"setsSuccess\":{},\"setsFail\":0,\"deleteSuccess\":0,\"deleteFail\":0,\"updateSuccess\":0,\"updateFail\":0,\"createSuccess\":{},\"createFail\":0,\"compareAndSwapSuccess\":0,\"compareAndSwapFail\":0,\"compareAndDeleteSuccess\":0,\"compareAndDeleteFail\":0,\"expireCount\":0,\"watchers\":0}},\"CurrentVersion\":2}}",
             self.count("set"),
             self.count("create"),
         ));
@@ -296,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_with_a_name_alone_keeps_it() {
+    fn member_without_client_urls_keeps_its_name() {
         let membership = Membership {
             members: vec![Member {
                 id: 7,

@@ -13,7 +13,7 @@ use world::recovery::{Way, takes};
 use world::{DiskFile, DynDisk, fail};
 
 use crate::codec::Encoder;
-use crate::error::At;
+use crate::error::IoContext;
 use crate::names::SegmentName;
 use crate::overwritten::Overwritten;
 use crate::segment::{PrepareJob, Prepared, prepare_sparse, tmp_path, write_zeros};
@@ -42,7 +42,7 @@ pub(crate) struct Segment {
 }
 
 /// The state of the next segment's preallocation.
-enum Next {
+enum NextSegment {
     /// No job has been issued yet.
     Idle,
     Running,
@@ -71,14 +71,14 @@ pub struct Wal {
     is_allocated: bool,
     average_sync_bytes: u64,
     needs_sync: bool,
-    next: Next,
+    next: NextSegment,
     tmp_count: u64,
     total_bytes: u64,
     poisoned: bool,
 }
 
 /// The state from which appending continues after a WAL is created or opened.
-pub(crate) struct Tail {
+pub(crate) struct AppendState {
     pub(crate) hard_state: HardState,
     pub(crate) last_index: u64,
     pub(crate) overwritten: Overwritten,
@@ -89,32 +89,32 @@ pub(crate) struct Tail {
 
 impl Wal {
     /// The content of `segments` must already be synced.
-    pub(crate) fn assemble(
+    pub(crate) fn from_parts(
         disk: &DynDisk,
         dir: &Path,
         options: Options,
         metadata: Bytes,
         segments: Vec<Segment>,
-        tail: Tail,
+        state: AppendState,
     ) -> Wal {
-        assert!(!segments.is_empty(), "a log without a segment");
+        assert!(!segments.is_empty(), "a WAL needs at least one segment");
         Wal {
             disk: disk.clone(),
             dir: dir.to_owned(),
             options,
             metadata,
             segments: segments.into(),
-            hard_state: tail.hard_state,
-            last_index: tail.last_index,
-            overwritten: tail.overwritten,
-            encoder: Encoder::new(tail.crc),
-            written_to: tail.written_to,
-            synced_to: tail.written_to,
-            filled_to: tail.filled_to,
+            hard_state: state.hard_state,
+            last_index: state.last_index,
+            overwritten: state.overwritten,
+            encoder: Encoder::new(state.crc),
+            written_to: state.written_to,
+            synced_to: state.written_to,
+            filled_to: state.filled_to,
             is_allocated: false,
             average_sync_bytes: 0,
             needs_sync: false,
-            next: Next::Idle,
+            next: NextSegment::Idle,
             tmp_count: 0,
             total_bytes: 0,
             poisoned: false,
@@ -127,14 +127,14 @@ impl Wal {
     /// # Errors
     /// `Poisoned` after any earlier failure, or an I/O error, which poisons the WAL.
     pub fn append(&mut self, batch: &WalBatch<'_>) -> Result<(), WalError> {
-        self.alive()?;
+        self.check_not_poisoned()?;
         self.encoder.clear();
         for entry in batch.entries {
             self.encoder.entry(entry);
         }
         if let Some(last) = batch.entries.last() {
             self.last_index = last.index.unwrap_or(0);
-            self.overwritten.note(last);
+            self.overwritten.track(last);
             self.needs_sync = true;
         }
         if let Some(state) = batch.hard_state.filter(|state| !is_empty(state)) {
@@ -147,7 +147,7 @@ impl Wal {
         }
         self.write_encoded()?;
         if self.written_to >= self.options.segment_bytes {
-            self.guarded(|wal| wal.cut(wal.last_index + 1, None))?;
+            self.poison_on_error(|wal| wal.cut(wal.last_index + 1, None))?;
         }
         Ok(())
     }
@@ -162,13 +162,13 @@ impl Wal {
     /// # Errors
     /// As [`Wal::append`].
     pub fn sync(&mut self) -> Result<(), WalError> {
-        self.alive()?;
+        self.check_not_poisoned()?;
         if self.written_to > self.synced_to {
             // Capped, so that one large value among small ones does not end the zero-filling.
             let bytes = (self.written_to - self.synced_to).min(8 * SMALL_SYNC_BYTES);
             self.average_sync_bytes = (self.average_sync_bytes * (AVERAGED_SYNCS - 1) + bytes) / AVERAGED_SYNCS;
         }
-        self.guarded(Wal::sync_tail)
+        self.poison_on_error(Wal::sync_tail)
     }
 
     /// Appends and syncs a snapshot record. The `.snap` file and the database must already be durable.
@@ -176,7 +176,7 @@ impl Wal {
     /// # Errors
     /// As [`Wal::append`], or `SnapshotWithoutConfState` if a snapshot above index 0 has no `ConfState`.
     pub fn save_snapshot(&mut self, snapshot: &walpb::Snapshot) -> Result<(), WalError> {
-        self.alive()?;
+        self.check_not_poisoned()?;
         let index = snapshot.index.unwrap_or(0);
         if index > 0 && snapshot.conf_state.is_none() {
             return Err(WalError::SnapshotWithoutConfState { index });
@@ -188,7 +188,7 @@ impl Wal {
         self.encoder.snapshot(snapshot);
         self.write_encoded()?;
         self.last_index = self.last_index.max(index);
-        self.guarded(Wal::sync_tail)
+        self.poison_on_error(Wal::sync_tail)
     }
 
     /// As [`Wal::save_snapshot`], for a leader's snapshot, which replaces all entries.
@@ -196,7 +196,7 @@ impl Wal {
     /// # Errors
     /// As [`Wal::save_snapshot`].
     pub fn save_received_snapshot(&mut self, snapshot: &walpb::Snapshot) -> Result<(), WalError> {
-        self.alive()?;
+        self.check_not_poisoned()?;
         if self.overwritten.has_records_above(snapshot.index()) {
             self.hide_overwritten(snapshot.index(), None)?;
         }
@@ -207,7 +207,7 @@ impl Wal {
     /// earlier segment is needed for the entry at that index, so a valid one is `repeated` there.
     fn hide_overwritten(&mut self, index: u64, repeated: Option<&Entry>) -> Result<(), WalError> {
         takes(Way::OverwrittenHidden);
-        self.guarded(|wal| wal.cut(index, repeated))?;
+        self.poison_on_error(|wal| wal.cut(index, repeated))?;
         self.overwritten = Overwritten::default();
         Ok(())
     }
@@ -222,10 +222,11 @@ impl Wal {
     /// Returns a job that preallocates the next segment, once the current one is half full. The caller runs it on
     /// another thread, and passes the result to [`Wal::prepared`]. At most one job is outstanding.
     pub fn segment_to_prepare(&mut self) -> Option<PrepareJob> {
-        if self.poisoned || !matches!(self.next, Next::Idle) || self.written_to < self.options.segment_bytes / 2 {
+        if self.poisoned || !matches!(self.next, NextSegment::Idle) || self.written_to < self.options.segment_bytes / 2
+        {
             return None;
         }
-        self.next = Next::Running;
+        self.next = NextSegment::Running;
         Some(PrepareJob {
             path: self.next_tmp_path(),
             bytes: self.options.segment_bytes,
@@ -235,7 +236,7 @@ impl Wal {
 
     /// Accepts the result of a [`PrepareJob`]. After a failure, the WAL creates the next segment itself.
     pub fn prepared(&mut self, segment: Result<Prepared, WalError>) {
-        self.next = segment.map_or(Next::Failed, Next::Ready);
+        self.next = segment.map_or(NextSegment::Failed, NextSegment::Ready);
     }
 
     /// Syncs the WAL, and removes an unused preallocated segment.
@@ -244,7 +245,7 @@ impl Wal {
     /// As [`Wal::append`].
     pub fn close(mut self) -> Result<(), WalError> {
         self.sync()?;
-        if let Next::Ready(prepared) = std::mem::replace(&mut self.next, Next::Idle) {
+        if let NextSegment::Ready(prepared) = std::mem::replace(&mut self.next, NextSegment::Idle) {
             self.disk.remove_file(&prepared.path).at("remove", &prepared.path)?;
         }
         Ok(())
@@ -270,21 +271,21 @@ impl Wal {
         self.total_bytes
     }
 
-    fn alive(&self) -> Result<(), WalError> {
+    fn check_not_poisoned(&self) -> Result<(), WalError> {
         if self.poisoned {
             return Err(WalError::Poisoned { dir: self.dir.clone() });
         }
         Ok(())
     }
 
-    fn guarded(&mut self, step: impl FnOnce(&mut Wal) -> Result<(), WalError>) -> Result<(), WalError> {
+    fn poison_on_error(&mut self, step: impl FnOnce(&mut Wal) -> Result<(), WalError>) -> Result<(), WalError> {
         let result = step(self);
         self.poisoned |= result.is_err();
         result
     }
 
     fn tail(&self) -> &Segment {
-        self.segments.back().expect("a log has a segment")
+        self.segments.back().expect("a WAL has at least one segment")
     }
 
     fn path_of(&self, segment: &Segment) -> PathBuf {
@@ -292,7 +293,7 @@ impl Wal {
     }
 
     fn write_encoded(&mut self) -> Result<(), WalError> {
-        self.guarded(|wal| {
+        self.poison_on_error(|wal| {
             let bytes = wal.encoder.bytes();
             if bytes.is_empty() {
                 return Ok(());
@@ -400,15 +401,15 @@ impl Wal {
     }
 
     fn take_prepared(&mut self) -> Result<Prepared, WalError> {
-        let path = match std::mem::replace(&mut self.next, Next::Idle) {
-            Next::Ready(prepared) => return Ok(prepared),
+        let path = match std::mem::replace(&mut self.next, NextSegment::Idle) {
+            NextSegment::Ready(prepared) => return Ok(prepared),
             // The job's segment will serve a later cut. Until then, every cut uses the other temporary name, which its
             // rename frees again.
-            Next::Running => {
-                self.next = Next::Running;
+            NextSegment::Running => {
+                self.next = NextSegment::Running;
                 tmp_path(&self.dir, self.tmp_count % 2)
             }
-            Next::Idle | Next::Failed => self.next_tmp_path(),
+            NextSegment::Idle | NextSegment::Failed => self.next_tmp_path(),
         };
         takes(Way::SegmentLate);
         prepare_sparse(&self.disk, path, self.options.segment_bytes)

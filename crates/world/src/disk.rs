@@ -37,11 +37,11 @@ pub trait Disk: Send + Sync + 'static {
     /// Makes the directory entry of `path` durable. An unreadable parent is skipped, on the assumption that another
     /// user created the entry.
     fn sync_name(&self, path: &Path) -> io::Result<()> {
-        let folder = match path.parent() {
+        let dir = match path.parent() {
             Some(parent) if parent != Path::new("") => parent,
             _ => Path::new("."),
         };
-        match self.sync_dir(folder) {
+        match self.sync_dir(dir) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
             synced => synced,
         }
@@ -135,14 +135,14 @@ pub(crate) fn copy_through_memory(
     offset: u64,
     len: u64,
 ) -> io::Result<()> {
-    let mut piece = vec![0; len.min(1 << 20) as usize];
+    let mut chunk = vec![0; len.min(1 << 20) as usize];
     let end = offset + len;
     let mut at = offset;
     while at < end {
-        let piece = &mut piece[..(end - at).min(1 << 20) as usize];
-        from.read_exact_at(piece, at)?;
-        to.write_at(piece, at)?;
-        at += piece.len() as u64;
+        let chunk = &mut chunk[..(end - at).min(1 << 20) as usize];
+        from.read_exact_at(chunk, at)?;
+        to.write_at(chunk, at)?;
+        at += chunk.len() as u64;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! The real disk, clock and RNG. Relies on Linux semantics (OFD locks, fdatasync).
 #![allow(unsafe_code)] // memory maps and libc calls; each use has a SAFETY comment
 
-mod lost;
+mod delalloc;
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -17,6 +17,8 @@ use rustix::io::Errno;
 
 use crate::disk::copy_through_memory;
 use crate::{Clock, DirEntry, Disk, DiskFile, Map, OpenMode, Rng};
+
+pub use crate::deprecated::os::*;
 
 /// The file system of this machine.
 #[derive(Clone, Copy, Debug, Default)]
@@ -124,7 +126,7 @@ impl DiskFile for OsFile {
             match self.file.read_at(buf, offset) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.raw_os_error() == Some(libc::EIO) && self.settled.load(Ordering::Relaxed) => {
-                    let zeros = buf.len().min(lost::without_place(&self.file, offset).ok_or(error)? as usize);
+                    let zeros = buf.len().min(delalloc::unallocated_len(&self.file, offset).ok_or(error)? as usize);
                     buf[..zeros].fill(0);
                     return Ok(zeros);
                 }
@@ -179,10 +181,10 @@ impl DiskFile for OsFile {
     }
 
     fn stamp(&self) -> io::Result<Option<String>> {
-        let found = self.file.metadata()?;
+        let metadata = self.file.metadata()?;
         // Unlike the modification time, the change time cannot be set back.
-        let (device, inode, seconds, nanos) = (found.dev(), found.ino(), found.ctime(), found.ctime_nsec());
-        Ok((!self.no_sync).then(|| format!("{device} {inode} {} {seconds}.{nanos:09}", found.len())))
+        let (device, inode, seconds, nanos) = (metadata.dev(), metadata.ino(), metadata.ctime(), metadata.ctime_nsec());
+        Ok((!self.no_sync).then(|| format!("{device} {inode} {} {seconds}.{nanos:09}", metadata.len())))
     }
 
     fn copy_from(&self, from: &dyn DiskFile, offset: u64, len: u64) -> io::Result<()> {
@@ -190,8 +192,8 @@ impl DiskFile for OsFile {
         while written < end
             && let Some(source) = from.descriptor()
         {
-            let left = usize::try_from(end - written).unwrap_or(usize::MAX);
-            match rustix::fs::copy_file_range(source, Some(&mut read), &self.file, Some(&mut written), left) {
+            let remaining = usize::try_from(end - written).unwrap_or(usize::MAX);
+            match rustix::fs::copy_file_range(source, Some(&mut read), &self.file, Some(&mut written), remaining) {
                 // End of file. Some file systems also return 0 if they cannot copy.
                 Ok(0) => break,
                 Ok(_) | Err(Errno::INTR) => {}
@@ -289,11 +291,12 @@ impl Map for OsMap {
     fn read_ahead(&self, bytes: Range<usize>) {
         use rustix::mm::{Advice, madvise};
         // Linux limits each call to its readahead size, and this is the default.
-        const PIECE: usize = 128 << 10;
+        const CHUNK_BYTES: usize = 128 << 10;
         let (start, end) = (bytes.start - bytes.start % rustix::param::page_size(), bytes.end.min(self.len));
-        for at in (start..end).step_by(PIECE) {
+        for at in (start..end).step_by(CHUNK_BYTES) {
             // SAFETY: the range is inside the mapping, and the advice changes no content. A failure only costs speed.
-            let _ = unsafe { madvise(self.address.add(at).cast_mut().cast(), PIECE.min(end - at), Advice::WillNeed) };
+            let _ =
+                unsafe { madvise(self.address.add(at).cast_mut().cast(), CHUNK_BYTES.min(end - at), Advice::WillNeed) };
         }
     }
 }
@@ -346,7 +349,7 @@ impl Rng for SplitMix {
 
 /// Returns freed heap memory to the kernel (`malloc_trim`). The allocator otherwise keeps it for reuse. This walks all
 /// free blocks, so it can be slow.
-pub fn give_memory_back() {
+pub fn trim_heap() {
     #[cfg(target_env = "gnu")]
     // SAFETY: it takes no pointer, and any thread may call it at any time.
     unsafe {
@@ -355,7 +358,7 @@ pub fn give_memory_back() {
 }
 
 /// The process's resident memory in bytes, without file-backed and shared pages. Returns 0 if it is unavailable.
-pub fn own_memory() -> usize {
+pub fn anonymous_rss_bytes() -> usize {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let mut pages = text.split(' ').skip(1).map_while(|number| number.parse::<usize>().ok());
     let (resident, shared) = (pages.next().unwrap_or(0), pages.next().unwrap_or(0));
@@ -369,8 +372,8 @@ pub fn holder(path: &Path) -> Option<String> {
     // `1: FLOCK  ADVISORY  WRITE 4711 08:01:131074 0 EOF`
     let process = locks.lines().find_map(|line| {
         let words: Vec<&str> = line.split_whitespace().collect();
-        let is_it = words.get(1) == Some(&"FLOCK") && words.get(5)?.rsplit(':').next() == Some(&inode);
-        is_it.then(|| words[4].to_owned())
+        let is_match = words.get(1) == Some(&"FLOCK") && words.get(5)?.rsplit(':').next() == Some(&inode);
+        is_match.then(|| words[4].to_owned())
     })?;
     let name = std::fs::read_to_string(format!("/proc/{process}/comm")).unwrap_or_default();
     Some(format!("process {process} ({})", name.trim()))
@@ -394,20 +397,16 @@ mod tests {
 
     #[test]
     fn copies_ranges() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = |name: &str| {
-            OsDisk::default()
-                .open(&folder.path().join(name), OpenMode::CreateNew(0o600))
-                .unwrap()
-        };
+        let dir = tempfile::tempdir().unwrap();
+        let file = |name: &str| OsDisk::default().open(&dir.path().join(name), OpenMode::CreateNew(0o600)).unwrap();
         let content: Vec<u8> = (0..3_000_000u32).map(|n| (n % 251) as u8).collect();
-        let (from, by_system, by_hand) = (file("from"), file("by-system"), file("by-hand"));
+        let (from, by_kernel, through_memory) = (file("from"), file("by-system"), file("by-hand"));
         from.write_at(&content, 0).unwrap();
         for (offset, len) in [(2_000_000, 900_001), (0, 0), (7, 1_999_993)] {
-            by_system.copy_from(&*from, offset, len).unwrap();
-            copy_through_memory(&*from, &*by_hand, offset, len).unwrap();
+            by_kernel.copy_from(&*from, offset, len).unwrap();
+            copy_through_memory(&*from, &*through_memory, offset, len).unwrap();
         }
-        for copy in [by_system, by_hand] {
+        for copy in [by_kernel, through_memory] {
             let mut copied = vec![0; 2_900_001];
             copy.read_exact_at(&mut copied, 0).unwrap();
             assert_eq!(
@@ -416,8 +415,8 @@ mod tests {
                 "nothing else is written"
             );
             assert!(copied[7..] == content[7..copied.len()]);
-            let cut = copy.copy_from(&*from, 2_999_999, 2).unwrap_err();
-            assert_eq!(cut.kind(), io::ErrorKind::UnexpectedEof);
+            let error = copy.copy_from(&*from, 2_999_999, 2).unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
         }
     }
 }

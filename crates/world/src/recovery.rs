@@ -79,15 +79,15 @@ mod counted {
     }
 
     /// Runs `operation` without counting its recovery paths, for example to inspect a copy of a member's disk.
-    pub fn uncounted<T>(look: impl FnOnce() -> T) -> T {
+    pub fn uncounted<T>(operation: impl FnOnce() -> T) -> T {
         let before = TAKEN.take();
-        let found = look();
+        let result = operation();
         TAKEN.set(before);
-        found
+        result
     }
 
     #[test]
-    fn ways_are_counted_until_somebody_asks() {
+    fn take_counts_returns_and_resets_counts() {
         takes(Way::LogTorn);
         takes(Way::LogTorn);
         uncounted(|| takes(Way::SegmentFull));

@@ -10,8 +10,8 @@
 //! Only tests and the simulator enable the `sim` feature.
 
 mod crash;
+mod dirs;
 mod file;
-mod names;
 mod region;
 #[cfg(test)]
 mod tests;
@@ -26,8 +26,8 @@ use parking_lot::{Mutex, MutexGuard};
 pub use crash::{Change, Fate, Unsynced};
 
 use crate::{DirEntry, Disk, DiskFile, DynDisk, OpenMode};
+use dirs::{Dir, Node};
 use file::{FileNode, SimFile};
-use names::{Dir, Node};
 
 /// The unit in which a write is torn.
 pub const SECTOR: u64 = 512;
@@ -60,13 +60,13 @@ pub const ENOSPC: i32 = 28;
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
     /// The process incarnation that owns this handle; see [`SimDisk::kill`].
-    life: u64,
+    incarnation: u64,
 }
 
 struct State {
     root: Dir,
     page_size: usize,
-    life: u64,
+    incarnation: u64,
     next_id: u64,
     calls: u64,
     reads: u64,
@@ -86,21 +86,21 @@ impl State {
 
 /// The outcome that fault injection assigns to a mutating call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
-    Go,
+enum Outcome {
+    Proceed,
     /// Fails with this `errno`. A write is applied in part.
     Fail(i32),
     /// The change is applied, but the power or the process is lost before the call returns.
-    Cut,
+    Crash,
 }
 
-impl Verdict {
+impl Outcome {
     /// The result that the call returns.
-    fn error(self) -> io::Result<()> {
+    fn into_result(self) -> io::Result<()> {
         match self {
-            Verdict::Go => Ok(()),
-            Verdict::Fail(errno) => Err(io::Error::from_raw_os_error(errno)),
-            Verdict::Cut => Err(io::Error::other("simulated disk: cut off in the middle of this call")),
+            Outcome::Proceed => Ok(()),
+            Outcome::Fail(errno) => Err(io::Error::from_raw_os_error(errno)),
+            Outcome::Crash => Err(io::Error::other("simulated disk: cut off in the middle of this call")),
         }
     }
 }
@@ -123,7 +123,7 @@ impl SimDisk {
             state: Arc::new(Mutex::new(State {
                 root: Dir::new(0),
                 page_size,
-                life: 0,
+                incarnation: 0,
                 next_id: 0,
                 calls: 0,
                 reads: 0,
@@ -133,7 +133,7 @@ impl SimDisk {
                 used: 0,
                 capacity: None,
             })),
-            life: 0,
+            incarnation: 0,
         }
     }
 
@@ -192,11 +192,11 @@ impl SimDisk {
     #[must_use]
     pub fn kill(&self) -> SimDisk {
         let mut state = self.state.lock();
-        state.life += 1;
-        names::each_file(&state.root, &mut |file| file.release_all_locks());
+        state.incarnation += 1;
+        dirs::each_file(&state.root, &mut |file| file.release_all_locks());
         SimDisk {
             state: self.state.clone(),
-            life: state.life,
+            incarnation: state.incarnation,
         }
     }
 
@@ -204,22 +204,24 @@ impl SimDisk {
     ///
     /// # Panics
     /// If the file does not exist, or `offset` is beyond its end.
-    pub fn rot(&self, path: &Path, offset: u64, mask: u8) {
+    pub fn flip_bits(&self, path: &Path, offset: u64, mask: u8) {
         let state = self.state.lock();
-        names::file(&state.root, path).expect("a file to damage").rot(offset, mask);
+        dirs::file(&state.root, path)
+            .expect("the file to corrupt exists")
+            .flip_bits(offset, mask);
     }
 
     /// The entire content of a file, including unsynced writes.
     pub fn read_file(&self, path: &Path) -> io::Result<Vec<u8>> {
         let state = self.state.lock();
-        let file = names::file(&state.root, path)?;
+        let file = dirs::file(&state.root, path)?;
         Ok(file.content(file.len()))
     }
 
     /// Like [`SimDisk::read_file`], without the trailing pages that have only ever held zeros.
     pub fn read_used(&self, path: &Path) -> io::Result<Vec<u8>> {
         let state = self.state.lock();
-        let file = names::file(&state.root, path)?;
+        let file = dirs::file(&state.root, path)?;
         Ok(file.content(file.used()))
     }
 
@@ -227,7 +229,7 @@ impl SimDisk {
     pub fn install_file(&self, path: &Path, content: &[u8]) -> io::Result<()> {
         let mut state = self.state.lock();
         let mut dir = state.root.clone();
-        let (parents, name) = names::split(path)?;
+        let (parents, name) = dirs::split(path)?;
         for part in parents {
             let id = state.id();
             dir = dir.install_dir(part, id)?;
@@ -241,35 +243,35 @@ impl SimDisk {
     }
 
     /// Locks the state, or fails if the power is off or this handle's process was killed.
-    fn look(&self) -> io::Result<MutexGuard<'_, State>> {
+    fn lock_state(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.state.lock();
         if state.off {
             return Err(io::Error::other("simulated disk: the power is off"));
         }
-        if state.life != self.life {
+        if state.incarnation != self.incarnation {
             return Err(io::Error::other("simulated disk: the process was killed"));
         }
         Ok(state)
     }
 
     /// Locks the state for a mutating call, counts the call, and triggers any fault that is scheduled for it.
-    fn change(&self) -> io::Result<(MutexGuard<'_, State>, Verdict)> {
-        let mut state = self.look()?;
+    fn begin_mutation(&self) -> io::Result<(MutexGuard<'_, State>, Outcome)> {
+        let mut state = self.lock_state()?;
         state.calls += 1;
         let call = state.calls;
-        let verdict = match state.faults.remove(&call) {
-            None => Verdict::Go,
-            Some(Fault::Errno(errno)) => Verdict::Fail(errno),
+        let outcome = match state.faults.remove(&call) {
+            None => Outcome::Proceed,
+            Some(Fault::Errno(errno)) => Outcome::Fail(errno),
             Some(Fault::PowerCut) => {
                 state.off = true;
-                Verdict::Cut
+                Outcome::Crash
             }
             Some(Fault::Kill) => {
-                state.life += 1;
-                Verdict::Cut
+                state.incarnation += 1;
+                Outcome::Crash
             }
         };
-        Ok((state, verdict))
+        Ok((state, outcome))
     }
 
     fn open_file(&self, node: Arc<FileNode>, path: &Path, writable: bool, id: u64) -> Box<dyn DiskFile> {
@@ -283,25 +285,25 @@ impl SimDisk {
     }
 
     fn create_file(&self, path: &Path, bits: u32, exclusive: bool) -> io::Result<Box<dyn DiskFile>> {
-        let (mut state, verdict) = self.change()?;
+        let (mut state, outcome) = self.begin_mutation()?;
         let handle = state.id();
-        let (dir, name) = names::parent(&state.root, path)?;
+        let (dir, name) = dirs::parent(&state.root, path)?;
         if let Some(node) = dir.get(name) {
-            verdict.error()?;
+            outcome.into_result()?;
             return match node {
                 Node::File(_) if exclusive => Err(io::ErrorKind::AlreadyExists.into()),
                 Node::File(file) => Ok(self.open_file(file, path, true, handle)),
                 Node::Dir(_) => Err(io::ErrorKind::IsADirectory.into()),
             };
         }
-        if let Verdict::Fail(_) = verdict {
-            verdict.error()?;
+        if let Outcome::Fail(_) = outcome {
+            outcome.into_result()?;
         }
         let id = state.id();
         let node = Arc::new(FileNode::new(id, path.to_owned(), bits)?);
         let op = state.id();
         dir.link(op, name, Node::File(node.clone()));
-        verdict.error()?;
+        outcome.into_result()?;
         Ok(self.open_file(node, path, true, handle))
     }
 }
@@ -314,36 +316,36 @@ impl Disk for SimDisk {
             OpenMode::CreateIfMissing(bits) => return self.create_file(path, bits, false),
             OpenMode::CreateNew(bits) => return self.create_file(path, bits, true),
         };
-        let mut state = self.look()?;
-        let node = names::file(&state.root, path)?;
+        let mut state = self.lock_state()?;
+        let node = dirs::file(&state.root, path)?;
         let id = state.id();
         Ok(self.open_file(node, path, writable, id))
     }
 
     fn create_dir(&self, path: &Path, _mode: u32) -> io::Result<()> {
-        let (mut state, verdict) = self.change()?;
-        let (dir, name) = names::parent(&state.root, path)?;
+        let (mut state, outcome) = self.begin_mutation()?;
+        let (dir, name) = dirs::parent(&state.root, path)?;
         if dir.get(name).is_some() {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        if verdict != Verdict::Cut {
-            verdict.error()?;
+        if outcome != Outcome::Crash {
+            outcome.into_result()?;
         }
         let id = state.id();
         let op = state.id();
         dir.link(op, name, Node::Dir(Dir::new(id)));
-        verdict.error()
+        outcome.into_result()
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let (mut state, verdict) = self.change()?;
-        let (from_dir, from_name) = names::parent(&state.root, from)?;
-        let (to_dir, to_name) = names::parent(&state.root, to)?;
+        let (mut state, outcome) = self.begin_mutation()?;
+        let (from_dir, from_name) = dirs::parent(&state.root, from)?;
+        let (to_dir, to_name) = dirs::parent(&state.root, to)?;
         let node = from_dir.get(from_name).ok_or(io::ErrorKind::NotFound)?;
         match (&node, to_dir.get(to_name)) {
             (_, None) => {}
             (Node::File(_), Some(Node::File(old))) => {
-                if verdict == Verdict::Go {
+                if outcome == Outcome::Proceed {
                     state.used = state.used.saturating_sub(old.len());
                 }
             }
@@ -352,70 +354,70 @@ impl Disk for SimDisk {
             (_, Some(Node::Dir(_))) => return Err(io::ErrorKind::IsADirectory.into()),
             (_, Some(Node::File(_))) => return Err(io::ErrorKind::NotADirectory.into()),
         }
-        if verdict != Verdict::Cut {
-            verdict.error()?;
+        if outcome != Outcome::Crash {
+            outcome.into_result()?;
         }
         let op = state.id();
-        names::rename(op, &from_dir, from_name, &to_dir, to_name, node);
-        verdict.error()
+        dirs::rename(op, &from_dir, from_name, &to_dir, to_name, node);
+        outcome.into_result()
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        let (state, verdict) = self.change()?;
-        let dir = names::dir(&state.root, path)?;
-        match verdict {
-            Verdict::Go => dir.sync()?,
-            Verdict::Fail(errno) => dir.break_sync(errno),
-            Verdict::Cut => {}
+        let (state, outcome) = self.begin_mutation()?;
+        let dir = dirs::dir(&state.root, path)?;
+        match outcome {
+            Outcome::Proceed => dir.sync()?,
+            Outcome::Fail(errno) => dir.fail_sync(errno),
+            Outcome::Crash => {}
         }
-        verdict.error()
+        outcome.into_result()
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
-        let state = self.look()?;
-        Ok(names::dir(&state.root, path)?.names())
+        let state = self.lock_state()?;
+        Ok(dirs::dir(&state.root, path)?.names())
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        let (mut state, verdict) = self.change()?;
-        let (dir, name) = names::parent(&state.root, path)?;
+        let (mut state, outcome) = self.begin_mutation()?;
+        let (dir, name) = dirs::parent(&state.root, path)?;
         let file = match dir.get(name) {
             Some(Node::File(file)) => file,
             Some(Node::Dir(_)) => return Err(io::ErrorKind::IsADirectory.into()),
             None => return Err(io::ErrorKind::NotFound.into()),
         };
-        if verdict != Verdict::Cut {
-            verdict.error()?;
+        if outcome != Outcome::Crash {
+            outcome.into_result()?;
         }
         state.used = state.used.saturating_sub(file.len());
         let op = state.id();
         dir.unlink(op, name);
-        verdict.error()
+        outcome.into_result()
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        let (mut state, verdict) = self.change()?;
-        let (parent, name) = names::parent(&state.root, path)?;
+        let (mut state, outcome) = self.begin_mutation()?;
+        let (parent, name) = dirs::parent(&state.root, path)?;
         let dir = match parent.get(name) {
             Some(Node::Dir(dir)) => dir,
             Some(Node::File(_)) => return Err(io::ErrorKind::NotADirectory.into()),
             None => return Err(io::ErrorKind::NotFound.into()),
         };
-        if verdict != Verdict::Cut {
-            verdict.error()?;
+        if outcome != Outcome::Crash {
+            outcome.into_result()?;
         }
         let mut freed = 0;
-        names::each_file(&dir, &mut |file| freed += file.len());
+        dirs::each_file(&dir, &mut |file| freed += file.len());
         state.used = state.used.saturating_sub(freed);
         dir.unlink_all(&mut || state.id());
         let op = state.id();
         parent.unlink(op, name);
-        verdict.error()
+        outcome.into_result()
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        let state = self.look()?;
-        match names::lookup(&state.root, path) {
+        let state = self.lock_state()?;
+        match dirs::lookup(&state.root, path) {
             Ok(_) => Ok(true),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(error),

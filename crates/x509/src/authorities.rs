@@ -34,7 +34,7 @@ impl Authorities {
     }
 
     fn add(&mut self, certificate: Certificate) {
-        if !self.contain(&certificate) {
+        if !self.contains(&certificate) {
             let same_name = self.by_subject.entry(certificate.subject.clone()).or_default();
             same_name.push(self.certificates.len());
             self.certificates.push(certificate);
@@ -50,29 +50,30 @@ impl Authorities {
         self.certificates.iter().map(Certificate::subject)
     }
 
-    fn named(&self, subject: &[u8]) -> impl Iterator<Item = &Certificate> {
-        let numbers = self.by_subject.get(subject).into_iter().flatten();
-        numbers.map(|number| &self.certificates[*number])
+    fn with_subject(&self, subject: &[u8]) -> impl Iterator<Item = &Certificate> {
+        let indices = self.by_subject.get(subject).into_iter().flatten();
+        indices.map(|index| &self.certificates[*index])
     }
 
     /// Whether this exact certificate is trusted.
-    pub(crate) fn contain(&self, certificate: &Certificate) -> bool {
-        self.named(&certificate.subject).any(|trusted| trusted.der == certificate.der)
+    pub(crate) fn contains(&self, certificate: &Certificate) -> bool {
+        self.with_subject(&certificate.subject)
+            .any(|trusted| trusted.der == certificate.der)
     }
 
     /// The candidate issuers of a certificate, most likely first.
-    pub(crate) fn issuers<'a>(&'a self, of: &Certificate) -> Vec<&'a Certificate> {
-        by_key(self.named(&of.issuer).collect(), of)
+    pub(crate) fn issuers<'a>(&'a self, child: &Certificate) -> Vec<&'a Certificate> {
+        sort_by_key_id(self.with_subject(&child.issuer).collect(), child)
     }
 }
 
 /// Sorts candidate issuers by key identifier: matching first, then absent on one side, then different.
-pub(crate) fn by_key<'a>(mut named: Vec<&'a Certificate>, of: &Certificate) -> Vec<&'a Certificate> {
-    let wanted = &of.extensions.issuer_key_id;
-    named.sort_by_key(|issuer| match &issuer.extensions.key_id {
+pub(crate) fn sort_by_key_id<'a>(mut candidates: Vec<&'a Certificate>, child: &Certificate) -> Vec<&'a Certificate> {
+    let wanted = &child.extensions.issuer_key_id;
+    candidates.sort_by_key(|issuer| match &issuer.extensions.key_id {
         own if own == wanted => 0,
         own if own.is_empty() || wanted.is_empty() => 1,
         _ => 2,
     });
-    named
+    candidates
 }

@@ -16,7 +16,7 @@ use crate::{KeyKind, Refusal};
 pub struct Certificate {
     pub(crate) der: Vec<u8>,
     /// The DER-encoded TBSCertificate, which `signature` covers.
-    pub(crate) signed: Vec<u8>,
+    pub(crate) tbs: Vec<u8>,
     pub(crate) scheme: Scheme,
     pub(crate) signature: Vec<u8>,
     pub(crate) is_version_3: bool,
@@ -53,13 +53,13 @@ impl Certificate {
         if parsed.signature != parsed.signature_algorithm {
             return Err(Refusal::other("inner and outer signature algorithm identifiers don't match"));
         }
-        let (subject, _) = (names(&parsed.subject)?, names(&parsed.issuer)?);
+        let (subject, _) = (attributes(&parsed.subject)?, attributes(&parsed.issuer)?);
         let named = |oid| subject.iter().filter(move |(kind, _)| **kind == oid).map(|(_, text)| text.clone());
         // Go uses the last of several common names.
         let common_name = named(OID_X509_COMMON_NAME).next_back().unwrap_or_default();
         let is_version_3 = parsed.version == X509Version::V3;
         Ok(Certificate {
-            signed: parsed.tbs_certificate.as_ref().to_vec(),
+            tbs: parsed.tbs_certificate.as_ref().to_vec(),
             scheme: Scheme::of(&parsed.signature_algorithm),
             signature: parsed.signature_value.data.to_vec(),
             is_version_3,
@@ -125,17 +125,17 @@ impl Certificate {
 }
 
 /// The attributes of a distinguished name, as OID and decoded value.
-fn names<'a>(name: &'a X509Name<'_>) -> Result<Vec<(&'a x509_parser::asn1_rs::Oid<'a>, String)>, Refusal> {
+fn attributes<'a>(name: &'a X509Name<'_>) -> Result<Vec<(&'a x509_parser::asn1_rs::Oid<'a>, String)>, Refusal> {
     name.iter_attributes()
-        .map(|part| Ok((part.attr_type(), text(part.attr_value())?)))
+        .map(|part| Ok((part.attr_type(), decode_string(part.attr_value())?)))
         .collect()
 }
 
 /// Decodes an attribute value from one of the ASN.1 string types.
-fn text(value: &Any<'_>) -> Result<String, Refusal> {
+fn decode_string(value: &Any<'_>) -> Result<String, Refusal> {
     let bytes = value.data;
     let invalid = |kind: &str| Refusal::other(format!("invalid RDNSequence: invalid attribute value: {kind}"));
-    let ascii = |kind: &str, fits: fn(&u8) -> bool| match bytes.iter().all(fits) {
+    let ascii = |kind: &str, is_allowed: fn(&u8) -> bool| match bytes.iter().all(is_allowed) {
         true => Ok(String::from_utf8_lossy(bytes).into_owned()),
         false => Err(invalid(&format!("invalid {kind}"))),
     };
@@ -148,13 +148,13 @@ fn text(value: &Any<'_>) -> Result<String, Refusal> {
         Tag::NumericString => ascii("NumericString", |byte| byte.is_ascii_digit() || *byte == b' '),
         // By common practice, T.61 is decoded as Latin-1.
         Tag::T61String => Ok(bytes.iter().map(|byte| char::from(*byte)).collect()),
-        Tag::BmpString => wide(bytes).ok_or_else(|| invalid("invalid BMPString")),
+        Tag::BmpString => decode_bmp_string(bytes).ok_or_else(|| invalid("invalid BMPString")),
         other => Err(invalid(&format!("unsupported string type: {}", other.0))),
     }
 }
 
 /// Decodes UCS-2, rejecting surrogates and noncharacters.
-fn wide(bytes: &[u8]) -> Option<String> {
+fn decode_bmp_string(bytes: &[u8]) -> Option<String> {
     let bytes = bytes.strip_suffix(&[0, 0]).unwrap_or(bytes);
     let (pairs, []) = bytes.as_chunks::<2>() else {
         return None;

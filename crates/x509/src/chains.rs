@@ -1,7 +1,7 @@
 //! Chain building and validation, from a leaf certificate to a trusted root.
 
-use crate::authorities::by_key;
-use crate::extensions::Basic;
+use crate::authorities::sort_by_key_id;
+use crate::extensions::BasicConstraints;
 use crate::{Authorities, Certificate, Hint, KeyKind, Refusal, constraints, policies};
 
 /// The extended key usage that a chain must permit.
@@ -12,7 +12,7 @@ pub enum Purpose {
 }
 
 /// Maximum signature checks per verification, which bounds the CPU time that a crafted chain can take.
-const MOST_SIGNATURES: u32 = 100;
+const MAX_SIGNATURE_CHECKS: u32 = 100;
 
 /// Verifies that the leaf, `sent[0]`, chains to one of `authorities`. The rest of `sent` are candidate intermediates.
 ///
@@ -25,26 +25,26 @@ pub fn verify(
     host: Option<&str>,
     unix_seconds: i64,
 ) -> Result<(), Refusal> {
-    let (end, between) = sent.split_first().ok_or_else(|| Refusal::other("no certificate"))?;
-    end.check_use(unix_seconds)?;
+    let (leaf, intermediates) = sent.split_first().ok_or_else(|| Refusal::other("no certificate"))?;
+    leaf.check_validity(unix_seconds)?;
     if let Some(host) = host {
-        end.check_host(host)?;
+        leaf.check_host(host)?;
     }
-    let mut search = Search {
+    let mut builder = ChainBuilder {
         authorities,
-        between,
+        intermediates,
         now: unix_seconds,
-        signatures: 0,
+        signature_checks: 0,
         chains: Vec::new(),
     };
-    if authorities.contain(end) {
-        search.chains.push(vec![end]);
+    if authorities.contains(leaf) {
+        builder.chains.push(vec![leaf]);
     } else {
-        search.extend(&[end])?;
+        builder.extend(&[leaf])?;
     }
     let mut verdict = Err(Refusal::other("no valid chains built"));
-    for chain in &search.chains {
-        verdict = judge(chain, purpose);
+    for chain in &builder.chains {
+        verdict = check_chain(chain, purpose);
         if verdict.is_ok() {
             break;
         }
@@ -53,12 +53,12 @@ pub fn verify(
 }
 
 /// Checks the properties of a complete chain: policies, extended key usage and name constraints.
-fn judge(chain: &[&Certificate], purpose: Purpose) -> Result<(), Refusal> {
-    if !policies::hold(chain) {
+fn check_chain(chain: &[&Certificate], purpose: Purpose) -> Result<(), Refusal> {
+    if !policies::are_valid(chain) {
         return Err(Refusal::other("no valid chains built: 1 candidate chains with invalid policies"));
     }
     // A CA's extended key usage also restricts the certificates below it.
-    let serves = |certificate: &&Certificate| {
+    let permits_purpose = |certificate: &&Certificate| {
         certificate.extensions.purposes.is_none_or(|purposes| {
             purposes.any
                 || match purpose {
@@ -67,26 +67,26 @@ fn judge(chain: &[&Certificate], purpose: Purpose) -> Result<(), Refusal> {
                 }
         })
     };
-    if !chain.iter().all(serves) {
+    if !chain.iter().all(permits_purpose) {
         return Err(Refusal::other("certificate specifies an incompatible key usage"));
     }
-    constraints::check(chain).map_err(|why| {
+    constraints::check(chain).map_err(|reason| {
         Refusal::Other(format!(
-            "a root or intermediate certificate is not authorized to sign for this name: {why}"
+            "a root or intermediate certificate is not authorized to sign for this name: {reason}"
         ))
     })
 }
 
-struct Search<'a> {
+struct ChainBuilder<'a> {
     authorities: &'a Authorities,
-    between: &'a [Certificate],
+    intermediates: &'a [Certificate],
     now: i64,
-    signatures: u32,
+    signature_checks: u32,
     /// The complete chains, each from the leaf to a trusted certificate.
     chains: Vec<Vec<&'a Certificate>>,
 }
 
-impl<'a> Search<'a> {
+impl<'a> ChainBuilder<'a> {
     /// Finds every path from the last certificate of `chain` to a trusted one.
     ///
     /// # Errors
@@ -94,29 +94,29 @@ impl<'a> Search<'a> {
     fn extend(&mut self, chain: &[&'a Certificate]) -> Result<(), Refusal> {
         let (found, last) = (self.chains.len(), chain[chain.len() - 1]);
         let trusted = self.authorities.issuers(last).into_iter().map(|issuer| (issuer, true));
-        let between = self.between.iter().filter(|issuer| issuer.subject == last.issuer).collect();
-        let between = by_key(between, last).into_iter().map(|issuer| (issuer, false));
+        let intermediates = self.intermediates.iter().filter(|issuer| issuer.subject == last.issuer).collect();
+        let intermediates = sort_by_key_id(intermediates, last).into_iter().map(|issuer| (issuer, false));
         let (mut failure, mut hint) = (None, None);
-        for (issuer, is_trusted) in trusted.chain(between) {
-            self.signatures += 1;
-            if self.signatures > MOST_SIGNATURES {
+        for (issuer, is_trusted) in trusted.chain(intermediates) {
+            self.signature_checks += 1;
+            if self.signature_checks > MAX_SIGNATURE_CHECKS {
                 let text = "signature check attempts limit reached while verifying certificate chain";
                 failure = Some(Refusal::other(text));
                 break;
             }
-            if issuer.key.kind == KeyKind::Unknown || chain.iter().any(|below| below.is_the_same_as(issuer)) {
+            if issuer.key.kind == KeyKind::Unknown || chain.iter().any(|below| below.is_same_entity(issuer)) {
                 continue;
             }
             let longer = [chain, &[issuer]].concat();
-            let vouches = issuer.has_signed(last);
-            let may_stand = vouches.and_then(|()| {
-                let verdict = issuer.check_as_authority(is_trusted, chain.len() - 1, self.now);
+            let signature_result = issuer.check_issued(last);
+            let issuer_result = signature_result.and_then(|()| {
+                let verdict = issuer.check_as_ca(is_trusted, chain.len() - 1, self.now);
                 failure = verdict.clone().err();
                 verdict
             });
-            if let Err(why) = may_stand {
+            if let Err(reason) = issuer_result {
                 hint.get_or_insert_with(|| Hint {
-                    why: why.to_string(),
+                    why: reason.to_string(),
                     name: issuer.label.clone(),
                 });
             } else if is_trusted {
@@ -134,12 +134,12 @@ impl<'a> Search<'a> {
 
 impl Certificate {
     /// The checks for every certificate in a chain: critical extensions and the validity period.
-    fn check_use(&self, now: i64) -> Result<(), Refusal> {
+    fn check_validity(&self, now: i64) -> Result<(), Refusal> {
         if self.extensions.has_unknown_critical {
             return Err(Refusal::other("unhandled critical extension"));
         }
         let limits = [(now < self.not_before, self.not_before), (now > self.not_after, self.not_after)];
-        match limits.into_iter().find(|(is_over, _)| *is_over) {
+        match limits.into_iter().find(|(is_violated, _)| *is_violated) {
             Some((_, limit)) => Err(Refusal::Expired { now, limit }),
             None => Ok(()),
         }
@@ -147,14 +147,14 @@ impl Certificate {
 
     /// Checks a CA that has `intermediates_below` certificates between it and the leaf. Only an intermediate needs the
     /// CA flag here.
-    fn check_as_authority(&self, is_trusted: bool, between: usize, now: i64) -> Result<(), Refusal> {
-        self.check_use(now)?;
-        let basic = self.extensions.basic;
-        if !is_trusted && !basic.is_some_and(|basic| basic.is_authority) {
+    fn check_as_ca(&self, is_trusted: bool, intermediates_below: usize, now: i64) -> Result<(), Refusal> {
+        self.check_validity(now)?;
+        let basic = self.extensions.basic_constraints;
+        if !is_trusted && !basic.is_some_and(|basic| basic.is_ca) {
             return Err(Refusal::other("certificate is not authorized to sign other certificates"));
         }
         match basic.and_then(|basic| basic.path_length) {
-            Some(most) if between > most as usize => {
+            Some(max) if intermediates_below > max as usize => {
                 Err(Refusal::other("too many intermediates for path length constraint"))
             }
             _ => Ok(()),
@@ -162,23 +162,23 @@ impl Certificate {
     }
 
     /// Checks that this certificate may sign certificates, and that its key signed `other`.
-    fn has_signed(&self, other: &Certificate) -> Result<(), Refusal> {
-        let is_authority = match self.extensions.basic {
-            Some(Basic { is_authority, .. }) => is_authority,
+    fn check_issued(&self, other: &Certificate) -> Result<(), Refusal> {
+        let is_ca = match self.extensions.basic_constraints {
+            Some(BasicConstraints { is_ca, .. }) => is_ca,
             // Basic constraints exist only since version 3.
             None => !self.is_version_3,
         };
-        if !is_authority || self.extensions.may_sign == Some(false) {
+        if !is_ca || self.extensions.may_sign == Some(false) {
             return Err(Refusal::other(
                 "invalid signature: parent certificate cannot sign this kind of certificate",
             ));
         }
-        self.key.has_signed(other.scheme, &other.signed, &other.signature)
+        self.key.verify(other.scheme, &other.tbs, &other.signature)
     }
 
     /// Whether both have the same subject, key and SANs, regardless of their issuers. This detects loops through
     /// cross-signed certificates.
-    fn is_the_same_as(&self, other: &Certificate) -> bool {
+    fn is_same_entity(&self, other: &Certificate) -> bool {
         self.subject == other.subject
             && self.key.info == other.key.info
             && self.extensions.encoded_names == other.extensions.encoded_names

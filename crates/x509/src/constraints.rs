@@ -23,7 +23,7 @@ struct Subtrees {
 }
 
 /// A certificate's SANs, parsed for matching against constraints.
-struct Claims<'c> {
+struct ParsedNames<'c> {
     names: &'c Names,
     /// Local part and domain.
     emails: Vec<(String, String)>,
@@ -41,9 +41,13 @@ impl Constraints {
         Ok((Constraints { permitted, excluded }, knows_permitted && knows_excluded))
     }
 
-    fn check(&self, claims: &Claims<'_>) -> Result<(), String> {
-        let judge = |kind: &str, name: &dyn std::fmt::Display, is_free: bool, is_permitted: bool, is_excluded: bool| {
-            if !is_free && !is_permitted {
+    fn check(&self, parsed: &ParsedNames<'_>) -> Result<(), String> {
+        let check_name = |kind: &str,
+                          name: &dyn std::fmt::Display,
+                          is_unconstrained: bool,
+                          is_permitted: bool,
+                          is_excluded: bool| {
+            if !is_unconstrained && !is_permitted {
                 return Err(format!("{kind} \"{name}\" is not permitted by any constraint"));
             }
             if is_excluded {
@@ -51,27 +55,39 @@ impl Constraints {
             }
             Ok(())
         };
-        let (yes, no) = (&self.permitted, &self.excluded);
-        for address in &claims.names.addresses {
-            let within = |tree: &Subtrees| tree.networks.iter().any(|network| is_in(*address, network));
-            judge("IP address", address, yes.networks.is_empty(), within(yes), within(no))?;
+        let (permitted, excluded) = (&self.permitted, &self.excluded);
+        for address in &parsed.names.addresses {
+            let within = |tree: &Subtrees| tree.networks.iter().any(|network| is_in_network(*address, network));
+            check_name(
+                "IP address",
+                address,
+                permitted.networks.is_empty(),
+                within(permitted),
+                within(excluded),
+            )?;
         }
-        for name in &claims.names.dns {
+        for name in &parsed.names.dns {
             if !is_domain(name, false) {
                 return Err(format!("cannot parse dnsName {name:?}"));
             }
-            judge(
+            check_name(
                 "DNS name",
                 name,
-                yes.dns.is_empty(),
-                covers(&yes.dns, name),
-                excludes(&no.dns, name),
+                permitted.dns.is_empty(),
+                covers(&permitted.dns, name),
+                excludes(&excluded.dns, name),
             )?;
         }
-        for host in &claims.hosts {
-            judge("URI", host, yes.uris.is_empty(), covers(&yes.uris, host), excludes(&no.uris, host))?;
+        for host in &parsed.hosts {
+            check_name(
+                "URI",
+                host,
+                permitted.uris.is_empty(),
+                covers(&permitted.uris, host),
+                excludes(&excluded.uris, host),
+            )?;
         }
-        for (local, domain) in &claims.emails {
+        for (local, domain) in &parsed.emails {
             let is_named = |tree: &Subtrees| {
                 let mut mailboxes = tree.emails.iter().filter_map(|text| mailbox(text));
                 mailboxes.any(|(named, at)| (&named, &at) == (local, domain))
@@ -79,12 +95,12 @@ impl Constraints {
             let domains = |tree: &Subtrees| -> Vec<String> {
                 tree.emails.iter().filter(|text| !text.contains('@')).cloned().collect()
             };
-            judge(
+            check_name(
                 "email address",
                 &format!("{local}@{domain}"),
-                yes.emails.is_empty(),
-                is_named(yes) || covers(&domains(yes), domain),
-                is_named(no) || excludes(&domains(no), domain),
+                permitted.emails.is_empty(),
+                is_named(permitted) || covers(&domains(permitted), domain),
+                is_named(excluded) || excludes(&domains(excluded), domain),
             )?;
         }
         Ok(())
@@ -94,7 +110,7 @@ impl Constraints {
 impl Subtrees {
     fn read(trees: Option<&[GeneralSubtree<'_>]>) -> Result<(Subtrees, bool), Refusal> {
         let (mut read, mut knows_all) = (Subtrees::default(), true);
-        let checked = |text: &str, kind: &str, is_fine: bool| match text.is_ascii() && is_fine {
+        let checked = |text: &str, kind: &str, is_valid: bool| match text.is_ascii() && is_valid {
             true => Ok(text.to_owned()),
             false => Err(Refusal::other(format!("failed to parse {kind} constraint {text:?}"))),
         };
@@ -102,16 +118,16 @@ impl Subtrees {
             match &tree.base {
                 GeneralName::DNSName(name) => read.dns.push(checked(name, "dnsName", is_domain(name, true))?),
                 GeneralName::RFC822Name(name) => {
-                    let is_fine = if name.contains('@') {
+                    let is_valid = if name.contains('@') {
                         mailbox(name).is_some()
                     } else {
                         is_domain(name, true)
                     };
-                    read.emails.push(checked(name, "rfc822Name", is_fine)?);
+                    read.emails.push(checked(name, "rfc822Name", is_valid)?);
                 }
                 GeneralName::URI(name) => {
-                    let is_fine = name.parse::<IpAddr>().is_err() && is_domain(name, true);
-                    read.uris.push(checked(name, "URI", is_fine)?);
+                    let is_valid = name.parse::<IpAddr>().is_err() && is_domain(name, true);
+                    read.uris.push(checked(name, "URI", is_valid)?);
                 }
                 GeneralName::IPAddress(bytes) => read.networks.push(network(bytes)?),
                 _ => knows_all = false,
@@ -126,26 +142,26 @@ impl Subtrees {
 /// # Errors
 /// The first name that violates a constraint, or cannot be parsed.
 pub(crate) fn check(chain: &[&Certificate]) -> Result<(), String> {
-    for (number, certificate) in chain.iter().enumerate() {
-        let mut above = chain[number + 1..]
+    for (index, certificate) in chain.iter().enumerate() {
+        let mut above = chain[index + 1..]
             .iter()
             .filter_map(|above| above.extensions.constraints.as_ref())
             .peekable();
         if above.peek().is_none() || certificate.extensions.encoded_names.is_none() {
             continue;
         }
-        let claims = Claims::of(certificate.names())?;
-        above.try_for_each(|constraints| constraints.check(&claims))?;
+        let parsed = ParsedNames::of(certificate.names())?;
+        above.try_for_each(|constraints| constraints.check(&parsed))?;
     }
     Ok(())
 }
 
-impl Claims<'_> {
+impl ParsedNames<'_> {
     /// # Errors
     /// An email address or a URI cannot be matched against constraints.
-    fn of(names: &Names) -> Result<Claims<'_>, String> {
+    fn of(names: &Names) -> Result<ParsedNames<'_>, String> {
         let email = |text: &String| mailbox(text).ok_or_else(|| format!("cannot parse rfc822Name {text:?}"));
-        Ok(Claims {
+        Ok(ParsedNames {
             names,
             emails: names.emails.iter().map(email).collect::<Result<_, _>>()?,
             hosts: names.uris.iter().map(|text| host(text)).collect::<Result<_, _>>()?,
@@ -179,7 +195,7 @@ fn network(bytes: &[u8]) -> Result<(IpAddr, IpAddr), Refusal> {
     }
 }
 
-fn is_in(address: IpAddr, (network, mask): &(IpAddr, IpAddr)) -> bool {
+fn is_in_network(address: IpAddr, (network, mask): &(IpAddr, IpAddr)) -> bool {
     match (address, network, mask) {
         (IpAddr::V4(address), IpAddr::V4(network), IpAddr::V4(mask)) => address & mask == network & mask,
         (IpAddr::V6(address), IpAddr::V6(network), IpAddr::V6(mask)) => address & mask == network & mask,

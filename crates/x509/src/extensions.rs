@@ -18,7 +18,7 @@ use crate::policies::Policies;
 pub(crate) struct Extensions {
     /// An unsupported extension is marked critical.
     pub has_unknown_critical: bool,
-    pub basic: Option<Basic>,
+    pub basic_constraints: Option<BasicConstraints>,
     /// The `keyCertSign` key usage; `None` if no key usage is specified.
     pub may_sign: Option<bool>,
     /// `None` permits every purpose.
@@ -35,8 +35,8 @@ pub(crate) struct Extensions {
 
 /// `path_length` limits the number of intermediates below a CA.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Basic {
-    pub is_authority: bool,
+pub(crate) struct BasicConstraints {
+    pub is_ca: bool,
     pub path_length: Option<u32>,
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct Purposes {
 }
 
 /// Verification depends on these extensions, so a parse error in one rejects the certificate.
-const NEEDED: [Oid<'static>; 11] = [
+const MUST_PARSE: [Oid<'static>; 11] = [
     OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER,
     OID_X509_EXT_BASIC_CONSTRAINTS,
     OID_X509_EXT_CERTIFICATE_POLICIES,
@@ -66,33 +66,33 @@ const NEEDED: [Oid<'static>; 11] = [
 impl Extensions {
     pub fn read(extensions: &[X509Extension<'_>]) -> Result<Extensions, Refusal> {
         let mut read = Extensions::default();
-        for (number, extension) in extensions.iter().enumerate() {
-            if extensions[..number].iter().any(|other| other.oid == extension.oid) {
+        for (index, extension) in extensions.iter().enumerate() {
+            if extensions[..index].iter().any(|other| other.oid == extension.oid) {
                 let text = format!("certificate contains duplicate extension with OID \"{}\"", extension.oid);
                 return Err(Refusal::other(text));
             }
-            let is_known = read.take(extension)?;
+            let is_known = read.add(extension)?;
             read.has_unknown_critical |= extension.critical && !is_known;
         }
         Ok(read)
     }
 
     /// Records an extension, and returns whether it is fully handled.
-    fn take(&mut self, extension: &X509Extension<'_>) -> Result<bool, Refusal> {
+    fn add(&mut self, extension: &X509Extension<'_>) -> Result<bool, Refusal> {
         let never_critical = |name: &str| match extension.critical {
             true => Err(Refusal::other(format!("{name} incorrectly marked critical"))),
             false => Ok(true),
         };
         match extension.parsed_extension() {
             ParsedExtension::BasicConstraints(basic) => {
-                self.basic = Some(Basic {
-                    is_authority: basic.ca,
+                self.basic_constraints = Some(BasicConstraints {
+                    is_ca: basic.ca,
                     path_length: basic.path_len_constraint,
                 });
             }
             ParsedExtension::KeyUsage(usage) => self.may_sign = (usage.flags != 0).then(|| usage.key_cert_sign()),
             ParsedExtension::ExtendedKeyUsage(usage) => {
-                let names_some = usage.any
+                let has_usage = usage.any
                     || usage.server_auth
                     || usage.client_auth
                     || usage.code_signing
@@ -100,7 +100,7 @@ impl Extensions {
                     || usage.time_stamping
                     || usage.ocsp_signing
                     || !usage.other.is_empty();
-                self.purposes = names_some.then_some(Purposes {
+                self.purposes = has_usage.then_some(Purposes {
                     any: usage.any,
                     server: usage.server_auth,
                     client: usage.client_auth,
@@ -127,7 +127,7 @@ impl Extensions {
             ParsedExtension::AuthorityInfoAccess(_) => return never_critical("authority info access"),
             ParsedExtension::CertificatePolicies(policies) => {
                 let ids: Vec<Vec<u8>> = policies.iter().map(|policy| bytes(&policy.policy_id)).collect();
-                if ids.iter().enumerate().any(|(number, id)| ids[..number].contains(id)) {
+                if ids.iter().enumerate().any(|(index, id)| ids[..index].contains(id)) {
                     return Err(Refusal::other("invalid certificate policies"));
                 }
                 self.policies.ids = ids;
@@ -139,12 +139,12 @@ impl Extensions {
                 self.policies.mappings = mappings.mappings.iter().map(pair).collect();
             }
             ParsedExtension::PolicyConstraints(limits) => {
-                self.policies.explicit_after = limits.require_explicit_policy;
-                self.policies.no_mapping_after = limits.inhibit_policy_mapping;
+                self.policies.require_explicit_policy = limits.require_explicit_policy;
+                self.policies.inhibit_policy_mapping = limits.inhibit_policy_mapping;
             }
-            ParsedExtension::InhibitAnyPolicy(limit) => self.policies.no_any_after = Some(limit.skip_certs),
+            ParsedExtension::InhibitAnyPolicy(limit) => self.policies.inhibit_any_policy = Some(limit.skip_certs),
             ParsedExtension::CRLDistributionPoints(_) => {}
-            ParsedExtension::ParseError { .. } if NEEDED.contains(&extension.oid) => {
+            ParsedExtension::ParseError { .. } if MUST_PARSE.contains(&extension.oid) => {
                 return Err(Refusal::other(format!("invalid extension {}", extension.oid)));
             }
             _ => return Ok(false),

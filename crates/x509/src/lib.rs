@@ -9,6 +9,7 @@ mod authorities;
 mod certificate;
 mod chains;
 mod constraints;
+mod deprecated;
 mod extensions;
 mod names;
 pub mod pem;

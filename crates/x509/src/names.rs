@@ -51,13 +51,13 @@ impl Names {
         *self == Names::default()
     }
 
-    fn hold(&self, host: &str) -> bool {
-        if let Some(address) = literal(host) {
+    fn matches_host(&self, host: &str) -> bool {
+        if let Some(address) = parse_ip_literal(host) {
             return self.addresses.iter().any(|own| own.to_canonical() == address);
         }
         let is_host = is_host_name(host.strip_suffix('.').unwrap_or(host), false);
         self.dns.iter().any(|name| match is_host && is_host_name(name, true) {
-            true => fits(name, host.strip_suffix('.').unwrap_or(host)),
+            true => matches_pattern(name, host.strip_suffix('.').unwrap_or(host)),
             // An invalid host name or pattern can still match exactly.
             false => !["", "."].contains(&host) && name.eq_ignore_ascii_case(host),
         })
@@ -72,19 +72,21 @@ impl Certificate {
     /// No SAN matches. The text lists the certificate's names.
     pub fn check_host(&self, host: &str) -> Result<(), Refusal> {
         let names = self.names();
-        if names.hold(host) {
+        if names.matches_host(host) {
             return Ok(());
         }
-        if self.extensions.encoded_names.is_none() && fits(self.common_name(), host.strip_suffix('.').unwrap_or(host)) {
+        if self.extensions.encoded_names.is_none()
+            && matches_pattern(self.common_name(), host.strip_suffix('.').unwrap_or(host))
+        {
             return Err(Refusal::other("certificate relies on legacy Common Name field, use SANs instead"));
         }
         let names = &names.dns;
-        Err(match literal(host) {
+        Err(match parse_ip_literal(host) {
             Some(address) => not_valid_for(&self.names().addresses, address),
             None if names.is_empty() => {
                 Refusal::Other(format!("certificate is not valid for any names, but wanted to match {host}"))
             }
-            None if names.len() >= TOO_MANY => {
+            None if names.len() >= NAME_LIST_LIMIT => {
                 Refusal::Other(format!("certificate is valid for {} names, but none matched {host}", names.len()))
             }
             None => Refusal::Other(format!("certificate is valid for {}, not {host}", names.join(", "))),
@@ -93,14 +95,14 @@ impl Certificate {
 }
 
 /// From this many names on, an error gives their count instead of listing them.
-const TOO_MANY: usize = 100;
+const NAME_LIST_LIMIT: usize = 100;
 
 /// The error for a certificate whose IP SANs, `addresses`, do not include `wanted`.
 pub fn not_valid_for(addresses: &[IpAddr], wanted: IpAddr) -> Refusal {
     let count = addresses.len();
     Refusal::Other(match count {
         0 => format!("cannot validate certificate for {wanted} because it doesn't contain any IP SANs"),
-        TOO_MANY.. => format!("certificate is valid for {count} IP SANs, but none matched {wanted}"),
+        NAME_LIST_LIMIT.. => format!("certificate is valid for {count} IP SANs, but none matched {wanted}"),
         _ => {
             let list: Vec<String> = addresses.iter().map(IpAddr::to_string).collect();
             format!("certificate is valid for {}, not {wanted}", list.join(", "))
@@ -109,7 +111,7 @@ pub fn not_valid_for(addresses: &[IpAddr], wanted: IpAddr) -> Refusal {
 }
 
 /// Parses `host` as an IP address, with or without brackets.
-fn literal(host: &str) -> Option<IpAddr> {
+fn parse_ip_literal(host: &str) -> Option<IpAddr> {
     let inner = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     inner.unwrap_or(host).parse().ok().map(|address: IpAddr| address.to_canonical())
 }
@@ -124,8 +126,8 @@ pub(crate) fn address(bytes: &[u8]) -> Option<IpAddr> {
 
 /// Whether `name` is a valid host name, with underscores allowed. A pattern's first label may be `*`.
 fn is_host_name(name: &str, is_pattern: bool) -> bool {
-    let label = |(number, label): (usize, &str)| {
-        is_pattern && number == 0 && label == "*"
+    let label = |(index, label): (usize, &str)| {
+        is_pattern && index == 0 && label == "*"
             || !label.is_empty()
                 && !label.starts_with('-')
                 && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
@@ -134,7 +136,7 @@ fn is_host_name(name: &str, is_pattern: bool) -> bool {
 }
 
 /// Matches label by label, ignoring case. Only the first label may be a wildcard.
-fn fits(pattern: &str, host: &str) -> bool {
+fn matches_pattern(pattern: &str, host: &str) -> bool {
     let (mut pattern, mut host) = (pattern.split('.'), host.split('.'));
     let first = match (pattern.next(), host.next()) {
         (Some("*"), Some(_)) => true,

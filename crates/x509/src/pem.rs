@@ -31,7 +31,7 @@ pub fn blocks(text: &[u8]) -> Vec<Block> {
     for line in text.split_inclusive(|byte| *byte == b'\n') {
         let line = trimmed(line);
         if let Some(rest) = line.strip_prefix(b"-----BEGIN ") {
-            open = rest.strip_suffix(b"-----").map(|label| (begun(label), Vec::new()));
+            open = rest.strip_suffix(b"-----").map(|label| (empty_block(label), Vec::new()));
         } else if let Some(rest) = line.strip_prefix(b"-----END ") {
             let ended = open
                 .take()
@@ -53,7 +53,7 @@ pub fn blocks(text: &[u8]) -> Vec<Block> {
     found
 }
 
-fn begun(label: &[u8]) -> Block {
+fn empty_block(label: &[u8]) -> Block {
     Block {
         label: String::from_utf8_lossy(label).into_owned(),
         headers: Vec::new(),

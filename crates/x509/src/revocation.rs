@@ -19,10 +19,10 @@ impl Revoked {
     pub fn read(file: &[u8]) -> Result<Revoked, Refusal> {
         let blocks = pem::blocks(file).into_iter().filter(|block| block.label.ends_with("CRL"));
         let blocks: Vec<Vec<u8>> = blocks.map(|block| block.content).collect();
-        let begun = file.split(|byte| *byte == b'\n');
-        let begun =
-            begun.filter(|line| line.starts_with(b"-----BEGIN ") && line.trim_ascii_end().ends_with(b"CRL-----"));
-        if blocks.len() != begun.count() {
+        let begin_lines = file.split(|byte| *byte == b'\n');
+        let begin_lines =
+            begin_lines.filter(|line| line.starts_with(b"-----BEGIN ") && line.trim_ascii_end().ends_with(b"CRL-----"));
+        if blocks.len() != begin_lines.count() {
             return Err(Refusal::other("malformed crl: a PEM block is corrupt"));
         }
         let mut revoked = Revoked::default();
@@ -49,7 +49,7 @@ impl Revoked {
     }
 
     /// Whether the certificate's serial number is revoked.
-    pub fn hold(&self, certificate: &Certificate) -> bool {
+    pub fn contains(&self, certificate: &Certificate) -> bool {
         self.0.contains(certificate.serial())
     }
 }

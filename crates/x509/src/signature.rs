@@ -124,7 +124,7 @@ impl Key {
     ///
     /// # Errors
     /// The signature is invalid, or its algorithm is insecure or unsupported.
-    pub fn has_signed(&self, scheme: Scheme, message: &[u8], signature: &[u8]) -> Result<(), Refusal> {
+    pub fn verify(&self, scheme: Scheme, message: &[u8], signature: &[u8]) -> Result<(), Refusal> {
         match scheme {
             Scheme::Insecure(name) => {
                 return Err(Refusal::other(format!("cannot verify signature: insecure algorithm {name}")));
@@ -212,7 +212,7 @@ impl Scheme {
             return Scheme::Unknown;
         };
         let hash = parameters.hash_algorithm_oid();
-        let masked_alike = parameters.mask_gen_algorithm().is_ok_and(|mask| mask.hash == *hash);
+        let is_same_mask_hash = parameters.mask_gen_algorithm().is_ok_and(|mask| mask.hash == *hash);
         let sizes = [
             (OID_NIST_HASH_SHA256, 32, Hash::Sha256),
             (OID_NIST_HASH_SHA384, 48, Hash::Sha384),
@@ -221,7 +221,7 @@ impl Scheme {
         sizes
             .iter()
             .find(|(oid, salt, _)| oid == hash && *salt == parameters.salt_length())
-            .filter(|_| masked_alike && parameters.trailer_field() == 1)
+            .filter(|_| is_same_mask_hash && parameters.trailer_field() == 1)
             .map_or(Scheme::Unknown, |(.., hash)| Scheme::Pss(*hash))
     }
 }

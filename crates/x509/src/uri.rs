@@ -2,7 +2,7 @@
 
 /// Returns the host with its port, which is empty if the URI has none. Returns `None` if Go would reject the URI.
 pub(crate) fn host(text: &str) -> Option<&str> {
-    if text.bytes().any(|byte| byte < b' ' || byte == 0x7f) || !is_escaped_well(text) {
+    if text.bytes().any(|byte| byte < b' ' || byte == 0x7f) || !has_valid_escapes(text) {
         return None;
     }
     let rest = match text.split_once(':') {
@@ -35,7 +35,7 @@ fn is_scheme(text: &str) -> bool {
 }
 
 /// Whether each `%` before the query or fragment is followed by two hex digits.
-fn is_escaped_well(text: &str) -> bool {
+fn has_valid_escapes(text: &str) -> bool {
     let path = text.split(['?', '#']).next().unwrap_or_default();
     path.split('%').skip(1).all(|rest| {
         rest.as_bytes()

@@ -51,17 +51,17 @@ const STRICTER: &[&str] = &[
 ];
 
 #[test]
-fn chains_count_as_in_go() {
+fn chain_verification_matches_go() {
     let recorded = recorded();
     let certificates: Vec<Vec<u8>> = recorded.certificates.iter().map(|text| bytes(text)).collect();
-    let judge = |chain: &Chain, purpose, host| -> Result<(), Refusal> {
+    let verify_case = |chain: &Chain, purpose, host| -> Result<(), Refusal> {
         let file: String = chain
             .trusted
             .iter()
-            .map(|number| pem("CERTIFICATE", &recorded.certificates[*number]))
+            .map(|index| pem("CERTIFICATE", &recorded.certificates[*index]))
             .collect();
         let authorities = Authorities::read(file.as_bytes())?;
-        let sent = chain.sent.iter().map(|number| Certificate::read(&certificates[*number]));
+        let sent = chain.sent.iter().map(|index| Certificate::read(&certificates[*index]));
         let sent: Vec<Certificate> = sent.collect::<Result<_, _>>()?;
         verify(&sent, &authorities, purpose, host, recorded.now)?;
         match sent[0].key_kind() {
@@ -70,10 +70,10 @@ fn chains_count_as_in_go() {
         }
     };
     assert!(recorded.chains.len() > 500);
-    let (mut wrong, mut stricter) = (Vec::new(), BTreeSet::new());
+    let (mut mismatches, mut stricter) = (Vec::new(), BTreeSet::new());
     for chain in &recorded.chains {
-        let as_client = judge(chain, Purpose::Client, None);
-        let as_server = judge(chain, Purpose::Server, Some(&chain.host));
+        let as_client = verify_case(chain, Purpose::Client, None);
+        let as_server = verify_case(chain, Purpose::Server, Some(&chain.host));
         for (role, ours, theirs) in [("client", as_client, &chain.client), ("server", as_server, &chain.server)] {
             if ours.is_ok() == theirs.is_empty() {
                 continue;
@@ -81,11 +81,11 @@ fn chains_count_as_in_go() {
             if ours.is_err() && STRICTER.contains(&chain.name.as_str()) {
                 stricter.insert(chain.name.as_str());
             } else {
-                wrong.push(format!("{}, as {role}: Go {theirs:?}, ours {ours:?}", chain.name));
+                mismatches.push(format!("{}, as {role}: Go {theirs:?}, ours {ours:?}", chain.name));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
     assert_eq!(
         stricter.len(),
         STRICTER.len(),
@@ -98,17 +98,17 @@ fn pem(label: &str, base64: &str) -> String {
 }
 
 #[test]
-fn trusted_files_are_read_as_by_etcd() {
-    let mut wrong = Vec::new();
+fn ca_file_parsing_matches_etcd() {
+    let mut mismatches = Vec::new();
     for pool in recorded().pools {
         let ours = Authorities::read(&bytes(&pool.file));
-        let fits = match &ours {
+        let is_match = match &ours {
             Ok(authorities) => pool.refusal.is_empty() && authorities.subjects().count() == pool.count,
             Err(_) => !pool.refusal.is_empty(),
         };
-        if !fits {
-            wrong.push(format!("{}: etcd {} {:?}, ours {ours:?}", pool.name, pool.count, pool.refusal));
+        if !is_match {
+            mismatches.push(format!("{}: etcd {} {:?}, ours {ours:?}", pool.name, pool.count, pool.refusal));
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }

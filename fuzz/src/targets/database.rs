@@ -7,9 +7,9 @@ use member::bootstrap::Config;
 use world::sim::SimDisk;
 use world::{Disk, DynDisk};
 
-use super::Play;
+use super::Iteration;
 use crate::corpus;
-use crate::mutate::Chance;
+use crate::mutate::FuzzRng;
 
 #[path = "../../../crates/member/tests/it/node.rs"]
 #[allow(dead_code)] // The member's own tests use the rest.
@@ -18,18 +18,18 @@ mod node;
 const PATH: &str = "/data/member/snap/db";
 
 /// Reads every reachable key, up to limits on count and depth that no valid file approaches.
-fn walk(bucket: &Bucket<'_>, left: &mut u32, depth: u32) -> Result<(), PageError> {
+fn walk(bucket: &Bucket<'_>, remaining: &mut u32, depth: u32) -> Result<(), PageError> {
     let mut cursor = bucket.cursor();
     let mut element = cursor.first()?;
     while let Some((key, _)) = element {
         let key = key.to_vec();
-        *left = left.saturating_sub(1);
-        if *left == 0 {
+        *remaining = remaining.saturating_sub(1);
+        if *remaining == 0 {
             return Ok(());
         }
         if cursor.at_bucket() && depth < 20 {
             if let Some(nested) = bucket.bucket(&key)? {
-                walk(&nested, left, depth + 1)?;
+                walk(&nested, remaining, depth + 1)?;
             }
         } else {
             bucket.get(&key)?;
@@ -40,33 +40,33 @@ fn walk(bucket: &Bucket<'_>, left: &mut u32, depth: u32) -> Result<(), PageError
 }
 
 /// Recomputes the FNV-1a checksums of both meta pages, so that their mutated fields are used.
-pub fn seal(bytes: &mut [u8], page_size: usize) {
+pub fn fix_meta_checksums(bytes: &mut [u8], page_size: usize) {
     for page in [0, page_size] {
         let Some(meta) = bytes.get_mut(page + 16..page + 80) else { return };
-        let sum = meta[..56].iter().fold(0xcbf2_9ce4_8422_2325u64, |hash, byte| {
+        let checksum = meta[..56].iter().fold(0xcbf2_9ce4_8422_2325u64, |hash, byte| {
             (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
         });
-        meta[56..].copy_from_slice(&sum.to_le_bytes());
+        meta[56..].copy_from_slice(&checksum.to_le_bytes());
     }
 }
 
 /// Mutates some pages, mostly in their headers and first elements, which hold the page IDs and offsets.
-pub fn damage_pages(bytes: &mut [u8], page_size: usize, chance: &mut Chance<'_>) {
+pub fn mutate_pages(bytes: &mut [u8], page_size: usize, rng: &mut FuzzRng<'_>) {
     let pages = bytes.len() / page_size;
-    for _ in 0..=chance.below(5) {
-        let page = chance.below(pages) * page_size;
-        let span = if chance.one_in(4) { page_size } else { 96 };
-        let at = page + chance.below(span);
-        match chance.below(4) {
-            0 => bytes[at] ^= 1 << chance.below(8),
-            1 => bytes[at] = *chance.pick(&[0, 1, 0x7f, 0x80, 0xff]),
+    for _ in 0..=rng.below(5) {
+        let page = rng.below(pages) * page_size;
+        let span = if rng.one_in(4) { page_size } else { 96 };
+        let at = page + rng.below(span);
+        match rng.below(4) {
+            0 => bytes[at] ^= 1 << rng.below(8),
+            1 => bytes[at] = *rng.pick(&[0, 1, 0x7f, 0x80, 0xff]),
             2 => {
-                let number = (chance.below(pages + 2) as u64).to_le_bytes();
-                let at = page + chance.below(span / 8) * 8;
+                let number = (rng.below(pages + 2) as u64).to_le_bytes();
+                let at = page + rng.below(span / 8) * 8;
                 bytes[at..at + 8].copy_from_slice(&number);
             }
             _ => {
-                let from = chance.below(pages) * page_size;
+                let from = rng.below(pages) * page_size;
                 bytes.copy_within(from..from + page_size, page);
                 bytes[page..page + 8].copy_from_slice(&((page / page_size) as u64).to_le_bytes());
             }
@@ -74,7 +74,7 @@ pub fn damage_pages(bytes: &mut [u8], page_size: usize, chance: &mut Chance<'_>)
     }
 }
 
-fn write(db: &Db, chance: &mut Chance<'_>) {
+fn write(db: &Db, rng: &mut FuzzRng<'_>) {
     for round in 0..2u8 {
         let mut tx = db.begin_write();
         for name in [&b"alpha"[..], b"beta", b"new"] {
@@ -82,8 +82,8 @@ fn write(db: &Db, chance: &mut Chance<'_>) {
                 continue;
             };
             for _ in 0..10 {
-                let key = format!("key-{:05}", chance.below(400));
-                let _ = if chance.one_in(3) {
+                let key = format!("key-{:05}", rng.below(400));
+                let _ = if rng.one_in(3) {
                     tx.delete(bucket, key.as_bytes()).map(|_| ())
                 } else {
                     tx.put(bucket, key.as_bytes(), &[round; 60])
@@ -95,7 +95,7 @@ fn write(db: &Db, chance: &mut Chance<'_>) {
     let _ = db.reclaim(20);
 }
 
-pub fn pages() -> Play {
+pub fn pages() -> Iteration {
     const SOURCES: [(&str, usize); 6] = [
         ("basic-1024", 1024),
         ("basic-4096", 4096),
@@ -106,17 +106,17 @@ pub fn pages() -> Play {
     ];
     let seeds: Vec<(Vec<u8>, usize)> = SOURCES
         .iter()
-        .map(|(name, page_size)| (corpus::unpacked(&format!("fixtures/bolt/{name}.db.gz")), *page_size))
+        .map(|(name, page_size)| (corpus::gunzip(&format!("fixtures/bolt/{name}.db.gz")), *page_size))
         .collect();
-    Box::new(move |chance| {
-        let (mut bytes, page_size) = chance.pick(&seeds).clone();
-        if chance.one_in(6) {
-            chance.damage(&mut bytes, &[]);
+    Box::new(move |rng| {
+        let (mut bytes, page_size) = rng.pick(&seeds).clone();
+        if rng.one_in(6) {
+            rng.mutate(&mut bytes, &[]);
         } else {
-            damage_pages(&mut bytes, page_size, chance);
+            mutate_pages(&mut bytes, page_size, rng);
         }
-        if chance.one_in(2) {
-            seal(&mut bytes, page_size);
+        if rng.one_in(2) {
+            fix_meta_checksums(&mut bytes, page_size);
         }
         let disk = SimDisk::new();
         disk.install_file(Path::new(PATH), &bytes).expect("a file");
@@ -129,11 +129,11 @@ pub fn pages() -> Play {
         let walked = walk(&tx.root(), &mut 100_000, 0);
         if let Err(error) = walked {
             assert!(error.to_string().contains(PATH), "{error}");
-            assert!(!report.is_clean(), "{error}, and the check says nothing");
+            assert!(!report.is_clean(), "{error}, but the consistency check reports no fault");
         }
         let _ = tx.root().stats();
         drop(tx);
-        write(&db, chance);
+        write(&db, rng);
         let _ = walk(&db.begin_read().root(), &mut 100_000, 0);
     })
 }
@@ -152,7 +152,7 @@ const BUCKETS: [&[u8]; 10] = [
 ];
 
 /// Mutates keys and values in etcd's buckets. The file stays a valid bbolt database.
-fn damage_values(disk: &DynDisk, chance: &mut Chance<'_>) {
+fn mutate_values(disk: &DynDisk, rng: &mut FuzzRng<'_>) {
     let Ok(db) = Db::open(disk, Path::new(PATH), Options::default()) else {
         return;
     };
@@ -161,42 +161,42 @@ fn damage_values(disk: &DynDisk, chance: &mut Chance<'_>) {
         let tx = db.begin_read();
         let Ok(Some(bucket)) = tx.bucket(name) else { continue };
         let mut cursor = bucket.cursor();
-        let mut element = cursor.first().expect("a sound file");
+        let mut element = cursor.first().expect("a valid file");
         while let Some((key, value)) = element {
             pairs.push((name, key.to_vec(), value.to_vec()));
-            element = cursor.next().expect("a sound file");
+            element = cursor.next().expect("a valid file");
         }
     }
     // Usually choose the bucket uniformly, so that the large key bucket does not dominate.
-    let name = pairs[chance.below(pairs.len())].0;
-    let name = if chance.one_in(3) { name } else { *chance.pick(&BUCKETS) };
+    let name = pairs[rng.below(pairs.len())].0;
+    let name = if rng.one_in(3) { name } else { *rng.pick(&BUCKETS) };
     let chosen: Vec<_> = pairs.iter().filter(|(bucket, _, _)| *bucket == name).collect();
     let mut tx = db.begin_write();
     let Ok(bucket) = tx.create_bucket_if_missing(&[name]) else { return };
-    for _ in 0..=chance.below(3) {
-        let (mut key, mut value) = match chosen.get(chance.below(chosen.len())) {
+    for _ in 0..=rng.below(3) {
+        let (mut key, mut value) = match chosen.get(rng.below(chosen.len())) {
             Some((_, key, value)) => (key.clone(), value.clone()),
-            None => (chance.bytes(8), chance.bytes(20)),
+            None => (rng.bytes(8), rng.bytes(20)),
         };
-        match chance.below(4) {
+        match rng.below(4) {
             0 => drop(tx.delete(bucket, &key)),
             1 => {
-                chance.damage(&mut key, &[b"t"]);
+                rng.mutate(&mut key, &[b"t"]);
                 let _ = tx.put(bucket, &key, &value);
             }
             _ => {
-                chance.damage(&mut value, &[b"null", b"{}", b"3.5.0"]);
+                rng.mutate(&mut value, &[b"null", b"{}", b"3.5.0"]);
                 let _ = tx.put(bucket, &key, &value);
             }
         }
     }
-    if chance.one_in(20) {
-        let _ = tx.delete_bucket(&[*chance.pick(&BUCKETS)]);
+    if rng.one_in(20) {
+        let _ = tx.delete_bucket(&[*rng.pick(&BUCKETS)]);
     }
-    tx.commit().expect("a sound disk");
+    tx.commit().expect("a healthy disk");
 }
 
-pub fn values() -> Play {
+pub fn values() -> Iteration {
     let seeds: Vec<_> = [
         "3.5.33-snaps",
         "3.6.14-clean",
@@ -205,18 +205,18 @@ pub fn values() -> Play {
         "3.7.1-downgrade-enabled",
     ]
     .iter()
-    .map(|name| corpus::directory(name))
+    .map(|name| corpus::data_dir(name))
     .collect();
-    Box::new(move |chance| {
-        let files = chance.pick(&seeds);
+    Box::new(move |rng| {
+        let files = rng.pick(&seeds);
         let disk = SimDisk::new();
         for (path, bytes) in files {
             let path = Path::new("/data").join(path);
-            disk.create_dir_all(path.parent().expect("a parent"), 0o700).expect("a folder");
+            disk.create_dir_all(path.parent().expect("a parent"), 0o700).expect("a directory");
             disk.install_file(&path, bytes).expect("a file");
         }
         let disk = disk.dyn_disk();
-        damage_values(&disk, chance);
+        mutate_values(&disk, rng);
         let mut config =
             Config::single("m0", PathBuf::from("/data"), "http://127.0.0.1:14002", "http://127.0.0.1:14001");
         config.wal_options.segment_bytes = 1 << 20;

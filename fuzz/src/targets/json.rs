@@ -3,7 +3,7 @@
 use compat::protojson::{self, Escape, MessageType, Next, Values};
 use std::io::Read;
 
-use super::Play;
+use super::Iteration;
 use crate::corpus;
 
 /// The message types with the most complex structure.
@@ -22,7 +22,7 @@ const MESSAGES: [&str; 12] = [
     "etcdserverpb.AuthUserAddRequest",
 ];
 
-const WORDS: [&[u8]; 26] = [
+const DICTIONARY: [&[u8]; 26] = [
     b"{",
     b"}",
     b"[",
@@ -62,10 +62,10 @@ fn kinds() -> Vec<MessageType> {
 fn recorded() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for name in ["kv", "leases", "watch"] {
-        let packed =
-            std::fs::File::open(corpus::data(&format!("fixtures/histories/{name}.jsonl.gz"))).expect("a recording");
+        let compressed = std::fs::File::open(corpus::data(&format!("fixtures/histories/{name}.jsonl.gz")))
+            .expect("a recorded history");
         let mut text = String::new();
-        flate2::read::GzDecoder::new(packed).read_to_string(&mut text).expect("gzip");
+        flate2::read::GzDecoder::new(compressed).read_to_string(&mut text).expect("gzip");
         let lines = text.lines().map(|line| serde_json::from_str(line).expect("JSON"));
         collect(&lines.take(400).collect::<Vec<serde_json::Value>>(), &mut seeds);
     }
@@ -84,49 +84,49 @@ fn collect(values: &[serde_json::Value], seeds: &mut Vec<Vec<u8>>) {
 }
 
 /// Checks that a message's JSON is well-formed, and stays the same when it is decoded and encoded again.
-fn there_and_back(kind: MessageType, bytes: &[u8]) {
-    let mut shown = Vec::new();
-    if protojson::encode(kind, bytes, Escape::Plain, &mut shown).is_err() {
+fn round_trip(kind: MessageType, bytes: &[u8]) {
+    let mut json = Vec::new();
+    if protojson::encode(kind, bytes, Escape::Plain, &mut json).is_err() {
         return;
     }
     let mut values = Values::new(1 << 24);
-    values.push(&shown);
+    values.push(&json);
     values.end();
     let Ok(Next::Value(value)) = values.next() else {
-        panic!("shown as no JSON: {}", String::from_utf8_lossy(&shown));
+        panic!("the encoder produced invalid JSON: {}", String::from_utf8_lossy(&json));
     };
-    let again = match protojson::decode(kind, value) {
-        Ok(again) => again,
+    let decoded = match protojson::decode(kind, value) {
+        Ok(decoded) => decoded,
         // Enum numbers without a name, and strings that are not UTF-8, can be encoded but not decoded.
         Err(_) => return,
     };
-    let mut twice = Vec::new();
-    protojson::encode(kind, &again, Escape::Plain, &mut twice).expect("shown before");
+    let mut second_json = Vec::new();
+    protojson::encode(kind, &decoded, Escape::Plain, &mut second_json).expect("the message was encoded before");
     assert_eq!(
-        String::from_utf8_lossy(&twice),
-        String::from_utf8_lossy(&shown),
-        "shown otherwise the second time"
+        String::from_utf8_lossy(&second_json),
+        String::from_utf8_lossy(&json),
+        "the JSON changed in a round trip"
     );
 }
 
-pub fn decode() -> Play {
+pub fn decode() -> Iteration {
     let (kinds, seeds) = (kinds(), recorded());
-    Box::new(move |chance| {
-        let bytes = chance.damaged(&seeds, &WORDS);
-        let kind = *chance.pick(&kinds);
-        let mut values = Values::new(1 << *chance.pick(&[4, 10, 24]));
+    Box::new(move |rng| {
+        let bytes = rng.mutated(&seeds, &DICTIONARY);
+        let kind = *rng.pick(&kinds);
+        let mut values = Values::new(1 << *rng.pick(&[4, 10, 24]));
         // Feed the input in chunks, as a connection delivers it.
-        let piece = 1 + chance.below(bytes.len() + 1);
-        let mut pieces = bytes.chunks(piece);
+        let chunk = 1 + rng.below(bytes.len() + 1);
+        let mut chunks = bytes.chunks(chunk);
         loop {
             match values.next() {
                 Ok(Next::Value(value)) => {
                     if let Ok(message) = protojson::decode(kind, value) {
-                        there_and_back(kind, &message);
+                        round_trip(kind, &message);
                     }
                 }
-                Ok(Next::NeedMore) => match pieces.next() {
-                    Some(piece) => values.push(piece),
+                Ok(Next::NeedMore) => match chunks.next() {
+                    Some(chunk) => values.push(chunk),
                     None => values.end(),
                 },
                 Ok(Next::End) => return,
@@ -136,7 +136,7 @@ pub fn decode() -> Play {
     })
 }
 
-pub fn encode() -> Play {
+pub fn encode() -> Iteration {
     let kinds = kinds();
     let mut seeds = Vec::new();
     for text in recorded() {
@@ -153,8 +153,8 @@ pub fn encode() -> Play {
         }
     }
     assert!(seeds.len() > 100);
-    Box::new(move |chance| {
-        let bytes = chance.damaged(&seeds, &[&[0x0a, 0x00], &[0xff; 10], &[0x0b], &[0x0c]]);
-        there_and_back(*chance.pick(&kinds), &bytes);
+    Box::new(move |rng| {
+        let bytes = rng.mutated(&seeds, &[&[0x0a, 0x00], &[0xff; 10], &[0x0b], &[0x0c]]);
+        round_trip(*rng.pick(&kinds), &bytes);
     })
 }

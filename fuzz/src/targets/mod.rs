@@ -4,50 +4,50 @@ mod certificates;
 mod database;
 mod diagnostics;
 mod json;
-mod log;
 mod snapshot;
 mod texts;
 mod transport;
+mod wal_files;
 
 use anyhow::Context;
 
-use crate::mutate::Chance;
+use crate::mutate::FuzzRng;
 
 /// Generates one input and runs the target on it. A failure is a panic.
-pub type Play = Box<dyn FnMut(&mut Chance<'_>)>;
+pub type Iteration = Box<dyn FnMut(&mut FuzzRng<'_>)>;
 
 pub struct Target {
     pub name: &'static str,
     pub about: &'static str,
     /// Loads the seed corpus, once per process.
-    pub prepare: fn() -> Play,
+    pub prepare: fn() -> Iteration,
 }
 
 pub const ALL: &[Target] = &[
     Target {
         name: "wal",
         about: "log segments, their bytes damaged",
-        prepare: log::bytes,
+        prepare: wal_files::bytes,
     },
     Target {
         name: "wal-records",
         about: "log segments whose records are damaged under good checksums",
-        prepare: log::records,
+        prepare: wal_files::records,
     },
     Target {
         name: "snap",
         about: ".snap files, bare and under good checksums",
-        prepare: log::snap,
+        prepare: wal_files::snap,
     },
     Target {
         name: "v2store",
         about: "the v2 store's JSON in .snap files",
-        prepare: log::v2store,
+        prepare: wal_files::v2store,
     },
     Target {
         name: "request",
         about: "the requests in raft entries",
-        prepare: log::request,
+        prepare: wal_files::request,
     },
     Target {
         name: "bolt",

@@ -9,15 +9,15 @@ use member::bootstrap::{self, Config};
 use sha2::{Digest, Sha256};
 use world::sim::SimDisk;
 
-use super::Play;
-use super::database::{damage_pages, seal};
+use super::Iteration;
+use super::database::{fix_meta_checksums, mutate_pages};
 use crate::corpus;
 
 const FILE: &str = "/saved.db";
 const PAGE: usize = 4096;
 const HASH: usize = 32;
 
-fn asked(skip_hash_check: bool, bump_revision: u64) -> Restore {
+fn restore_request(skip_hash_check: bool, bump_revision: u64) -> Restore {
     Restore {
         snapshot: FILE.into(),
         until: Until::Newest,
@@ -33,19 +33,19 @@ fn asked(skip_hash_check: bool, bump_revision: u64) -> Restore {
     }
 }
 
-pub fn files() -> Play {
-    let good = corpus::unpacked("fixtures/snapshots/3.7.1-good.db.gz");
-    Box::new(move |chance| {
+pub fn files() -> Iteration {
+    let good = corpus::gunzip("fixtures/snapshots/3.7.1-good.db.gz");
+    Box::new(move |rng| {
         let mut bytes = good.clone();
-        if chance.one_in(6) {
-            chance.damage(&mut bytes, &[]);
+        if rng.one_in(6) {
+            rng.mutate(&mut bytes, &[]);
         } else {
-            damage_pages(&mut bytes, PAGE, chance);
+            mutate_pages(&mut bytes, PAGE, rng);
         }
-        if chance.one_in(2) {
-            seal(&mut bytes, PAGE);
+        if rng.one_in(2) {
+            fix_meta_checksums(&mut bytes, PAGE);
         }
-        if let Some(end) = bytes.len().checked_sub(HASH).filter(|_| !chance.one_in(4)) {
+        if let Some(end) = bytes.len().checked_sub(HASH).filter(|_| !rng.one_in(4)) {
             let hash = Sha256::digest(&bytes[..end]);
             bytes[end..].copy_from_slice(&hash);
         }
@@ -54,17 +54,20 @@ pub fn files() -> Play {
         let disk = disk.dyn_disk();
         let _ = status::status(&disk, Path::new(FILE));
         let _ = hashkv::hashkv(&disk, Path::new(FILE), 0);
-        let bump = if chance.one_in(2) { 1000 } else { 0 };
-        if restore(&disk, &asked(chance.one_in(2), bump), log::nowhere).is_err() {
+        let bump = if rng.one_in(2) { 1000 } else { 0 };
+        if restore(&disk, &restore_request(rng.one_in(2), bump), log::nowhere).is_err() {
             assert!(
-                !disk.exists(Path::new("/data")).expect("a sound disk"),
-                "a failed restore leaves something behind"
+                !disk.exists(Path::new("/data")).expect("a healthy disk"),
+                "a failed restore left a data directory"
             );
             return;
         }
         let config = Config::single("m0", PathBuf::from("/data"), "http://127.0.0.1:14002", "http://127.0.0.1:14001");
         if let Ok(opened) = bootstrap::open(&disk, &config, Duration::ZERO, 1) {
-            assert!(!opened.notes.contains(&bootstrap::Note::Created), "a member without the snapshot");
+            assert!(
+                !opened.notes.contains(&bootstrap::Note::Created),
+                "the member started empty instead of from the snapshot"
+            );
         }
     })
 }

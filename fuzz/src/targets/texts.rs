@@ -3,13 +3,13 @@
 use client::srv;
 use compat::duration::GoDuration;
 use compat::{goflag, pflag, strconv, url};
-use member::auth::Asker;
+use member::auth::AuthInfo;
 use server::auth::jwt::Jwt;
 use server::config::{self, Config, flags};
 
-use super::Play;
+use super::Iteration;
 
-const WORDS: [&[u8]; 22] = [
+const DICTIONARY: [&[u8]; 22] = [
     b"h",
     b"ms",
     "µs".as_bytes(),
@@ -35,9 +35,9 @@ const WORDS: [&[u8]; 22] = [
 ];
 
 /// Adapts the server's flag table to both command-line parsers.
-struct Ours(Config);
+struct ServerFlags(Config);
 
-impl goflag::Flags for Ours {
+impl goflag::Flags for ServerFlags {
     fn is_bool(&self, name: &str) -> Option<bool> {
         flags::find(name).map(flags::Flag::is_bool)
     }
@@ -45,16 +45,16 @@ impl goflag::Flags for Ours {
     fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
         let flag = flags::find(name).ok_or("no such flag")?;
         flag.set(&mut self.0, value).map_err(|reason| reason.to_string())?;
-        let shown = flag.text(&mut self.0);
+        let formatted = flag.text(&mut self.0);
         // If the formatted value parses, formatting it again must give the same text.
-        if flag.set(&mut self.0, &shown).is_ok() {
-            assert_eq!(flag.text(&mut self.0), shown, "--{name}");
+        if flag.set(&mut self.0, &formatted).is_ok() {
+            assert_eq!(flag.text(&mut self.0), formatted, "--{name}");
         }
         Ok(())
     }
 }
 
-impl pflag::Flags for Ours {
+impl pflag::Flags for ServerFlags {
     fn long(&self, name: &str) -> Option<pflag::Spec> {
         let flag = flags::find(name)?;
         Some(pflag::Spec {
@@ -76,8 +76,8 @@ impl pflag::Flags for Ours {
 
 fn check_text(text: &str) {
     if let Ok(duration) = GoDuration::parse(text) {
-        let shown = duration.to_string();
-        assert_eq!(GoDuration::parse(&shown), Ok(duration), "{text} is shown as {shown}");
+        let formatted = duration.to_string();
+        assert_eq!(GoDuration::parse(&formatted), Ok(duration), "{text} is formatted as {formatted}");
     }
     let _ = strconv::parse_bool(text);
     for base in [0, 2, 10, 16] {
@@ -89,16 +89,17 @@ fn check_text(text: &str) {
     let quoted = strconv::quote(text);
     assert!(quoted.starts_with('"') && quoted.ends_with('"'));
     if let Ok(found) = url::parse(text) {
-        let shown = found.to_string();
-        let again = url::parse(&shown).unwrap_or_else(|error| panic!("{text} is shown as {shown}: {error}"));
-        assert_eq!(again.to_string(), shown, "{text}");
+        let formatted = found.to_string();
+        let again =
+            url::parse(&formatted).unwrap_or_else(|error| panic!("{text} is formatted as {formatted}: {error}"));
+        assert_eq!(again.to_string(), formatted, "{text}");
         let _ = (found.address(), found.host_port());
     }
     let _ = url::parse_list(text);
     let _ = url::split_host_port(text);
 }
 
-pub fn values() -> Play {
+pub fn values() -> Iteration {
     let mut seeds: Vec<Vec<u8>> = [
         "1h2m3.5s",
         "-1us",
@@ -123,42 +124,42 @@ pub fn values() -> Play {
             seeds.push(text.into_bytes());
         }
     }
-    Box::new(move |chance| {
-        let text = String::from_utf8_lossy(&chance.damaged(&seeds, &WORDS)).into_owned();
+    Box::new(move |rng| {
+        let text = String::from_utf8_lossy(&rng.mutated(&seeds, &DICTIONARY)).into_owned();
         check_text(&text);
-        let mut words = Vec::new();
-        for _ in 0..=chance.below(4) {
-            let mut argument = chance.pick(&arguments).clone();
-            if chance.one_in(2) {
-                chance.damage(&mut argument, &WORDS);
+        let mut args = Vec::new();
+        for _ in 0..=rng.below(4) {
+            let mut argument = rng.pick(&arguments).clone();
+            if rng.one_in(2) {
+                rng.mutate(&mut argument, &DICTIONARY);
             }
-            words.extend(String::from_utf8_lossy(&argument).split('\n').map(str::to_owned));
+            args.extend(String::from_utf8_lossy(&argument).split('\n').map(str::to_owned));
         }
-        if let Err(error) = goflag::parse(&words, &mut Ours(Config::new())) {
+        if let Err(error) = goflag::parse(&args, &mut ServerFlags(Config::new())) {
             assert!(!error.to_string().is_empty());
         }
-        if let Err(error) = pflag::parse(&words, &mut Ours(Config::new())) {
+        if let Err(error) = pflag::parse(&args, &mut ServerFlags(Config::new())) {
             assert!(!error.to_string().is_empty());
         }
     })
 }
 
-pub fn yaml() -> Play {
-    let mut whole = String::new();
+pub fn yaml() -> Iteration {
+    let mut full_config = String::new();
     for flag in flags::all() {
         if let Some(key) = flag.yaml_key() {
-            whole.push_str(&format!("{key}: {:?}\n", flag.text(&mut Config::new())));
+            full_config.push_str(&format!("{key}: {:?}\n", flag.text(&mut Config::new())));
         }
     }
-    let mut seeds: Vec<Vec<u8>> = whole.lines().map(|line| format!("{line}\nname: x\n").into_bytes()).collect();
-    seeds.push(whole.into_bytes());
+    let mut seeds: Vec<Vec<u8>> = full_config.lines().map(|line| format!("{line}\nname: x\n").into_bytes()).collect();
+    seeds.push(full_config.into_bytes());
     seeds.push(
         b"client-transport-security:\n  cert-file: a\n  client-cert-auth: true\n  auto-tls: 1\nlog-outputs: \
                  [stderr, a]\n"
             .to_vec(),
     );
     seeds.push(b"{name: a, heartbeat-interval: 100, tls-min-version: null, cors: ['*']}".to_vec());
-    const WORDS: [&[u8]; 18] = [
+    const DICTIONARY: [&[u8]; 18] = [
         b": ",
         b"\n",
         b"- ",
@@ -178,8 +179,8 @@ pub fn yaml() -> Play {
         b"\t",
         b"---\n",
     ];
-    Box::new(move |chance| {
-        let bytes = chance.damaged(&seeds, &WORDS);
+    Box::new(move |rng| {
+        let bytes = rng.mutated(&seeds, &DICTIONARY);
         if let Err(error) = config::parse_file(&bytes) {
             assert!(!error.to_string().is_empty());
         }
@@ -187,45 +188,45 @@ pub fn yaml() -> Play {
 }
 
 /// A JWT that was changed in any way must be rejected.
-pub fn tokens() -> Play {
+pub fn tokens() -> Iteration {
     const NOW: u64 = 1_700_000_000;
     let key = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(key.path(), "a secret for tests").expect("the file is written");
     let file = key.path().to_str().expect("a path");
     let jwt = Jwt::new(&[("sign-method", "HS256"), ("priv-key", file)]).expect("a key");
-    let asker = Asker {
+    let identity = AuthInfo {
         username: "alice".into(),
         revision: 7,
     };
-    let token = jwt.sign(&asker, NOW).expect("a token");
+    let token = jwt.sign(&identity, NOW).expect("a token");
     let seeds = [token.clone().into_bytes()];
-    Box::new(move |chance| {
+    Box::new(move |rng| {
         let text =
-            String::from_utf8_lossy(&chance.damaged(&seeds, &[b".", b"=", b"eyJhbGciOiJub25lIn0", b"e30", b"-", b"_"]))
+            String::from_utf8_lossy(&rng.mutated(&seeds, &[b".", b"=", b"eyJhbGciOiJub25lIn0", b"e30", b"-", b"_"]))
                 .into_owned();
-        let expected = (text == token).then_some(&asker);
+        let expected = (text == token).then_some(&identity);
         assert_eq!(jwt.verify(&text, NOW).as_ref(), expected, "{text}");
     })
 }
 
 /// Responses to an SRV query, as a DNS server or an attacker who spoofs it could send them.
-pub fn dns() -> Play {
+pub fn dns() -> Iteration {
     const NAME: &str = "_etcd-server._tcp.example.com";
-    let question = srv::question(7, NAME).expect("a name that can be asked for");
-    let mut sound = question[..question.len() - 11].to_vec();
-    sound[2..12].copy_from_slice(&[0x81, 0x80, 0, 1, 0, 2, 0, 0, 0, 0]);
+    let query = srv::encode_query(7, NAME).expect("a valid DNS name");
+    let mut valid = query[..query.len() - 11].to_vec();
+    valid[2..12].copy_from_slice(&[0x81, 0x80, 0, 1, 0, 2, 0, 0, 0, 0]);
     for host in [b"\x02m0", b"\x02m1"] {
-        sound.extend_from_slice(&[0xc0, 12, 0, 33, 0, 1, 0, 0, 0, 9, 0, 11, 0, 0, 0, 0, 9, 0x4c]);
-        sound.extend_from_slice(host);
-        sound.extend_from_slice(&[0xc0, 30]);
+        valid.extend_from_slice(&[0xc0, 12, 0, 33, 0, 1, 0, 0, 0, 9, 0, 11, 0, 0, 0, 0, 9, 0x4c]);
+        valid.extend_from_slice(host);
+        valid.extend_from_slice(&[0xc0, 30]);
     }
-    assert_eq!(srv::answer(&sound, 7, NAME).map(|answer| answer.records.len()), Ok(2));
-    let seeds = [sound];
-    const WORDS: [&[u8]; 6] = [&[0xc0, 12], &[0xc0, 30], &[0xff, 0xff], &[0], &[63], &[0, 33, 0, 1]];
-    Box::new(move |chance| {
-        let message = chance.damaged(&seeds, &WORDS);
-        if let Ok(answer) = srv::answer(&message, 7, NAME) {
-            for record in answer.records {
+    assert_eq!(srv::parse_response(&valid, 7, NAME).map(|response| response.records.len()), Ok(2));
+    let seeds = [valid];
+    const DICTIONARY: [&[u8]; 6] = [&[0xc0, 12], &[0xc0, 30], &[0xff, 0xff], &[0], &[63], &[0, 33, 0, 1]];
+    Box::new(move |rng| {
+        let message = rng.mutated(&seeds, &DICTIONARY);
+        if let Ok(response) = srv::parse_response(&message, 7, NAME) {
+            for record in response.records {
                 let url = format!("http://{}:{}", record.target, record.port);
                 assert!(url.parse::<client::Endpoint>().is_ok(), "{url}");
             }
@@ -233,10 +234,10 @@ pub fn dns() -> Play {
     })
 }
 
-pub fn quotas() -> Play {
+pub fn quotas() -> Iteration {
     let seeds = [br#"{"version":1,"quotas":[{"prefix":"/a/","bytes":10,"keys":5},{"prefixBase64":"/w==","keys":1,"warn":true}]}"#.to_vec()];
-    Box::new(move |chance| {
-        let value = chance.damaged(&seeds, &[b"0", b"-", b"null", b"\\ud800", b"\\n", b"18446744073709551615", b"[["]);
+    Box::new(move |rng| {
+        let value = rng.mutated(&seeds, &[b"0", b"-", b"null", b"\\ud800", b"\\n", b"18446744073709551615", b"[["]);
         if let Ok(settings) = quotas::Settings::parse(&value) {
             assert_eq!(quotas::Settings::parse(&settings.encode()), Ok(settings));
         }

@@ -11,8 +11,8 @@ use http2::{
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::Play;
-use crate::mutate::Chance;
+use super::Iteration;
+use crate::mutate::FuzzRng;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
@@ -44,11 +44,11 @@ impl Service for Echo {
         _: MethodId,
         _: Context,
         mut requests: MessageReceiver,
-        answers: MessageSender,
+        responses: MessageSender,
     ) -> BoxFuture<Result<(), Status>> {
         Box::pin(async move {
             while let Some(message) = requests.message().await? {
-                answers.send(Encoded::from(message)).await.map_err(|_| Status::canceled())?;
+                responses.send(Encoded::from(message)).await.map_err(|_| Status::canceled())?;
             }
             Ok(())
         })
@@ -77,14 +77,14 @@ fn field(out: &mut Vec<u8>, name: &str, value: &str) {
     }
 }
 
-fn block(fields: &[(&str, &str)], chance: &mut Chance<'_>) -> Vec<u8> {
+fn header_block(fields: &[(&str, &str)], rng: &mut FuzzRng<'_>) -> Vec<u8> {
     let mut out = Vec::new();
     for (name, value) in fields {
-        match chance.below(12) {
+        match rng.below(12) {
             0 => continue,
             // HPACK: an indexed field, or a dynamic table size update.
-            1 => out.push(0x80 | chance.below(128) as u8),
-            2 => out.extend_from_slice(&[0x20 | chance.below(32) as u8, chance.number() as u8]),
+            1 => out.push(0x80 | rng.below(128) as u8),
+            2 => out.extend_from_slice(&[0x20 | rng.below(32) as u8, rng.next_u64() as u8]),
             // A literal with incremental indexing, to which later fields can refer.
             3 => {
                 let at = out.len();
@@ -93,16 +93,16 @@ fn block(fields: &[(&str, &str)], chance: &mut Chance<'_>) -> Vec<u8> {
             }
             // Huffman-coded noise.
             4 => {
-                let noise = chance.below(20);
+                let noise = rng.below(20);
                 out.extend_from_slice(&[0x00, 0x80 | noise as u8]);
-                out.extend(chance.bytes(noise));
+                out.extend(rng.bytes(noise));
                 out.extend_from_slice(b"\x01x");
             }
             _ => field(&mut out, name, value),
         }
     }
-    if chance.one_in(4) {
-        chance.damage(
+    if rng.one_in(4) {
+        rng.mutate(
             &mut out,
             &[b"\xff\xff\xff\xff\xff\x0f", b"\x3f\xe1\xff\x03", b"\x7f\x80\x80\x80\x80\x80\x80"],
         );
@@ -111,60 +111,60 @@ fn block(fields: &[(&str, &str)], chance: &mut Chance<'_>) -> Vec<u8> {
 }
 
 /// A gRPC message whose length prefix is usually correct.
-fn message(chance: &mut Chance<'_>) -> Vec<u8> {
-    let len = *chance.pick(&[0, 1, 5, 100, 3000]);
-    let said = if chance.one_in(6) {
-        *chance.pick(&[0, 1, u32::MAX, 1 << 31, 4 << 20])
+fn message(rng: &mut FuzzRng<'_>) -> Vec<u8> {
+    let len = *rng.pick(&[0, 1, 5, 100, 3000]);
+    let declared_len = if rng.one_in(6) {
+        *rng.pick(&[0, 1, u32::MAX, 1 << 31, 4 << 20])
     } else {
         len as u32
     };
-    let mut out = vec![u8::from(chance.one_in(10))];
-    out.extend_from_slice(&said.to_be_bytes());
-    out.extend(chance.bytes(len));
+    let mut out = vec![u8::from(rng.one_in(10))];
+    out.extend_from_slice(&declared_len.to_be_bytes());
+    out.extend(rng.bytes(len));
     out
 }
 
 /// A sequence of mostly valid frames.
-fn frames(chance: &mut Chance<'_>, head: fn(&mut Chance<'_>) -> Vec<u8>) -> Vec<u8> {
+fn frames(rng: &mut FuzzRng<'_>, headers: fn(&mut FuzzRng<'_>) -> Vec<u8>) -> Vec<u8> {
     let mut out = Vec::new();
-    for _ in 0..1 + chance.below(12) {
-        let stream = [1, 1, 1, 3, 3, 5, 7, 0, 2][chance.below(9)];
-        let flags = if chance.one_in(5) {
-            chance.number() as u8
+    for _ in 0..1 + rng.below(12) {
+        let stream = [1, 1, 1, 3, 3, 5, 7, 0, 2][rng.below(9)];
+        let flags = if rng.one_in(5) {
+            rng.next_u64() as u8
         } else {
-            [0, 1, 4, 5][chance.below(4)]
+            [0, 1, 4, 5][rng.below(4)]
         };
-        let (kind, payload) = match chance.below(13) {
-            0..=3 => (1, head(chance)),
-            4..=6 => (0, message(chance)),
-            7 => (9, head(chance)),
-            8 => (8, (chance.number() as u32).to_be_bytes().to_vec()),
-            9 => (3, (chance.below(16) as u32).to_be_bytes().to_vec()),
+        let (kind, payload) = match rng.below(13) {
+            0..=3 => (1, headers(rng)),
+            4..=6 => (0, message(rng)),
+            7 => (9, headers(rng)),
+            8 => (8, (rng.next_u64() as u32).to_be_bytes().to_vec()),
+            9 => (3, (rng.below(16) as u32).to_be_bytes().to_vec()),
             10 => {
-                let mut settings = (1 + chance.below(8) as u16).to_be_bytes().to_vec();
-                settings.extend_from_slice(&(*chance.pick(&[0, 1, 100, 0x4000, 0xff_ffff, u32::MAX])).to_be_bytes());
+                let mut settings = (1 + rng.below(8) as u16).to_be_bytes().to_vec();
+                settings.extend_from_slice(&(*rng.pick(&[0, 1, 100, 0x4000, 0xff_ffff, u32::MAX])).to_be_bytes());
                 (4, settings)
             }
-            11 => (*chance.pick(&[6, 7]), chance.bytes(8)),
+            11 => (*rng.pick(&[6, 7]), rng.bytes(8)),
             _ => {
-                let len = chance.below(40);
-                (chance.below(14) as u8, chance.bytes(len))
+                let len = rng.below(40);
+                (rng.below(14) as u8, rng.bytes(len))
             }
         };
         out.extend(frame(kind, flags, stream, &payload));
     }
-    if chance.one_in(3) {
-        chance.damage(&mut out, &[]);
+    if rng.one_in(3) {
+        rng.mutate(&mut out, &[]);
     }
     out
 }
 
-fn request_head(chance: &mut Chance<'_>) -> Vec<u8> {
-    let path = *chance.pick(&["/t/unary", "/t/stream", "/t/none", "/x", "*", "", "/t/unary/"]);
-    let timeout = *chance.pick(&["1S", "99999999H", "0n", "-1S", "100000000S", "x"]);
-    let kind = *chance.pick(&["application/grpc", "application/grpc+proto", "text/plain"]);
-    let method = *chance.pick(&["POST", "POST", "GET", "CONNECT", "x y"]);
-    block(
+fn request_headers(rng: &mut FuzzRng<'_>) -> Vec<u8> {
+    let path = *rng.pick(&["/t/unary", "/t/stream", "/t/none", "/x", "*", "", "/t/unary/"]);
+    let timeout = *rng.pick(&["1S", "99999999H", "0n", "-1S", "100000000S", "x"]);
+    let kind = *rng.pick(&["application/grpc", "application/grpc+proto", "text/plain"]);
+    let method = *rng.pick(&["POST", "POST", "GET", "CONNECT", "x y"]);
+    header_block(
         &[
             (":method", method),
             (":scheme", "http"),
@@ -176,21 +176,21 @@ fn request_head(chance: &mut Chance<'_>) -> Vec<u8> {
             ("x-bin", "AAA"),
             ("content-length", "5"),
         ],
-        chance,
+        rng,
     )
 }
 
-fn answer_head(chance: &mut Chance<'_>) -> Vec<u8> {
-    let status = *chance.pick(&["200", "100", "404", "0", "xx"]);
-    let code = *chance.pick(&["0", "5", "16", "17", "-1", "99999999999", ""]);
-    block(
+fn response_headers(rng: &mut FuzzRng<'_>) -> Vec<u8> {
+    let status = *rng.pick(&["200", "100", "404", "0", "xx"]);
+    let code = *rng.pick(&["0", "5", "16", "17", "-1", "99999999999", ""]);
+    header_block(
         &[
             (":status", status),
             ("content-type", "application/grpc"),
             ("grpc-status", code),
             ("grpc-message", "a%20b%zz%E2%98"),
         ],
-        chance,
+        rng,
     )
 }
 
@@ -204,20 +204,20 @@ fn runtime() -> tokio::runtime::Runtime {
 }
 
 /// A connection must end within this virtual time after its peer has closed it.
-const GONE: Duration = Duration::from_secs(3600);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3600);
 
-pub fn server() -> Play {
+pub fn server() -> Iteration {
     let runtime = runtime();
-    Box::new(move |chance| {
-        let mut bytes = if chance.one_in(20) { Vec::new() } else { PREFACE.to_vec() };
-        if !chance.one_in(10) {
+    Box::new(move |rng| {
+        let mut bytes = if rng.one_in(20) { Vec::new() } else { PREFACE.to_vec() };
+        if !rng.one_in(10) {
             bytes.extend(frame(4, 0, 0, &[]));
         }
-        bytes.extend(frames(chance, request_head));
-        if chance.one_in(30) {
-            chance.damage(&mut bytes, &[]);
+        bytes.extend(frames(rng, request_headers));
+        if rng.one_in(30) {
+            rng.mutate(&mut bytes, &[]);
         }
-        let piece = 1 + chance.below(bytes.len() + 1);
+        let chunk_len = 1 + rng.below(bytes.len() + 1);
         runtime.block_on(async {
             let (ours, theirs) = tokio::io::duplex(1 << 20);
             let config = http2::Config {
@@ -233,8 +233,8 @@ pub fn server() -> Play {
                 service,
                 std::future::pending(),
             ));
-            exchange(theirs, &bytes, piece).await;
-            tokio::time::timeout(GONE, serving)
+            exchange(theirs, &bytes, chunk_len).await;
+            tokio::time::timeout(CLOSE_TIMEOUT, serving)
                 .await
                 .expect("the connection ends")
                 .expect("no panic");
@@ -243,25 +243,25 @@ pub fn server() -> Play {
 }
 
 /// Sends the bytes in chunks, shuts down the write half, and reads until the other side closes.
-async fn exchange(stream: tokio::io::DuplexStream, bytes: &[u8], piece: usize) {
+async fn exchange(stream: tokio::io::DuplexStream, bytes: &[u8], chunk: usize) {
     let (mut read, mut write) = tokio::io::split(stream);
-    for piece in bytes.chunks(piece) {
-        if write.write_all(piece).await.is_err() {
+    for chunk in bytes.chunks(chunk) {
+        if write.write_all(chunk).await.is_err() {
             break;
         }
         tokio::task::yield_now().await;
     }
     let _ = write.shutdown().await;
-    let mut answer = Vec::new();
-    let _ = tokio::time::timeout(GONE, read.read_to_end(&mut answer)).await;
+    let mut response = Vec::new();
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, read.read_to_end(&mut response)).await;
 }
 
-pub fn client() -> Play {
+pub fn client() -> Iteration {
     let runtime = runtime();
-    Box::new(move |chance| {
+    Box::new(move |rng| {
         let mut bytes = frame(4, 0, 0, &[]);
-        bytes.extend(frames(chance, answer_head));
-        let piece = 1 + chance.below(bytes.len() + 1);
+        bytes.extend(frames(rng, response_headers));
+        let chunk_len = 1 + rng.below(bytes.len() + 1);
         runtime.block_on(async {
             let (ours, theirs) = tokio::io::duplex(1 << 20);
             let (client, connection) = http2::client::connect(ours, Options::default());
@@ -276,18 +276,21 @@ pub fn client() -> Play {
             };
             let streaming = client.stream("/t/stream", &metadata, None);
             let reading = tokio::spawn(async move {
-                let Ok((requests, mut answers)) = streaming else { return };
+                let Ok((requests, mut responses)) = streaming else { return };
                 let _ = requests.send(Encoded::copy_from(b"one")).await;
-                while let Ok(Some(_)) = answers.message().await {}
+                while let Ok(Some(_)) = responses.message().await {}
             });
             drop(client);
-            exchange(theirs, &bytes, piece).await;
-            tokio::time::timeout(GONE, connection)
+            exchange(theirs, &bytes, chunk_len).await;
+            tokio::time::timeout(CLOSE_TIMEOUT, connection)
                 .await
                 .expect("the connection ends")
                 .expect("no panic");
-            let _ = tokio::time::timeout(GONE, unary).await.expect("the call ends").expect("no panic");
-            tokio::time::timeout(GONE, reading)
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, unary)
+                .await
+                .expect("the call ends")
+                .expect("no panic");
+            tokio::time::timeout(CLOSE_TIMEOUT, reading)
                 .await
                 .expect("the stream ends")
                 .expect("no panic");

@@ -24,8 +24,8 @@ struct Flag {
 }
 
 /// The server's flags, except for the ignored ones.
-fn of_server() -> Vec<Flag> {
-    let worth = flags::all().filter(|flag| !matches!(flag.bind, Bind::Ignored));
+fn server_flags() -> Vec<Flag> {
+    let offered = flags::all().filter(|flag| !matches!(flag.bind, Bind::Ignored));
     let flag = |flag: &'static flags::Flag| Flag {
         name: flag.name,
         help: flag.help,
@@ -36,7 +36,7 @@ fn of_server() -> Vec<Flag> {
             _ => None,
         },
     };
-    worth.map(flag).collect()
+    offered.map(flag).collect()
 }
 
 /// `gateway` and `grpc-proxy`, each with the flags of its `start` subcommand.
@@ -59,7 +59,7 @@ fn bash() -> String {
     let dashed = |flags: &[Flag]| flags.iter().map(|flag| format!("--{}", flag.name)).collect::<Vec<_>>().join(" ");
     let (mut cases, mut others) = (String::new(), String::new());
     // Writing into a String cannot fail.
-    for flag in of_server() {
+    for flag in server_flags() {
         if let Some(choices) = flag.choices {
             let _ = writeln!(cases, "    --{}) words='{choices}' ;;", flag.name);
         }
@@ -88,7 +88,7 @@ complete -o default -F _etcd etcd
 "#,
         names(),
         names().replace(' ', "|"),
-        dashed(&of_server())
+        dashed(&server_flags())
     )
 }
 
@@ -111,7 +111,7 @@ fn zsh() -> String {
     for (name, flags) in commands() {
         let _ = write!(out, "{name}) shift words; (( CURRENT-- ))\n{};;\n", arguments("start", flags));
     }
-    out + "*) " + &arguments(&names(), of_server()) + ";;\nesac\n"
+    out + "*) " + &arguments(&names(), server_flags()) + ";;\nesac\n"
 }
 
 fn fish() -> String {
@@ -127,7 +127,7 @@ fn fish() -> String {
             let _ = writeln!(out, "complete -c etcd -n '{condition}' -l {}{values} -d '{about}'", flag.name);
         }
     };
-    add(&format!("not __fish_seen_subcommand_from {names}"), of_server());
+    add(&format!("not __fish_seen_subcommand_from {names}"), server_flags());
     for (name, flags) in commands() {
         add(&format!("__fish_seen_subcommand_from {name}"), flags);
     }
@@ -144,7 +144,7 @@ mod tests {
     /// Runs the script in bash, for flags, values and subcommands.
     #[test]
     fn bash_completes() {
-        let ask = |words: &str, at: usize| {
+        let complete = |words: &str, at: usize| {
             let script = format!("{}COMP_WORDS=({words}); COMP_CWORD={at}; _etcd; echo \"${{COMPREPLY[*]}}\"", bash());
             let output = std::process::Command::new("bash")
                 .args(["-c", &script])
@@ -153,14 +153,14 @@ mod tests {
             assert!(output.stderr.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
             String::from_utf8(output.stdout).expect("text")
         };
-        assert_eq!(ask("etcd --snapshot-c", 1), "--snapshot-count --snapshot-catchup-entries\n");
-        assert_eq!(ask("etcd --initial-cluster-state = e", 3), "existing\n");
-        assert_eq!(ask("etcd --initial-cluster-state =", 2), "new existing\n");
-        assert_eq!(ask("etcd --initial-cluster-state ex", 2), "existing\n");
-        assert_eq!(ask("etcd --name =", 2), "\n");
-        assert_eq!(ask("etcd g", 1), "gateway grpc-proxy\n");
-        assert_eq!(ask("etcd gateway ''", 2), "start\n");
-        assert_eq!(ask("etcd gateway start --li", 3), "--listen-addr\n");
-        assert_eq!(ask("etcd gateway start ''", 3), "\n");
+        assert_eq!(complete("etcd --snapshot-c", 1), "--snapshot-count --snapshot-catchup-entries\n");
+        assert_eq!(complete("etcd --initial-cluster-state = e", 3), "existing\n");
+        assert_eq!(complete("etcd --initial-cluster-state =", 2), "new existing\n");
+        assert_eq!(complete("etcd --initial-cluster-state ex", 2), "existing\n");
+        assert_eq!(complete("etcd --name =", 2), "\n");
+        assert_eq!(complete("etcd g", 1), "gateway grpc-proxy\n");
+        assert_eq!(complete("etcd gateway ''", 2), "start\n");
+        assert_eq!(complete("etcd gateway start --li", 3), "--listen-addr\n");
+        assert_eq!(complete("etcd gateway start ''", 3), "\n");
     }
 }

@@ -17,13 +17,13 @@ use anyhow::{Context, bail};
 
 fn main() -> anyhow::Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let (folder, files) = match &arguments[..] {
-        [flag, folder] if flag == "--docs" => (folder, reference::pages()),
-        [folder] => (folder, all()),
+    let (dir, files) = match &arguments[..] {
+        [flag, dir] if flag == "--docs" => (dir, reference::pages()),
+        [dir] => (dir, all()),
         _ => bail!("usage: manuals [--docs] DIRECTORY"),
     };
     for (name, text) in files {
-        let path = Path::new(folder).join(name);
+        let path = Path::new(dir).join(name);
         let parent = path.parent().context("a file stands in a folder")?;
         std::fs::create_dir_all(parent)?;
         std::fs::write(&path, text).with_context(|| path.display().to_string())?;
@@ -35,9 +35,9 @@ fn main() -> anyhow::Result<()> {
 fn all() -> Vec<(String, String)> {
     let mut files = vec![("man/man1/etcd.1".to_owned(), server_page::page())];
     files.extend(completion::server());
-    let what = "command-line client for an etcd cluster";
-    files.extend(tool_page::files(&etcdctl::ROOT, what, Some("ETCDCTL_")));
-    let what = "offline tool for etcd data directories, snapshots and backups";
-    files.extend(tool_page::files(&etcdutl::commands::ETCDUTL, what, None));
+    let summary = "command-line client for an etcd cluster";
+    files.extend(tool_page::files(&etcdctl::ROOT, summary, Some("ETCDCTL_")));
+    let summary = "offline tool for etcd data directories, snapshots and backups";
+    files.extend(tool_page::files(&etcdutl::commands::ETCDUTL, summary, None));
     files
 }

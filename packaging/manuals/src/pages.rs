@@ -12,14 +12,16 @@ use server::metrics::{IDLE, is_idle};
 type Commands = BTreeMap<String, BTreeSet<&'static str>>;
 
 fn commands() -> Commands {
-    fn add<R>(path: &str, above: &BTreeSet<&'static str>, command: &'static Command<R>, all: &mut Commands) {
+    fn add<R>(path: &str, inherited: &BTreeSet<&'static str>, command: &'static Command<R>, all: &mut Commands) {
         let persistent = command.persistent.iter().map(|flag| flag.name);
-        let passed_on: BTreeSet<_> = above.iter().copied().chain(persistent).collect();
-        for below in command.commands {
-            add(&format!("{path} {}", below.name()), &passed_on, below, all);
+        let persistent_flags: BTreeSet<_> = inherited.iter().copied().chain(persistent).collect();
+        for subcommand in command.commands {
+            add(&format!("{path} {}", subcommand.name()), &persistent_flags, subcommand, all);
         }
         let own = command.flags.iter().map(|flag| flag.name);
-        all.entry(path.to_owned()).or_default().extend(passed_on.iter().copied().chain(own));
+        all.entry(path.to_owned())
+            .or_default()
+            .extend(persistent_flags.iter().copied().chain(own));
     }
     let mut all = Commands::new();
     let help = BTreeSet::from(["help"]);
@@ -32,8 +34,10 @@ fn commands() -> Commands {
 
 fn pages() -> Vec<(PathBuf, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let folders = ["", "docs", "monitoring"].map(|folder| root.join(folder));
-    let files = folders.iter().flat_map(|folder| std::fs::read_dir(folder).expect("a folder"));
+    let dirs = ["", "docs", "monitoring"].map(|dir| root.join(dir));
+    let files = dirs
+        .iter()
+        .flat_map(|dir| std::fs::read_dir(dir).expect("the directory is readable"));
     let paths = files.map(|file| file.expect("a file").path());
     let pages = paths.filter(|path| path.extension().is_some_and(|end| end == "md"));
     pages
@@ -76,13 +80,13 @@ fn unknown(line: &str, commands: &Commands) -> Vec<String> {
         } else if word.starts_with(['|', '&', '#']) {
             command = None;
         } else if let Some(path) = &mut command {
-            let below = format!("{path} {bare}");
+            let subcommand = format!("{path} {bare}");
             if let Some(flag) = bare.strip_prefix("--").filter(|flag| !flag.is_empty()) {
                 let flag = flag.split('=').next().unwrap_or(flag);
                 let is_known = commands.get(path).is_some_and(|flags| flags.contains(flag));
                 unknown.extend((!is_known).then(|| format!("{path} --{flag}")));
-            } else if commands.contains_key(&below) {
-                *path = below;
+            } else if commands.contains_key(&subcommand) {
+                *path = subcommand;
             }
         }
         if word.ends_with(';') {
@@ -93,10 +97,10 @@ fn unknown(line: &str, commands: &Commands) -> Vec<String> {
 }
 
 #[test]
-fn commands_have_the_flags_that_they_are_given() {
+fn documented_flags_exist() {
     let commands = commands();
     let everywhere: BTreeSet<&str> = commands.values().flatten().copied().collect();
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     for (page, text) in pages() {
         for line in code(&text) {
             let mut found = unknown(&line, &commands);
@@ -105,14 +109,18 @@ fn commands_have_the_flags_that_they_are_given() {
                 let flag = flag.split([' ', '=']).next().unwrap_or(flag);
                 found.extend((!everywhere.contains(flag)).then(|| format!("--{flag}")));
             }
-            faults.extend(found.iter().map(|fault| format!("{}: there is no {fault}", page.display())));
+            errors.extend(
+                found
+                    .iter()
+                    .map(|unknown_flag| format!("{}: there is no {unknown_flag}", page.display())),
+            );
         }
     }
-    assert!(faults.is_empty(), "{}", faults.join("\n"));
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
 }
 
 #[test]
-fn a_flag_that_is_not_there_is_found() {
+fn detects_unknown_flags() {
     let commands = commands();
     let line = "etcdctl --endpoints x member add m --learner --voter";
     assert_eq!(unknown(line, &commands), ["etcdctl member add --voter"]);
@@ -128,7 +136,7 @@ fn differences() -> String {
 
 /// etcd's users look up unfamiliar flags on that page.
 #[test]
-fn flags_beyond_etcd_are_among_the_differences() {
+fn differences_page_lists_flags_that_etcd_lacks() {
     let page = differences();
     let (_, own) = flags::GROUPS.iter().find(|(group, _)| *group == "beyond etcd").expect("the group");
     let missing: Vec<&str> = own
@@ -141,7 +149,7 @@ fn flags_beyond_etcd_are_among_the_differences() {
 
 /// Some metrics exist only so that etcd's dashboards find them. The page must say which ones never change.
 #[test]
-fn metrics_that_never_move_are_among_the_differences() {
+fn differences_page_lists_constant_metrics() {
     let page = differences();
     let row = page.lines().find(|line| line.starts_with("| `go_memstats_*` |")).expect("a row");
     let contract = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/contract/metrics-runtime.tsv");
@@ -154,14 +162,16 @@ fn metrics_that_never_move_are_among_the_differences() {
         .collect();
     assert!(wrong.is_empty(), "docs/differences.md is wrong on go_memstats_: {wrong:?}");
     // The proxy's metrics are zero on etcd members too.
-    let told = ["go_memstats_", "go_gc_", "etcd_debugging_store_", "etcd_grpc_proxy_"];
+    let documented = ["go_memstats_", "go_gc_", "etcd_debugging_store_", "etcd_grpc_proxy_"];
     let names = IDLE.iter().flat_map(|(_, names)| *names);
-    let untold: Vec<_> = names.filter(|name| !told.iter().any(|prefix| name.starts_with(prefix))).collect();
-    assert!(untold.is_empty(), "docs/differences.md lacks {untold:?}");
+    let undocumented: Vec<_> = names
+        .filter(|name| !documented.iter().any(|prefix| name.starts_with(prefix)))
+        .collect();
+    assert!(undocumented.is_empty(), "docs/differences.md lacks {undocumented:?}");
 }
 
 #[test]
-fn variables_are_flags() {
+fn documented_variables_exist() {
     let known: BTreeSet<String> = flags::all().map(flags::Flag::variable).collect();
     for (page, text) in pages() {
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');

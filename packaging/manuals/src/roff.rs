@@ -15,10 +15,10 @@ fn escaped(text: &str) -> String {
 }
 
 impl Page {
-    pub fn new(name: &str, version: &str, what: &str) -> Page {
+    pub fn new(name: &str, version: &str, summary: &str) -> Page {
         let mut page = Page(format!(".TH {} 1 \"\" \"{name} {version}\"\n", name.to_uppercase()));
         page.section("NAME");
-        page.text(&format!("{name} - {what}"));
+        page.text(&format!("{name} - {summary}"));
         page
     }
 
@@ -40,9 +40,9 @@ impl Page {
     }
 
     /// A tagged paragraph: `term` in bold, then `suffix`, with `text` below.
-    pub fn entry(&mut self, term: &str, behind: &str, text: &str) {
-        let gap = if behind.is_empty() { "" } else { " " };
-        self.0 += &format!(".TP\n\\fB{}\\fR{gap}{}\n", escaped(term), escaped(behind));
+    pub fn entry(&mut self, term: &str, suffix: &str, text: &str) {
+        let gap = if suffix.is_empty() { "" } else { " " };
+        self.0 += &format!(".TP\n\\fB{}\\fR{gap}{}\n", escaped(term), escaped(suffix));
         self.text(text);
     }
 

@@ -7,19 +7,19 @@ use crate::roff::Page;
 
 /// The tool's files, by path relative to `/usr/share`. `prefix` is that of the environment variables that set its
 /// global flags, if it has any.
-pub fn files<R>(root: &Command<R>, what: &str, prefix: Option<&str>) -> Vec<(String, String)> {
+pub fn files<R>(root: &Command<R>, summary: &str, prefix: Option<&str>) -> Vec<(String, String)> {
     let name = root.name();
     let script = |shell| cobra::script(name, shell).expect("a shell that cobra knows");
     vec![
-        (format!("man/man1/{name}.1"), page(root, what, prefix)),
+        (format!("man/man1/{name}.1"), page(root, summary, prefix)),
         (format!("bash-completion/completions/{name}"), script("bash")),
         (format!("zsh/vendor-completions/_{name}"), script("zsh")),
         (format!("fish/vendor_completions.d/{name}.fish"), script("fish")),
     ]
 }
 
-fn page<R>(root: &Command<R>, what: &str, prefix: Option<&str>) -> String {
-    let mut page = Page::new(root.name(), ETCD_VERSION, what);
+fn page<R>(root: &Command<R>, summary: &str, prefix: Option<&str>) -> String {
+    let mut page = Page::new(root.name(), ETCD_VERSION, summary);
     page.section("Synopsis");
     page.text(&format!("{} [--FLAG=VALUE]... COMMAND [ARGUMENT]...", root.name()));
     if !root.persistent.is_empty() {
@@ -41,17 +41,17 @@ fn page<R>(root: &Command<R>, what: &str, prefix: Option<&str>) -> String {
 }
 
 /// Adds a command and its subcommands, each with its flags. `parent_path` is the text that precedes its name.
-pub fn describe<R>(page: &mut Page, above: &str, command: &Command<R>) {
+pub fn describe<R>(page: &mut Page, parent_path: &str, command: &Command<R>) {
     if command.hidden {
         return;
     }
     if command.run.is_some() {
-        page.subsection(&format!("{above}{}", command.usage));
+        page.subsection(&format!("{parent_path}{}", command.usage));
         page.text(if command.long.is_empty() { command.short } else { command.long });
         flags(page, command.flags);
     }
-    let path = format!("{above}{} ", command.name());
-    command.commands.iter().for_each(|below| describe(page, &path, below));
+    let path = format!("{parent_path}{} ", command.name());
+    command.commands.iter().for_each(|subcommand| describe(page, &path, subcommand));
 }
 
 fn flags(page: &mut Page, flags: &[Flag]) {
@@ -81,14 +81,14 @@ mod tests {
     }
 
     #[test]
-    fn every_command_has_its_place() {
+    fn every_command_has_a_section() {
         let pages = [
             ("etcdctl-commands", 40, page(&etcdctl::ROOT, "", Some("ETCDCTL_"))),
             ("etcdutl-commands", 5, page(&etcdutl::commands::ETCDUTL, "", None)),
         ];
-        for (table, least, page) in pages {
+        for (table, min_commands, page) in pages {
             let commands = commands(table);
-            assert!(commands.len() > least, "{commands:?}");
+            assert!(commands.len() > min_commands, "{commands:?}");
             for command in commands {
                 assert!(page.contains(&format!("\n.SS {}", command.replace('-', "\\-"))), "{command}");
             }

@@ -7,7 +7,7 @@ use api::pb::etcdserverpb as pb;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 
 use crate::authority::Authority;
-use crate::member::{Member, Plan};
+use crate::member::{ClusterSpec, Member};
 use crate::network::{Network, address};
 use crate::options::Options;
 
@@ -26,11 +26,11 @@ struct View {
 }
 
 impl Cluster {
-    pub fn start(plan: &Plan, network: Network) -> anyhow::Result<Cluster> {
-        let kinds = plan.options.members.iter();
+    pub fn start(spec: &ClusterSpec, network: Network) -> anyhow::Result<Cluster> {
+        let kinds = spec.options.members.iter();
         let members = (1..)
             .zip(kinds)
-            .map(|(place, kind)| plan.member(place, *kind))
+            .map(|(number, kind)| spec.member(number, *kind))
             .collect::<anyhow::Result<_>>()?;
         let mut cluster = Cluster { members, network };
         for member in &mut cluster.members {
@@ -40,13 +40,13 @@ impl Cluster {
     }
 
     async fn views(&self) -> Vec<Option<View>> {
-        let asked = self.members.iter().map(|member| {
+        let requests = self.members.iter().map(|member| {
             let control = member.control.clone();
             tokio::spawn(async move { control.status(&pb::StatusRequest {}).await })
         });
         let mut views = Vec::new();
-        for answer in asked.collect::<Vec<_>>() {
-            let view = answer.await.ok().and_then(Result::ok).and_then(|status| {
+        for response in requests.collect::<Vec<_>>() {
+            let view = response.await.ok().and_then(Result::ok).and_then(|status| {
                 let header = status.header?;
                 Some(View {
                     id: header.member_id,
@@ -61,12 +61,12 @@ impl Cluster {
     }
 
     /// Waits until all members run, agree on a leader, and have applied `revision`. Returns the leader's index.
-    pub async fn settled(&mut self, revision: i64, limit: Duration) -> anyhow::Result<usize> {
-        let begun = Instant::now();
+    pub async fn wait_until_settled(&mut self, revision: i64, timeout: Duration) -> anyhow::Result<usize> {
+        let started = Instant::now();
         loop {
             for member in &mut self.members {
-                if let Some(status) = member.ended()? {
-                    bail!("m{} ended by itself with {status}\n{}", member.place, member.log_tail());
+                if let Some(status) = member.try_wait()? {
+                    bail!("m{} ended by itself with {status}\n{}", member.number, member.log_tail());
                 }
             }
             let views = self.views().await;
@@ -81,11 +81,11 @@ impl Cluster {
             {
                 return Ok(leader);
             }
-            if begun.elapsed() > limit {
+            if started.elapsed() > timeout {
                 let logs: Vec<String> =
-                    self.members.iter().map(|m| format!("m{}:\n{}", m.place, m.log_tail())).collect();
+                    self.members.iter().map(|m| format!("m{}:\n{}", m.number, m.log_tail())).collect();
                 bail!(
-                    "the cluster has not settled after {limit:?} (wanted revision {revision}): {views:?}\n{}",
+                    "the cluster has not settled after {timeout:?} (wanted revision {revision}): {views:?}\n{}",
                     logs.join("\n")
                 );
             }
@@ -94,8 +94,8 @@ impl Cluster {
     }
 
     /// Transfers leadership to the member with index `to` (from 0), and retries until all members agree that it leads.
-    pub async fn move_leader(&mut self, from: usize, to: usize, limit: Duration) -> anyhow::Result<usize> {
-        let begun = Instant::now();
+    pub async fn move_leader(&mut self, from: usize, to: usize, timeout: Duration) -> anyhow::Result<usize> {
+        let started = Instant::now();
         let mut leader = from;
         while leader != to {
             let target = self.views().await.get(to).copied().flatten().map(|view| view.id);
@@ -103,24 +103,24 @@ impl Cluster {
                 target_id: target.unwrap_or_default(),
             };
             let moved = self.members[leader].control.move_leader(&request).await;
-            leader = self.settled(0, limit).await?;
-            if begun.elapsed() > limit {
-                bail!("m{} did not become leader within {limit:?}: {moved:?}", to + 1);
+            leader = self.wait_until_settled(0, timeout).await?;
+            if started.elapsed() > timeout {
+                bail!("m{} did not become leader within {timeout:?}: {moved:?}", to + 1);
             }
         }
         Ok(leader)
     }
 
     /// Returns each member's HashKV and compact revision at `revision`, which all must have applied.
-    pub async fn hashes(&self, plan: &Plan<'_>, revision: i64) -> anyhow::Result<Vec<(u32, i64)>> {
+    pub async fn hashes(&self, spec: &ClusterSpec<'_>, revision: i64) -> anyhow::Result<Vec<(u32, i64)>> {
         let mut hashes = Vec::new();
-        let clients = plan.doors()?.clients(Duration::from_secs(60));
+        let clients = spec.endpoints()?.clients(Duration::from_secs(60));
         for (member, client) in self.members.iter().zip(clients) {
-            let answer = client.hash_kv(&pb::HashKvRequest { revision }).await;
-            let answer = answer
-                .map_err(|status| anyhow::anyhow!("m{}: {}", member.place, status.message))
+            let response = client.hash_kv(&pb::HashKvRequest { revision }).await;
+            let response = response
+                .map_err(|status| anyhow::anyhow!("m{}: {}", member.number, status.message))
                 .context("HashKV")?;
-            hashes.push((answer.hash, answer.compact_revision));
+            hashes.push((response.hash, response.compact_revision));
         }
         Ok(hashes)
     }
@@ -129,15 +129,15 @@ impl Cluster {
 /// With `--tls`, issues a certificate for each member and one for the clients.
 pub fn certificates(options: &Options) -> Option<Authority> {
     let make = || {
-        let authority = Authority::new();
+        let ca = Authority::new();
         let issue = |name: &str, hosts: &[&str], serial| {
-            authority.issue_for(name, hosts, vec![ServerAuth, ClientAuth], serial);
+            ca.issue_for(name, hosts, vec![ServerAuth, ClientAuth], serial);
         };
-        for place in 1..=options.members.len() as u8 {
-            issue(&format!("m{place}"), &[&address(place).to_string()], place.into());
+        for number in 1..=options.members.len() as u8 {
+            issue(&format!("m{number}"), &[&address(number).to_string()], number.into());
         }
         issue("client", &[], 100);
-        authority
+        ca
     };
     options.is_tls.then(make)
 }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use anyhow::bail;
 use rustix::process::Signal;
-use sim::cluster::Chance;
+use sim::cluster::SimRng;
 
 use crate::cluster::Cluster;
 use crate::network::{CLIENTS, Link};
-use crate::options::{Kind, Options};
+use crate::options::{BinaryKind, Options};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
@@ -61,10 +61,10 @@ const NAMES: [(Fault, &str); 16] = [
 ];
 
 /// The failpoint before each WAL write, named as in etcd.
-const SLOW_POINT: &str = "raftBeforeSave";
+const SLOW_DISK_FAILPOINT: &str = "raftBeforeSave";
 
 /// An injected fault, and the indexes of the members that it affects.
-pub struct Done {
+pub struct InjectedFault {
     pub fault: Fault,
     pub members: Vec<usize>,
 }
@@ -72,10 +72,10 @@ pub struct Done {
 impl Fault {
     pub const ALL: [Fault; 16] = {
         let mut all = [Fault::KillLeader; 16];
-        let mut place = 0;
-        while place < all.len() {
-            all[place] = NAMES[place].0;
-            place += 1;
+        let mut index = 0;
+        while index < all.len() {
+            all[index] = NAMES[index].0;
+            index += 1;
         }
         all
     };
@@ -93,13 +93,13 @@ impl Fault {
         NAMES.iter().find(|(fault, _)| *fault == self).map_or("?", |(_, name)| name)
     }
 
-    pub fn named(name: &str) -> Option<Fault> {
+    pub fn from_name(name: &str) -> Option<Fault> {
         NAMES.iter().find(|(_, known)| *known == name).map(|(fault, _)| *fault)
     }
 
     /// The reason why this fault cannot run with these options, if any.
-    pub fn missing(self, options: &Options) -> Option<&'static str> {
-        let has_ours = options.members.contains(&Kind::Ours);
+    pub fn skip_reason(self, options: &Options) -> Option<&'static str> {
+        let has_ours = options.members.contains(&BinaryKind::Ours);
         match self {
             Fault::CutTwo if options.members.len() < 5 => Some("needs five members"),
             Fault::SlowDisk if !options.has_failpoints => Some("needs --failpoints, and a binary built with them"),
@@ -112,7 +112,7 @@ impl Fault {
         }
     }
 
-    pub fn lasts(self, election: Duration) -> Duration {
+    pub fn min_duration(self, election: Duration) -> Duration {
         match self {
             Fault::KillLeader | Fault::KillFollower | Fault::KillAny | Fault::TermLeader | Fault::KillEither => {
                 Duration::ZERO
@@ -132,24 +132,26 @@ impl Fault {
         if self == Fault::DiskFull { 8 << 10 } else { 16 }
     }
 
-    fn targets(self, leader: usize, options: &Options, chance: &mut Chance) -> Vec<usize> {
+    fn targets(self, leader: usize, options: &Options, rng: &mut SimRng) -> Vec<usize> {
         let all: Vec<usize> = (0..options.members.len()).collect();
         let followers: Vec<usize> = all.iter().copied().filter(|member| *member != leader).collect();
         match self {
             Fault::KillLeader | Fault::TermLeader | Fault::PauseLeader | Fault::CutLeader => vec![leader],
-            Fault::KillFollower => vec![chance.pick(&followers)],
+            Fault::KillFollower => vec![rng.pick(&followers)],
             Fault::CutTwo => {
-                let first = chance.pick(&all);
+                let first = rng.pick(&all);
                 let rest: Vec<usize> = all.into_iter().filter(|member| *member != first).collect();
-                vec![first, chance.pick(&rest)]
+                vec![first, rng.pick(&rest)]
             }
             Fault::SlowNet => all,
             Fault::Clock | Fault::SlowDisk => {
-                let ours: Vec<usize> =
-                    all.into_iter().filter(|member| options.members[*member] == Kind::Ours).collect();
-                vec![chance.pick(&ours)]
+                let ours: Vec<usize> = all
+                    .into_iter()
+                    .filter(|member| options.members[*member] == BinaryKind::Ours)
+                    .collect();
+                vec![rng.pick(&ours)]
             }
-            _ => vec![chance.pick(&all)],
+            _ => vec![rng.pick(&all)],
         }
     }
 
@@ -158,54 +160,54 @@ impl Fault {
         cluster: &mut Cluster,
         leader: usize,
         options: &Options,
-        chance: &mut Chance,
-    ) -> anyhow::Result<Done> {
-        let members = self.targets(leader, options, chance);
+        rng: &mut SimRng,
+    ) -> anyhow::Result<InjectedFault> {
+        let members = self.targets(leader, options, rng);
         let first = members[0];
-        let place = cluster.members[first].place;
+        let number = cluster.members[first].number;
         let cut = Link {
             is_cut: true,
             ..Link::default()
         };
-        let among_members = |from: u8, to: u8| from != CLIENTS && to != CLIENTS;
+        let is_peer_link = |from: u8, to: u8| from != CLIENTS && to != CLIENTS;
         match self {
             Fault::KillLeader | Fault::KillFollower | Fault::KillAny => cluster.members[first].signal(Signal::KILL)?,
             Fault::KillEither => {
-                cluster.members[first].signal(if chance.below(2) == 0 { Signal::KILL } else { Signal::TERM })?
+                cluster.members[first].signal(if rng.below(2) == 0 { Signal::KILL } else { Signal::TERM })?
             }
             Fault::TermLeader => cluster.members[first].signal(Signal::TERM)?,
             Fault::PauseLeader | Fault::PauseAny => cluster.members[first].signal(Signal::STOP)?,
             Fault::CutLeader | Fault::CutAny | Fault::CutTwo => {
-                let places: Vec<u8> = members.iter().map(|member| cluster.members[*member].place).collect();
-                let picks = |from, to| among_members(from, to) && (places.contains(&from) || places.contains(&to));
-                cluster.network.set(cut, picks);
+                let numbers: Vec<u8> = members.iter().map(|member| cluster.members[*member].number).collect();
+                let selects = |from, to| is_peer_link(from, to) && (numbers.contains(&from) || numbers.contains(&to));
+                cluster.network.set(cut, selects);
             }
-            Fault::CutIncoming => cluster.network.set(cut, |from, to| among_members(from, to) && to == place),
-            Fault::CutOutgoing => cluster.network.set(cut, |from, to| among_members(from, to) && from == place),
+            Fault::CutIncoming => cluster.network.set(cut, |from, to| is_peer_link(from, to) && to == number),
+            Fault::CutOutgoing => cluster.network.set(cut, |from, to| is_peer_link(from, to) && from == number),
             Fault::SlowNet => {
                 let slow = Link {
                     is_cut: false,
                     delay: Duration::from_millis(50),
-                    spread: Duration::from_millis(10),
+                    jitter: Duration::from_millis(10),
                     loss: 50,
                 };
                 cluster.network.set(slow, |_, _| true);
             }
-            Fault::Clock => cluster.members[first].set_clock(if chance.below(2) == 0 { 3600 } else { -3600 })?,
-            Fault::SlowDisk => cluster.members[first].set_failpoint(SLOW_POINT, Some("sleep(200)"))?,
+            Fault::Clock => cluster.members[first].set_clock(if rng.below(2) == 0 { 3600 } else { -3600 })?,
+            Fault::SlowDisk => cluster.members[first].set_failpoint(SLOW_DISK_FAILPOINT, Some("sleep(200)"))?,
             Fault::DiskFull => cluster.members[first].fill_disk()?,
         }
-        Ok(Done { fault: self, members })
+        Ok(InjectedFault { fault: self, members })
     }
 }
 
-impl Done {
+impl InjectedFault {
     /// Undoes the fault, and restarts a member that it stopped.
     pub async fn heal(&self, cluster: &mut Cluster) -> anyhow::Result<()> {
         let member = &mut cluster.members[self.members[0]];
         match self.fault {
             Fault::KillLeader | Fault::KillFollower | Fault::KillAny | Fault::TermLeader | Fault::KillEither => {
-                member.wait_ended(Duration::from_secs(30)).await?;
+                member.wait_for_exit(Duration::from_secs(30)).await?;
                 member.start()?;
             }
             Fault::PauseLeader | Fault::PauseAny => member.signal(Signal::CONT)?,
@@ -216,15 +218,15 @@ impl Done {
             | Fault::CutOutgoing
             | Fault::SlowNet => cluster.network.heal(),
             Fault::Clock => member.set_clock(0)?,
-            Fault::SlowDisk => member.set_failpoint(SLOW_POINT, None)?,
+            Fault::SlowDisk => member.set_failpoint(SLOW_DISK_FAILPOINT, None)?,
             Fault::DiskFull => {
                 // The member may have exited, as etcd and Quorate do when a write fails, or be stuck. An operator
                 // restarts it in either case.
                 member.free_disk()?;
-                if member.ended()?.is_none() && member.is_running() {
+                if member.try_wait()?.is_none() && member.is_running() {
                     member.signal(Signal::TERM)?;
-                    if member.wait_ended(Duration::from_secs(10)).await.is_err() {
-                        bail!("m{} neither ended on a full disk nor on SIGTERM", member.place);
+                    if member.wait_for_exit(Duration::from_secs(10)).await.is_err() {
+                        bail!("m{} neither ended on a full disk nor on SIGTERM", member.number);
                     }
                 }
                 member.start()?;

@@ -10,15 +10,15 @@ use api::pb::mvccpb::{Event, KeyValue};
 use bytes::Bytes;
 use client::Client;
 use sim::checkers::Nanos;
-use sim::checkers::answers::{self, Call};
-use sim::checkers::follow::Follower;
 use sim::checkers::leases::Leases;
+use sim::checkers::responses::{self, Call};
 use sim::checkers::timeline::Timeline;
+use sim::checkers::watch_stream::WatchChecker;
 
-use crate::record::RANGE;
+use crate::recorder::RANGE;
 
 /// The prefix of leased keys. The lease ID follows it.
-pub const LEASE: &str = "lease/";
+pub const LEASE_PREFIX: &str = "lease/";
 
 pub struct History {
     timeline: Mutex<Timeline>,
@@ -39,14 +39,14 @@ impl History {
     ///
     /// # Errors
     /// The response contradicts the history, or shows that a lease expired early.
-    pub fn shown(&self, follower: &mut Follower, answer: &WatchResponse, now: Nanos) -> anyhow::Result<()> {
-        let mut answer = answer.clone();
-        for event in &mut answer.events {
-            own(event);
+    pub fn observe(&self, follower: &mut WatchChecker, response: &WatchResponse, now: Nanos) -> anyhow::Result<()> {
+        let mut response = response.clone();
+        for event in &mut response.events {
+            detach(event);
         }
         let mut timeline = self.timeline.lock().unwrap_or_else(PoisonError::into_inner);
         let revision = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
-        for events in answer.events.chunk_by(|a, b| revision(a) == revision(b)) {
+        for events in response.events.chunk_by(|a, b| revision(a) == revision(b)) {
             let at = revision(&events[0]);
             if at > timeline.last() {
                 let changes = events.iter().map(|event| Event {
@@ -54,62 +54,62 @@ impl History {
                     ..event.clone()
                 });
                 let recorded = timeline.record(at, changes.collect());
-                recorded.map_err(|fault| anyhow::anyhow!("a watch: {fault}"))?;
+                recorded.map_err(|violation| anyhow::anyhow!("a watch: {violation}"))?;
             }
         }
         follower
-            .hear(&timeline, &answer)
-            .map_err(|fault| anyhow::anyhow!("a watch: {fault}"))?;
+            .observe(&timeline, &response)
+            .map_err(|violation| anyhow::anyhow!("a watch: {violation}"))?;
         drop(timeline);
-        answer.events.iter().try_for_each(|event| self.ends(event, now))
+        response.events.iter().try_for_each(|event| self.check_lease_expiry(event, now))
     }
 
-    fn ends(&self, event: &Event, now: Nanos) -> anyhow::Result<()> {
+    fn check_lease_expiry(&self, event: &Event, now: Nanos) -> anyhow::Result<()> {
         let key = event.kv.as_ref().and_then(|kv| std::str::from_utf8(&kv.key).ok());
-        match key.and_then(|key| key.strip_prefix(LEASE)?.parse().ok()) {
+        match key.and_then(|key| key.strip_prefix(LEASE_PREFIX)?.parse().ok()) {
             Some(id) if event.r#type == EventType::Delete as i32 => {
                 let mut leases = self.leases.lock().unwrap_or_else(PoisonError::into_inner);
-                leases.ends(id, now).map_err(|early| anyhow::anyhow!("{early}"))
+                leases.record_revoked(id, now).map_err(|early| anyhow::anyhow!("{early}"))
             }
             _ => Ok(()),
         }
     }
 
     /// Records that a grant or renewal, sent at `started`, returned a TTL of `seconds`.
-    pub fn lives(&self, lease: i64, begun: Nanos, seconds: i64) {
+    pub fn record_ttl(&self, lease: i64, started: Nanos, seconds: i64) {
         self.leases
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .lives(lease, begun, seconds);
+            .record_ttl(lease, started, seconds);
     }
 
     /// Checks all responses against the history, and returns their number. Every revision must have been observed.
     ///
     /// # Errors
     /// The first violation.
-    pub fn check(&self, told: &[Call]) -> anyhow::Result<usize> {
+    pub fn check(&self, calls: &[Call]) -> anyhow::Result<usize> {
         let timeline = self.timeline.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((first, second)) = answers::twice(&timeline) {
+        if let Some((first, second)) = responses::find_duplicate_put(&timeline) {
             anyhow::bail!("revisions {first} and {second} are the same write");
         }
-        answers::check(&timeline, told).map_err(|fault| anyhow::anyhow!("{fault}"))
+        responses::check(&timeline, calls).map_err(|violation| anyhow::anyhow!("{violation}"))
     }
 }
 
 /// Whether any leased key is left. A failed read counts as true.
 pub async fn has_leases(client: &Client) -> bool {
     let request = RangeRequest {
-        key: LEASE.into(),
+        key: LEASE_PREFIX.into(),
         range_end: "lease0".into(),
         count_only: true,
         ..Default::default()
     };
-    client.range(&request).await.map_or(true, |answer| answer.count > 0)
+    client.range(&request).await.map_or(true, |response| response.count > 0)
 }
 
 /// Copies the event's keys and values, so that they do not keep the whole response's buffer alive. Strips the padding
 /// from values.
-fn own(event: &mut Event) {
+fn detach(event: &mut Event) {
     for kv in [&mut event.kv, &mut event.prev_kv].into_iter().flatten() {
         let KeyValue { key, value, .. } = kv;
         let is_padded = key.starts_with(RANGE.0);
@@ -157,15 +157,15 @@ mod tests {
         }
     }
 
-    fn answer(events: Vec<Event>) -> WatchResponse {
+    fn watch_response(events: Vec<Event>) -> WatchResponse {
         WatchResponse {
             events,
             ..Default::default()
         }
     }
 
-    fn follower() -> Follower {
-        Follower::new(WatchCreateRequest {
+    fn follower() -> WatchChecker {
+        WatchChecker::new(WatchCreateRequest {
             key: Bytes::from_static(&[0]),
             range_end: Bytes::from_static(&[0]),
             start_revision: 1,
@@ -174,33 +174,33 @@ mod tests {
     }
 
     #[test]
-    fn watchers_agree_or_are_found_out() {
+    fn divergent_watchers_and_gaps_are_detected() {
         let history = History::default();
         let (mut first, mut second) = (follower(), follower());
-        let all = answer(vec![put("f/1", 2), put("u/1", 3)]);
-        history.shown(&mut first, &all, 0).unwrap();
-        history.shown(&mut second, &answer(vec![put("f/1", 2)]), 0).unwrap();
-        assert!(history.shown(&mut second, &answer(vec![put("u/2", 3)]), 0).is_err());
+        let all = watch_response(vec![put("f/1", 2), put("u/1", 3)]);
+        history.observe(&mut first, &all, 0).unwrap();
+        history.observe(&mut second, &watch_response(vec![put("f/1", 2)]), 0).unwrap();
+        assert!(history.observe(&mut second, &watch_response(vec![put("u/2", 3)]), 0).is_err());
         assert!(
-            history.shown(&mut first, &answer(vec![put("u/3", 5)]), 0).is_err(),
+            history.observe(&mut first, &watch_response(vec![put("u/3", 5)]), 0).is_err(),
             "revision 4 is missing"
         );
     }
 
     #[test]
-    fn a_lease_that_ends_early_is_found_out() {
-        for (ends, is_early) in [(2_900_000_000, true), (3_100_000_000, false)] {
+    fn an_early_lease_expiry_is_detected() {
+        for (expired_at, is_early) in [(2_900_000_000, true), (3_100_000_000, false)] {
             let history = History::default();
-            history.lives(7, 0, 3);
-            let events = answer(vec![put("lease/7", 2), deleted("lease/7", 3)]);
-            assert_eq!(history.shown(&mut follower(), &events, ends).is_err(), is_early);
+            history.record_ttl(7, 0, 3);
+            let events = watch_response(vec![put("lease/7", 2), deleted("lease/7", 3)]);
+            assert_eq!(history.observe(&mut follower(), &events, expired_at).is_err(), is_early);
         }
     }
 
     #[test]
-    fn a_wrong_answer_is_found_out() {
+    fn a_wrong_response_is_detected() {
         let history = History::default();
-        history.shown(&mut follower(), &answer(vec![put("u/1", 2)]), 0).unwrap();
+        history.observe(&mut follower(), &watch_response(vec![put("u/1", 2)]), 0).unwrap();
         for (count, is_right) in [(1, true), (0, false)] {
             let header = ResponseHeader {
                 revision: 2,

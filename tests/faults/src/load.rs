@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use client::Client;
-use sim::checkers::{Action, Answer, Expect, Key, Seen};
-use sim::cluster::Chance;
+use sim::checkers::{Action, Expect, Key, KeyResponse, Seen};
+use sim::cluster::SimRng;
 use tokio::task::JoinSet;
 
-use crate::doors::Doors;
-use crate::record::Record;
+use crate::endpoints::Endpoints;
+use crate::recorder::Recorder;
 
 /// A call that times out has an unknown outcome.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -24,20 +24,20 @@ const PROBE_KEYS: u32 = 64;
 const FIRST_HOT_KEY: u32 = 1000;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Pace {
+pub struct LoadConfig {
     pub workers: u32,
     /// Additional workers whose clients retry and fail over between members.
-    pub applications: u32,
+    pub failover_workers: u32,
     /// A worker's delay after each call.
     pub pause: Duration,
     /// The interval between the probe's writes.
-    pub probe: Duration,
+    pub probe_interval: Duration,
     pub seed: u64,
 }
 
 /// The running workers and the probe.
 pub struct Load {
-    pub record: Arc<Record>,
+    pub recorder: Arc<Recorder>,
     stop: Arc<AtomicBool>,
     round: Arc<AtomicU32>,
     tasks: JoinSet<()>,
@@ -48,35 +48,35 @@ struct Worker {
     number: u32,
     /// One client per member, or a single failover client.
     clients: Vec<Client>,
-    record: Arc<Record>,
+    recorder: Arc<Recorder>,
     stop: Arc<AtomicBool>,
     round: Arc<AtomicU32>,
     pause: Duration,
-    chance: Chance,
+    rng: SimRng,
 }
 
 impl Load {
-    pub fn start(doors: &Doors, record: Arc<Record>, pace: Pace) -> Load {
+    pub fn start(endpoints: &Endpoints, recorder: Arc<Recorder>, config: LoadConfig) -> Load {
         let mut load = Load {
-            record,
+            recorder,
             stop: Arc::default(),
             round: Arc::default(),
             tasks: JoinSet::new(),
         };
-        for number in 0..=pace.workers + pace.applications {
-            let is_application = number > pace.workers;
+        for number in 0..=config.workers + config.failover_workers {
+            let uses_failover = number > config.workers;
             let worker = Worker {
                 number,
-                clients: if is_application {
-                    vec![doors.application(CALL_TIMEOUT)]
+                clients: if uses_failover {
+                    vec![endpoints.failover_client(CALL_TIMEOUT)]
                 } else {
-                    doors.clients(CALL_TIMEOUT)
+                    endpoints.clients(CALL_TIMEOUT)
                 },
-                record: load.record.clone(),
+                recorder: load.recorder.clone(),
                 stop: load.stop.clone(),
                 round: load.round.clone(),
-                pause: if number == 0 { pace.probe } else { pace.pause },
-                chance: Chance::new(pace.seed ^ (u64::from(number) << 32)),
+                pause: if number == 0 { config.probe_interval } else { config.pause },
+                rng: SimRng::new(config.seed ^ (u64::from(number) << 32)),
             };
             if number == 0 {
                 load.tasks.spawn(worker.probe());
@@ -93,15 +93,15 @@ impl Load {
     }
 
     /// Stops and waits until every call has an outcome.
-    pub async fn stop(mut self) -> Arc<Record> {
+    pub async fn stop(mut self) -> Arc<Recorder> {
         self.stop.store(true, Ordering::Relaxed);
         while self.tasks.join_next().await.is_some() {}
-        self.record
+        self.recorder
     }
 }
 
 impl Worker {
-    fn is_over(&self) -> bool {
+    fn is_stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 
@@ -110,14 +110,14 @@ impl Worker {
         let mut tick = tokio::time::interval(self.pause);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut count: u32 = 0;
-        while !self.is_over() {
+        while !self.is_stopped() {
             tick.tick().await;
             count += 1;
-            let on = self.clients[count as usize % self.clients.len()].clone();
-            let (record, key) = (self.record.clone(), Key(count % PROBE_KEYS));
-            let value = record.new_value();
+            let client = self.clients[count as usize % self.clients.len()].clone();
+            let (recorder, key) = (self.recorder.clone(), Key(count % PROBE_KEYS));
+            let value = recorder.new_value();
             calls.spawn(async move {
-                record.perform(&on, 0, key, Action::Put(value)).await;
+                recorder.perform(&client, 0, key, Action::Put(value)).await;
             });
             while calls.try_join_next().is_some() {}
         }
@@ -126,22 +126,24 @@ impl Worker {
 
     async fn work(mut self) {
         let mut known: HashMap<Key, Option<Seen>> = HashMap::new();
-        while !self.is_over() {
+        while !self.is_stopped() {
             let round = self.round.load(Ordering::Relaxed);
-            let key = Key(FIRST_HOT_KEY + round * HOT_KEYS as u32 + self.chance.below(HOT_KEYS) as u32);
+            let key = Key(FIRST_HOT_KEY + round * HOT_KEYS as u32 + self.rng.below(HOT_KEYS) as u32);
             let action = self.choose(known.get(&key));
-            let on = self.clients[self.chance.below(self.clients.len() as u64) as usize].clone();
-            let operation = self.record.perform(&on, self.number, key, action).await;
-            match operation.and_then(|operation| operation.answer()) {
-                Some(Answer::Got { seen, .. } | Answer::NotSwapped { seen, .. }) => drop(known.insert(key, seen)),
-                Some(Answer::Put { revision } | Answer::Swapped { revision }) => {
+            let client = self.clients[self.rng.below(self.clients.len() as u64) as usize].clone();
+            let operation = self.recorder.perform(&client, self.number, key, action).await;
+            match operation.and_then(|operation| operation.response()) {
+                Some(KeyResponse::Got { seen, .. } | KeyResponse::NotSwapped { seen, .. }) => {
+                    known.insert(key, seen);
+                }
+                Some(KeyResponse::Put { revision } | KeyResponse::Swapped { revision }) => {
                     let seen = action.written().map(|value| Seen {
                         value,
                         mod_revision: revision,
                     });
                     known.insert(key, seen);
                 }
-                Some(Answer::Deleted { .. }) => drop(known.insert(key, None)),
+                Some(KeyResponse::Deleted { .. }) => drop(known.insert(key, None)),
                 None => drop(known.remove(&key)),
             }
             tokio::time::sleep(self.pause).await;
@@ -149,8 +151,8 @@ impl Worker {
     }
 
     fn choose(&mut self, known: Option<&Option<Seen>>) -> Action {
-        let value = self.record.new_value();
-        match (self.chance.below(100), known) {
+        let value = self.recorder.new_value();
+        match (self.rng.below(100), known) {
             (0..30, _) => Action::Put(value),
             (30..35, _) => Action::Delete,
             (35..65, Some(None)) => Action::Swap {

@@ -13,20 +13,20 @@
 #[expect(dead_code, reason = "the tests of processes need more of it")]
 mod authority;
 mod cluster;
-mod doors;
+mod dns;
+mod endpoints;
 mod fault;
 mod history;
+mod kv_clients;
 mod load;
 mod member;
-mod names;
 mod network;
 mod options;
-mod record;
+mod recorder;
 mod report;
 mod run;
 mod sandbox;
-mod users;
-mod watching;
+mod watchers;
 mod writer;
 
 use std::process::ExitCode;
@@ -36,14 +36,14 @@ use options::Options;
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1).peekable();
     match arguments.next_if(|word| word == "writer" || word == "dns").as_deref() {
-        Some("writer") => return finish(writer::run(arguments)),
-        Some(_) => return finish(async { names::run(arguments).map(|never| match never {}) }),
+        Some("writer") => return block_on(writer::run(arguments)),
+        Some(_) => return block_on(async { dns::run(arguments).map(|never| match never {}) }),
         None => {}
     }
     let options = match Options::parse(arguments) {
         Ok(Some(options)) => options,
         Ok(None) => {
-            print!("{}\n{}{}", options::HELP, writer::HELP, names::HELP);
+            print!("{}\n{}{}", options::HELP, writer::HELP, dns::HELP);
             return ExitCode::SUCCESS;
         }
         Err(error) => {
@@ -51,20 +51,20 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    finish(work(&options))
+    block_on(run_faults(&options))
 }
 
-fn finish(work: impl Future<Output = anyhow::Result<ExitCode>>) -> ExitCode {
+fn block_on(future: impl Future<Output = anyhow::Result<ExitCode>>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let result = runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(work));
+    let result = runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(future));
     result.unwrap_or_else(|error| {
         eprintln!("faults: {error:#}");
         ExitCode::FAILURE
     })
 }
 
-async fn work(options: &Options) -> anyhow::Result<ExitCode> {
-    let Some(folder) = sandbox::folder() else {
+async fn run_faults(options: &Options) -> anyhow::Result<ExitCode> {
+    let Some(dir) = sandbox::work_dir() else {
         return sandbox::run(options.keep.as_deref()).await;
     };
     sandbox::prepare()?;
@@ -77,7 +77,7 @@ async fn work(options: &Options) -> anyhow::Result<ExitCode> {
         options.heartbeat,
         options.seed
     );
-    let rows = run::run_all(options, &folder).await?;
+    let rows = run::run_all(options, &dir).await?;
     let violations: usize = rows.iter().map(|row| row.violations.len()).sum();
     println!("{} faults played, {violations} violations", rows.len());
     Ok(if violations == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })

@@ -12,9 +12,9 @@ use client::Client;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::authority::Authority;
-use crate::doors::Doors;
+use crate::endpoints::Endpoints;
 use crate::network::{address, namespace};
-use crate::options::{Kind, Options};
+use crate::options::{BinaryKind, Options};
 use crate::sandbox::command;
 
 /// The gofail port of a member that was built with failpoints.
@@ -23,10 +23,10 @@ pub const GOFAIL_PORT: u16 = 22381;
 /// A member and how to start it.
 pub struct Member {
     /// Counts from 1. It is also the last byte of the member's IP address.
-    pub place: u8,
+    pub number: u8,
     /// For status and leadership requests, with a short timeout and no retries.
     pub control: Client,
-    folder: PathBuf,
+    dir: PathBuf,
     binary: PathBuf,
     flags: Vec<String>,
     variables: Vec<(&'static str, String)>,
@@ -38,37 +38,37 @@ pub struct Member {
 }
 
 /// The settings that all members of a cluster share.
-pub struct Plan<'a> {
+pub struct ClusterSpec<'a> {
     pub options: &'a Options,
     pub tls: Option<&'a Authority>,
-    pub folder: &'a Path,
+    pub dir: &'a Path,
     /// If set, each member gets a tmpfs of this size.
     pub disk_bytes: Option<u64>,
 }
 
-impl Plan<'_> {
-    fn url(&self, place: u8, port: u16) -> String {
+impl ClusterSpec<'_> {
+    fn url(&self, number: u8, port: u16) -> String {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
-        format!("{scheme}://{}:{port}", address(place))
+        format!("{scheme}://{}:{port}", address(number))
     }
 
-    pub fn doors(&self) -> anyhow::Result<Doors> {
-        let places = 1..=self.options.members.len() as u8;
-        let endpoints = places
-            .map(|place| Ok(self.url(place, 2379).parse()?))
+    pub fn endpoints(&self) -> anyhow::Result<Endpoints> {
+        let numbers = 1..=self.options.members.len() as u8;
+        let urls = numbers
+            .map(|number| Ok(self.url(number, 2379).parse()?))
             .collect::<anyhow::Result<_>>()?;
-        Ok(Doors {
-            endpoints,
-            tls: self.tls.map(|authority| authority.client(Some("client"))),
+        Ok(Endpoints {
+            urls,
+            tls: self.tls.map(|ca| ca.client(Some("client"))),
         })
     }
 
-    fn flags(&self, place: u8, data: &Path) -> Vec<String> {
-        let places = 1..=self.options.members.len() as u8;
-        let cluster: Vec<String> = places.map(|place| format!("m{place}={}", self.url(place, 2380))).collect();
-        let (client, peer) = (self.url(place, 2379), self.url(place, 2380));
+    fn flags(&self, number: u8, data: &Path) -> Vec<String> {
+        let numbers = 1..=self.options.members.len() as u8;
+        let cluster: Vec<String> = numbers.map(|number| format!("m{number}={}", self.url(number, 2380))).collect();
+        let (client, peer) = (self.url(number, 2379), self.url(number, 2380));
         let mut flags = vec![
-            format!("--name=m{place}"),
+            format!("--name=m{number}"),
             format!("--data-dir={}", data.display()),
             format!("--listen-client-urls={client}"),
             format!("--advertise-client-urls={client}"),
@@ -80,39 +80,39 @@ impl Plan<'_> {
             format!("--heartbeat-interval={}", self.options.heartbeat.as_millis()),
             format!("--election-timeout={}", self.options.election.as_millis()),
         ];
-        let shown = self.tls.map(|authority| authority.flags_of(&format!("m{place}")));
-        flags.extend(shown.into_iter().flatten().map(|(name, value)| format!("--{name}={value}")));
+        let tls_flags = self.tls.map(|ca| ca.flags_of(&format!("m{number}")));
+        flags.extend(tls_flags.into_iter().flatten().map(|(name, value)| format!("--{name}={value}")));
         flags.extend(self.options.member_flags.iter().cloned());
         flags
     }
 
     /// A member, not yet started.
-    pub fn member(&self, place: u8, kind: Kind) -> anyhow::Result<Member> {
-        let folder = self.folder.join(format!("m{place}"));
-        std::fs::create_dir_all(&folder)?;
+    pub fn member(&self, number: u8, kind: BinaryKind) -> anyhow::Result<Member> {
+        let dir = self.dir.join(format!("m{number}"));
+        std::fs::create_dir_all(&dir)?;
         if let Some(bytes) = self.disk_bytes {
             command(
                 "mount",
-                &["-t", "tmpfs", "-o", &format!("size={bytes}"), "none", &folder.display().to_string()],
+                &["-t", "tmpfs", "-o", &format!("size={bytes}"), "none", &dir.display().to_string()],
             )?;
         }
         let mut variables = Vec::new();
-        if kind == Kind::Ours && self.options.has_failpoints {
-            variables.push(("GOFAIL_HTTP", format!("{}:{GOFAIL_PORT}", address(place))));
+        if kind == BinaryKind::Ours && self.options.has_failpoints {
+            variables.push(("GOFAIL_HTTP", format!("{}:{GOFAIL_PORT}", address(number))));
         }
-        if let (Kind::Ours, Some(library)) = (kind, &self.options.faketime) {
-            std::fs::write(clock_file(&folder), "+0")?;
+        if let (BinaryKind::Ours, Some(library)) = (kind, &self.options.faketime) {
+            std::fs::write(clock_file(&dir), "+0")?;
             variables.push(("LD_PRELOAD", library.display().to_string()));
-            variables.push(("FAKETIME_TIMESTAMP_FILE", clock_file(&folder).display().to_string()));
+            variables.push(("FAKETIME_TIMESTAMP_FILE", clock_file(&dir).display().to_string()));
             variables.push(("FAKETIME_CACHE_DURATION", String::from("1")));
             variables.push(("FAKETIME_DONT_FAKE_MONOTONIC", String::from("1")));
         }
         Ok(Member {
-            place,
-            control: self.doors()?.client(usize::from(place) - 1, Duration::from_secs(2)),
+            number,
+            control: self.endpoints()?.client(usize::from(number) - 1, Duration::from_secs(2)),
             binary: self.options.binary(kind)?.clone(),
-            flags: self.flags(place, &folder.join("data")),
-            folder,
+            flags: self.flags(number, &dir.join("data")),
+            dir,
             variables,
             fsync_delay: if self.options.is_production {
                 production::FSYNC
@@ -126,19 +126,19 @@ impl Plan<'_> {
     }
 }
 
-fn clock_file(folder: &Path) -> PathBuf {
-    folder.join("clock")
+fn clock_file(dir: &Path) -> PathBuf {
+    dir.join("clock")
 }
 
 impl Member {
     pub fn start(&mut self) -> anyhow::Result<()> {
-        assert!(self.child.is_none(), "m{} runs already", self.place);
+        assert!(self.child.is_none(), "m{} runs already", self.number);
         self.starts.fetch_add(1, Ordering::Relaxed);
         // The log is outside the member's directory, whose disk may be full.
-        let log = File::options().create(true).append(true).open(self.folder.with_extension("log"))?;
+        let log = File::options().create(true).append(true).open(self.dir.with_extension("log"))?;
         let mut command = Command::new("ip");
         command
-            .args(["netns", "exec", &namespace(self.place)])
+            .args(["netns", "exec", &namespace(self.number)])
             .arg(&self.binary)
             .args(&self.flags)
             .envs(self.variables.iter().map(|(name, value)| (name, value)))
@@ -146,19 +146,19 @@ impl Member {
             .stdout(log.try_clone()?)
             .stderr(log);
         let child = production::slow_fsync::spawn(&mut command, self.fsync_delay)
-            .with_context(|| format!("m{} can't be started", self.place))?;
+            .with_context(|| format!("m{} can't be started", self.number))?;
         self.child = Some(child);
         Ok(())
     }
 
     pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        let child = self.child.as_ref().with_context(|| format!("m{} does not run", self.place))?;
+        let child = self.child.as_ref().with_context(|| format!("m{} does not run", self.number))?;
         let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw).context("a process id")?;
         Ok(kill_process(pid, signal)?)
     }
 
     /// Reaps the process if it has exited, and returns its exit status once.
-    pub fn ended(&mut self) -> anyhow::Result<Option<ExitStatus>> {
+    pub fn try_wait(&mut self) -> anyhow::Result<Option<ExitStatus>> {
         let Some(child) = &mut self.child else { return Ok(None) };
         let status = child.try_wait()?;
         if status.is_some() {
@@ -172,14 +172,14 @@ impl Member {
     }
 
     /// Waits for the process to exit, without signalling it.
-    pub async fn wait_ended(&mut self, limit: Duration) -> anyhow::Result<ExitStatus> {
-        let begun = Instant::now();
+    pub async fn wait_for_exit(&mut self, timeout: Duration) -> anyhow::Result<ExitStatus> {
+        let started = Instant::now();
         loop {
-            if let Some(status) = self.ended()? {
+            if let Some(status) = self.try_wait()? {
                 return Ok(status);
             }
-            if begun.elapsed() > limit {
-                bail!("m{} still runs after {limit:?}\n{}", self.place, self.log_tail());
+            if started.elapsed() > timeout {
+                bail!("m{} still runs after {timeout:?}\n{}", self.number, self.log_tail());
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -196,7 +196,7 @@ impl Member {
 
     /// The last lines of its log.
     pub fn log_tail(&self) -> String {
-        let text = std::fs::read(self.folder.with_extension("log")).unwrap_or_default();
+        let text = std::fs::read(self.dir.with_extension("log")).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(12)..].join("\n")
@@ -205,27 +205,27 @@ impl Member {
     /// Fills its disk to the last byte.
     pub fn fill_disk(&self) -> anyhow::Result<()> {
         use std::io::Write;
-        let mut ballast = File::create(self.folder.join("ballast"))?;
-        for piece in [1 << 20, 1 << 12, 1] {
-            while ballast.write_all(&vec![0xff; piece]).is_ok() {}
+        let mut ballast = File::create(self.dir.join("ballast"))?;
+        for chunk_bytes in [1 << 20, 1 << 12, 1] {
+            while ballast.write_all(&vec![0xff; chunk_bytes]).is_ok() {}
         }
         Ok(())
     }
 
     pub fn free_disk(&self) -> anyhow::Result<()> {
-        Ok(std::fs::remove_file(self.folder.join("ballast"))?)
+        Ok(std::fs::remove_file(self.dir.join("ballast"))?)
     }
 
     /// Sets the offset of the member's wall clock from the real time, through libfaketime.
     pub fn set_clock(&self, seconds: i64) -> anyhow::Result<()> {
-        Ok(std::fs::write(clock_file(&self.folder), format!("{seconds:+}"))?)
+        Ok(std::fs::write(clock_file(&self.dir), format!("{seconds:+}"))?)
     }
 
     /// Arms a failpoint; without terms clears it.
     pub fn set_failpoint(&self, name: &str, terms: Option<&str>) -> anyhow::Result<()> {
         use std::io::{Read, Write};
         let mut stream =
-            std::net::TcpStream::connect((address(self.place), GOFAIL_PORT)).context("no failpoints are served")?;
+            std::net::TcpStream::connect((address(self.number), GOFAIL_PORT)).context("no failpoints are served")?;
         stream.set_read_timeout(Some(Duration::from_secs(5)))?;
         let (method, body) = terms.map_or(("DELETE", ""), |terms| ("PUT", terms));
         write!(
@@ -233,10 +233,10 @@ impl Member {
             "{method} /{name} HTTP/1.1\r\nHost: m\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
             body.len()
         )?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        if !answer.starts_with("HTTP/1.1 2") {
-            bail!("{method} {name}: {}", answer.lines().next().unwrap_or_default());
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        if !response.starts_with("HTTP/1.1 2") {
+            bail!("{method} {name}: {}", response.lines().next().unwrap_or_default());
         }
         Ok(())
     }
@@ -246,7 +246,7 @@ impl Drop for Member {
     fn drop(&mut self) {
         let _ = self.kill();
         if self.has_own_disk {
-            let _ = command("umount", &[&self.folder.display().to_string()]);
+            let _ = command("umount", &[&self.dir.display().to_string()]);
         }
     }
 }

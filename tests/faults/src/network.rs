@@ -14,7 +14,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use sim::cluster::Chance;
+use sim::cluster::SimRng;
 
 use crate::sandbox::command;
 
@@ -23,13 +23,13 @@ pub const CLIENTS: u8 = 100;
 /// The MTU of a TUN device, and so the maximum size of a read.
 const MTU_BYTES: usize = 1500;
 
-pub fn address(place: u8) -> Ipv4Addr {
-    Ipv4Addr::new(10, 77, 0, place)
+pub fn address(host: u8) -> Ipv4Addr {
+    Ipv4Addr::new(10, 77, 0, host)
 }
 
 /// The network namespace of a member.
-pub fn namespace(place: u8) -> String {
-    format!("m{place}")
+pub fn namespace(host: u8) -> String {
+    format!("m{host}")
 }
 
 /// The conditions in one direction between two hosts.
@@ -38,7 +38,7 @@ pub struct Link {
     pub is_cut: bool,
     pub delay: Duration,
     /// The delay varies uniformly by up to this much in either direction.
-    pub spread: Duration,
+    pub jitter: Duration,
     /// The packets lost per 1000.
     pub loss: u32,
 }
@@ -46,8 +46,8 @@ pub struct Link {
 /// Packets in flight as (arrival time, sequence number, receiver's index, bytes), the earliest first.
 type Delayed = BinaryHeap<Reverse<(Instant, u64, u8, Vec<u8>)>>;
 
-struct Wire {
-    places: Vec<u8>,
+struct Router {
+    hosts: Vec<u8>,
     devices: Vec<File>,
     links: RwLock<Vec<Link>>,
     delayed: Mutex<(Delayed, u64)>,
@@ -57,7 +57,7 @@ struct Wire {
 /// A handle to the network. Its threads run until the process exits.
 #[derive(Clone)]
 pub struct Network {
-    wire: Arc<Wire>,
+    router: Arc<Router>,
     /// Between members, when the network is healthy.
     round_trip: Duration,
 }
@@ -65,37 +65,37 @@ pub struct Network {
 impl Network {
     /// Connects members 1 to `members`, each in its own namespace, and the clients in this process's namespace.
     pub fn new(members: u8, round_trip: Duration) -> anyhow::Result<Network> {
-        let places: Vec<u8> = (1..=members).chain([CLIENTS]).collect();
-        let devices = places.iter().map(|place| device(*place)).collect::<anyhow::Result<Vec<File>>>()?;
-        let links = RwLock::new(vec![Link::default(); places.len() * places.len()]);
-        let wire = Arc::new(Wire {
-            places,
+        let hosts: Vec<u8> = (1..=members).chain([CLIENTS]).collect();
+        let devices = hosts.iter().map(|host| device(*host)).collect::<anyhow::Result<Vec<File>>>()?;
+        let links = RwLock::new(vec![Link::default(); hosts.len() * hosts.len()]);
+        let router = Arc::new(Router {
+            hosts,
             devices,
             links,
             delayed: Mutex::default(),
             arrival: Condvar::new(),
         });
-        for from in 0..wire.places.len() {
-            let wire = wire.clone();
+        for from in 0..router.hosts.len() {
+            let router = router.clone();
             std::thread::Builder::new()
                 .name(format!("wire-{from}"))
-                .spawn(move || wire.read(from))?;
+                .spawn(move || router.read(from))?;
         }
-        let delays = wire.clone();
+        let delays = router.clone();
         std::thread::Builder::new()
             .name(String::from("wire-delay"))
-            .spawn(move || delays.deliver_late())?;
-        Ok(Network { wire, round_trip })
+            .spawn(move || delays.deliver_delayed())?;
+        Ok(Network { router, round_trip })
     }
 
     /// Applies `link` to each direction for which `selects(sender, receiver)` is true.
-    pub fn set(&self, link: Link, picks: impl Fn(u8, u8) -> bool) {
-        let places = &self.wire.places;
-        let mut links = self.wire.links.write().unwrap_or_else(PoisonError::into_inner);
-        for (from, sender) in places.iter().enumerate() {
-            for (to, receiver) in places.iter().enumerate() {
-                if picks(*sender, *receiver) {
-                    links[from * places.len() + to] = link;
+    pub fn set(&self, link: Link, selects: impl Fn(u8, u8) -> bool) {
+        let hosts = &self.router.hosts;
+        let mut links = self.router.links.write().unwrap_or_else(PoisonError::into_inner);
+        for (from, sender) in hosts.iter().enumerate() {
+            for (to, receiver) in hosts.iter().enumerate() {
+                if selects(*sender, *receiver) {
+                    links[from * hosts.len() + to] = link;
                 }
             }
         }
@@ -112,33 +112,33 @@ impl Network {
     }
 }
 
-impl Wire {
+impl Router {
     fn read(&self, from: usize) {
-        let mut chance = Chance::new(from as u64);
+        let mut rng = SimRng::new(from as u64);
         let mut packet = [0; MTU_BYTES];
         while let Ok(size) = (&self.devices[from]).read(&mut packet) {
             let packet = &packet[..size];
             // Forwards only IPv4 packets to known hosts. Byte 19 is the last byte of the destination address.
             let to = (size >= 20 && packet[0] >> 4 == 4)
-                .then(|| self.places.iter().position(|place| *place == packet[19]))
+                .then(|| self.hosts.iter().position(|host| *host == packet[19]))
                 .flatten();
             if let Some(to) = to {
-                self.pass(from, to, packet, &mut chance);
+                self.forward(from, to, packet, &mut rng);
             }
         }
     }
 
-    fn pass(&self, from: usize, to: usize, packet: &[u8], chance: &mut Chance) {
-        let link = self.links.read().unwrap_or_else(PoisonError::into_inner)[from * self.places.len() + to];
-        if link.is_cut || chance.below(1000) < u64::from(link.loss) {
+    fn forward(&self, from: usize, to: usize, packet: &[u8], rng: &mut SimRng) {
+        let link = self.links.read().unwrap_or_else(PoisonError::into_inner)[from * self.hosts.len() + to];
+        if link.is_cut || rng.below(1000) < u64::from(link.loss) {
             return;
         }
         if link.delay.is_zero() {
             self.write(to, packet);
             return;
         }
-        let spread = Duration::from_micros(chance.below(2 * link.spread.as_micros() as u64 + 1));
-        let at = Instant::now() + (link.delay + spread).saturating_sub(link.spread);
+        let jitter = Duration::from_micros(rng.below(2 * link.jitter.as_micros() as u64 + 1));
+        let at = Instant::now() + (link.delay + jitter).saturating_sub(link.jitter);
         let mut delayed = self.delayed.lock().unwrap_or_else(PoisonError::into_inner);
         delayed.1 += 1;
         let number = delayed.1;
@@ -151,7 +151,7 @@ impl Wire {
         let _ = (&self.devices[to]).write(packet);
     }
 
-    fn deliver_late(&self) {
+    fn deliver_delayed(&self) {
         let mut delayed = self.delayed.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
             let now = Instant::now();
@@ -171,15 +171,15 @@ impl Wire {
 }
 
 /// Creates the host's TUN device in its namespace. Packets that the host sends are read from the returned file.
-fn device(place: u8) -> anyhow::Result<File> {
-    let (name, address) = (format!("q{place}"), format!("{}/24", address(place)));
+fn device(host: u8) -> anyhow::Result<File> {
+    let (name, address) = (format!("q{host}"), format!("{}/24", address(host)));
     let file = attach(&name).with_context(|| format!("the TUN device {name}"))?;
-    if place == CLIENTS {
+    if host == CLIENTS {
         command("ip", &["addr", "add", &address, "dev", &name])?;
         command("ip", &["link", "set", &name, "up"])?;
         return Ok(file);
     }
-    let namespace = namespace(place);
+    let namespace = namespace(host);
     command("ip", &["netns", "add", &namespace])?;
     command("ip", &["link", "set", &name, "netns", &namespace])?;
     command("ip", &["-n", &namespace, "addr", "add", &address, "dev", &name])?;

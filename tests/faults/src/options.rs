@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 
 use crate::fault::Fault;
-use crate::load::Pace;
+use crate::load::LoadConfig;
 
 pub const HELP: &str = "\
 Runs clusters of real processes, each member in its own network namespace, breaks them, and checks what their clients \
@@ -40,7 +40,7 @@ saw.
 
 /// Which binary a member runs. The `Debug` output of the variants appears in the report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum BinaryKind {
     Ours,
     Go,
 }
@@ -49,7 +49,7 @@ pub enum Kind {
 pub struct Options {
     pub etcd: Option<PathBuf>,
     pub go: Option<PathBuf>,
-    pub members: Vec<Kind>,
+    pub members: Vec<BinaryKind>,
     pub is_tls: bool,
     pub is_production: bool,
     pub faults: Vec<Fault>,
@@ -75,7 +75,7 @@ impl Default for Options {
         Options {
             etcd: None,
             go: None,
-            members: vec![Kind::Ours; 3],
+            members: vec![BinaryKind::Ours; 3],
             is_tls: false,
             is_production: false,
             faults: Fault::SMOKE.to_vec(),
@@ -139,20 +139,20 @@ impl Options {
         Ok(Some(options))
     }
 
-    pub fn pace(&self) -> Pace {
-        Pace {
+    pub fn load_config(&self) -> LoadConfig {
+        LoadConfig {
             workers: self.workers,
-            applications: 0,
+            failover_workers: 0,
             pause: self.pause,
-            probe: self.probe,
+            probe_interval: self.probe,
             seed: self.seed,
         }
     }
 
-    pub fn binary(&self, kind: Kind) -> anyhow::Result<&PathBuf> {
+    pub fn binary(&self, kind: BinaryKind) -> anyhow::Result<&PathBuf> {
         let (binary, flag) = match kind {
-            Kind::Ours => (&self.etcd, "--etcd"),
-            Kind::Go => (&self.go, "--go"),
+            BinaryKind::Ours => (&self.etcd, "--etcd"),
+            BinaryKind::Go => (&self.go, "--go"),
         };
         let binary = binary.as_ref().with_context(|| format!("{flag} must say which binary to start"))?;
         if !binary.exists() {
@@ -162,10 +162,10 @@ impl Options {
     }
 }
 
-fn kind(word: &str) -> anyhow::Result<Kind> {
+fn kind(word: &str) -> anyhow::Result<BinaryKind> {
     match word {
-        "ours" => Ok(Kind::Ours),
-        "go" => Ok(Kind::Go),
+        "ours" => Ok(BinaryKind::Ours),
+        "go" => Ok(BinaryKind::Go),
         _ => bail!("a member is `ours` or `go`, not {word:?}"),
     }
 }
@@ -176,7 +176,7 @@ fn faults(list: &str) -> anyhow::Result<Vec<Fault>> {
         "all" => Ok(Fault::ALL.to_vec()),
         _ => list
             .split(',')
-            .map(|word| Fault::named(word).with_context(|| format!("no fault is called {word:?}")))
+            .map(|word| Fault::from_name(word).with_context(|| format!("no fault is called {word:?}")))
             .collect(),
     }
 }
@@ -190,19 +190,19 @@ mod tests {
     }
 
     #[test]
-    fn a_mixed_cluster() {
-        let this = std::env::current_exe().expect("we run");
+    fn parses_a_mixed_cluster() {
+        let this = std::env::current_exe().expect("the test's path");
         let binary = this.display();
         let line =
             format!("--etcd {binary} --go {binary} --members ours,go,ours --faults kill-any,slow-net --rounds 7 --tls");
         let options = parse(&line).expect("parses").expect("no help");
-        assert_eq!(options.members, [Kind::Ours, Kind::Go, Kind::Ours]);
+        assert_eq!(options.members, [BinaryKind::Ours, BinaryKind::Go, BinaryKind::Ours]);
         assert_eq!(options.faults, [Fault::KillAny, Fault::SlowNet]);
         assert_eq!((options.rounds, options.is_tls), (7, true));
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn errors_name_the_invalid_argument() {
         let error = |line: &str| parse(line).map(drop).expect_err("refused").to_string();
         assert_eq!(error("--members ours,go"), "--etcd must say which binary to start");
         assert_eq!(error("--members python"), "a member is `ours` or `go`, not \"python\"");
@@ -215,7 +215,7 @@ mod tests {
     #[test]
     fn every_fault_has_one_name() {
         for fault in Fault::ALL {
-            assert_eq!(Fault::named(fault.name()), Some(fault));
+            assert_eq!(Fault::from_name(fault.name()), Some(fault));
         }
     }
 }

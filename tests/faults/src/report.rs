@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::fault::Fault;
 use crate::options::Options;
 
-pub struct Row {
+pub struct FaultReport {
     pub fault: Fault,
     election: Duration,
     /// Per round, the time from the fault to the first acknowledgement of a write that began after it.
@@ -22,14 +22,14 @@ pub struct Row {
     /// The number of watch events; `None` if the check failed or did not run.
     pub events: Option<usize>,
     /// The number of responses checked against the history; `None` if the check failed or did not run.
-    pub answers: Option<usize>,
+    pub responses: Option<usize>,
     pub are_hashes_equal: bool,
     pub violations: Vec<String>,
 }
 
-impl Row {
-    pub fn new(fault: Fault, options: &Options) -> Row {
-        Row {
+impl FaultReport {
+    pub fn new(fault: Fault, options: &Options) -> FaultReport {
+        FaultReport {
             fault,
             election: options.election,
             gaps: Vec::new(),
@@ -41,18 +41,18 @@ impl Row {
             revision: 0,
             keys: None,
             events: None,
-            answers: None,
+            responses: None,
             are_hashes_equal: false,
             violations: Vec::new(),
         }
     }
 
-    fn gap(&self, gap: Option<&Duration>) -> String {
-        let Some(gap) = gap else { return String::from("-") };
+    fn format_gap(&self, format_gap: Option<&Duration>) -> String {
+        let Some(format_gap) = format_gap else { return String::from("-") };
         format!(
             "{:.0} ms ({:.2} el.)",
-            gap.as_secs_f64() * 1e3,
-            gap.as_secs_f64() / self.election.as_secs_f64()
+            format_gap.as_secs_f64() * 1e3,
+            format_gap.as_secs_f64() / self.election.as_secs_f64()
         )
     }
 }
@@ -63,13 +63,13 @@ fn median(sorted: &[Duration]) -> Option<Duration> {
     Some((*low + *high) / 2)
 }
 
-impl fmt::Display for Row {
+impl fmt::Display for FaultReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut gaps = self.gaps.clone();
         gaps.sort_unstable();
         // A check that fails records a violation; the production profile skips one check.
         let otherwise = if self.violations.is_empty() { "not checked" } else { "NO" };
-        let said = |is_so: bool| if is_so { "yes" } else { otherwise };
+        let verdict = |passed: bool| if passed { "yes" } else { otherwise };
         let count = |count: Option<usize>| count.unwrap_or_default();
         writeln!(
             f,
@@ -77,8 +77,8 @@ impl fmt::Display for Row {
             self.fault.name(),
             gaps.len(),
             self.round_time.as_secs_f64(),
-            self.gap(median(&gaps).as_ref()),
-            self.gap(gaps.last())
+            self.format_gap(median(&gaps).as_ref()),
+            self.format_gap(gaps.last())
         )?;
         writeln!(
             f,
@@ -89,13 +89,13 @@ impl fmt::Display for Row {
             f,
             "    linearizable: {} ({} keys); watches complete: {} ({} events); answers right: {} ({}); HashKV equal: \
              {}",
-            said(self.keys.is_some()),
+            verdict(self.keys.is_some()),
             count(self.keys),
-            said(self.events.is_some()),
+            verdict(self.events.is_some()),
             count(self.events),
-            said(self.answers.is_some()),
-            count(self.answers),
-            said(self.are_hashes_equal)
+            verdict(self.responses.is_some()),
+            count(self.responses),
+            verdict(self.are_hashes_equal)
         )?;
         for violation in &self.violations {
             write!(f, "\n    VIOLATION: {}", violation.trim_end().replace('\n', "\n      "))?;
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_middle_of_gaps() {
+    fn the_median_handles_empty_odd_and_even_counts() {
         let median = |gaps: &[u64]| median(&gaps.iter().map(|ms| Duration::from_millis(*ms)).collect::<Vec<_>>());
         assert_eq!(median(&[]), None);
         assert_eq!(median(&[4]), Some(Duration::from_millis(4)));

@@ -14,7 +14,7 @@ use anyhow::{Context, bail};
 const INSIDE: &str = "QUORATE_FAULTS_FOLDER";
 
 /// The working directory, if this is the inner process.
-pub fn folder() -> Option<std::path::PathBuf> {
+pub fn work_dir() -> Option<std::path::PathBuf> {
     std::env::var_os(INSIDE).map(Into::into)
 }
 
@@ -27,8 +27,8 @@ pub async fn run(keep: Option<&Path>) -> anyhow::Result<ExitCode> {
         bail!("the fault tests need TUN devices, and /dev/net/tun does not exist here");
     }
     let temporary = tempfile::Builder::new().prefix("quorate-faults-").tempdir()?;
-    let folder = keep.unwrap_or(temporary.path());
-    std::fs::create_dir_all(folder)?;
+    let dir = keep.unwrap_or(temporary.path());
+    std::fs::create_dir_all(dir)?;
     // setpriv kills unshare if this process dies, even by SIGKILL. unshare then kills its child.
     let mut child = Command::new("setpriv")
         .args([
@@ -46,7 +46,7 @@ pub async fn run(keep: Option<&Path>) -> anyhow::Result<ExitCode> {
         ])
         .arg(std::env::current_exe()?)
         .args(std::env::args_os().skip(1))
-        .env(INSIDE, folder)
+        .env(INSIDE, dir)
         .stdin(Stdio::null())
         .spawn()
         .context("setpriv and unshare (util-linux) are needed")?;

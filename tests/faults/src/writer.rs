@@ -19,10 +19,10 @@ use api::pb::etcdserverpb as pb;
 use client::Client;
 use sim::checkers::{Key, Operation, Revision, Seen, durable, linearizable, revisions, watches};
 
-use crate::doors::{Doors, tls_from_files};
-use crate::load::{Load, Pace};
-use crate::record::{RANGE, Record};
-use crate::watching::Watchers;
+use crate::endpoints::{Endpoints, tls_from_files};
+use crate::load::{Load, LoadConfig};
+use crate::recorder::{RANGE, Recorder};
+use crate::watchers::Watchers;
 
 pub const HELP: &str = "\
   faults writer --cacert FILE --cert FILE --key FILE URL...
@@ -31,154 +31,159 @@ standard input
 ";
 
 /// How long a check waits for the cluster.
-const PATIENCE: Duration = Duration::from_secs(60);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 const READER: u32 = 1_000_000;
 /// A light load, because the cluster shares its host with other work.
-const PACE: Pace = Pace {
+const LOAD: LoadConfig = LoadConfig {
     workers: 3,
-    applications: 3,
+    failover_workers: 3,
     pause: Duration::from_millis(30),
-    probe: Duration::from_millis(20),
+    probe_interval: Duration::from_millis(20),
     seed: 1,
 };
 
 pub async fn run(arguments: impl Iterator<Item = String>) -> anyhow::Result<ExitCode> {
-    let doors = doors(arguments)?;
-    let mut is_kept = true;
-    let (mut record, mut watchers) = begin(&doors).await?;
-    let mut load = Some(Load::start(&doors, record.clone(), PACE));
-    while let Some(order) = tokio::task::spawn_blocking(order).await?? {
+    let endpoints = parse_endpoints(arguments)?;
+    let mut all_passed = true;
+    let (mut recorder, mut watchers) = start_history(&endpoints).await?;
+    let mut load = Some(Load::start(&endpoints, recorder.clone(), LOAD));
+    while let Some(command) = tokio::task::spawn_blocking(read_command).await?? {
         if let Some(load) = load.take() {
             // The command may arrive before the first write is acknowledged. If none ever is, the check reports it.
-            let begun = Instant::now();
-            while written(&record.operations()).is_err() && begun.elapsed() < PATIENCE {
-                tokio::time::sleep(PACE.probe).await;
+            let started = Instant::now();
+            while acknowledged_writes(&recorder.operations()).is_err() && started.elapsed() < CHECK_TIMEOUT {
+                tokio::time::sleep(LOAD.probe_interval).await;
             }
             load.stop().await;
         }
-        let verdict = match order {
-            Order::Rest => {
-                written(&record.operations()).map(|writes| format!("{writes} writes were acknowledged until now"))
-            }
-            Order::Judge => judge(&doors, &record, &watchers).await,
-            Order::Restored(revision) => judge_restored(&doors, &record, revision).await,
+        let verdict = match command {
+            Command::Rest => acknowledged_writes(&recorder.operations())
+                .map(|writes| format!("{writes} writes were acknowledged until now")),
+            Command::Judge => check_history(&endpoints, &recorder, &watchers).await,
+            Command::Restored(revision) => check_restore(&endpoints, &recorder, revision).await,
         };
-        is_kept &= verdict.is_ok();
+        all_passed &= verdict.is_ok();
         match verdict {
-            Ok(said) => println!("kept: {said}"),
-            Err(fault) => println!("BROKEN: {}", format!("{fault:#}").trim_end().replace('\n', "; ")),
+            Ok(summary) => println!("kept: {summary}"),
+            Err(violation) => println!("BROKEN: {}", format!("{violation:#}").trim_end().replace('\n', "; ")),
         }
-        match order {
-            Order::Rest => continue,
-            Order::Judge => {}
-            Order::Restored(_) => (record, watchers) = begin(&doors).await?,
+        match command {
+            Command::Rest => continue,
+            Command::Judge => {}
+            Command::Restored(_) => (recorder, watchers) = start_history(&endpoints).await?,
         }
-        load = Some(Load::start(&doors, record.clone(), PACE));
+        load = Some(Load::start(&endpoints, recorder.clone(), LOAD));
     }
-    Ok(if is_kept { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if all_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn doors(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Doors> {
+fn parse_endpoints(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Endpoints> {
     let mut files: HashMap<String, PathBuf> = HashMap::new();
-    let mut endpoints = Vec::new();
+    let mut urls = Vec::new();
     while let Some(argument) = arguments.next() {
         match argument.as_str() {
             "--cacert" | "--cert" | "--key" => {
                 let value = arguments.next().with_context(|| format!("{argument} wants a value"))?;
                 files.insert(argument, value.into());
             }
-            url => endpoints.push(url.parse().with_context(|| String::from(url))?),
+            url => urls.push(url.parse().with_context(|| String::from(url))?),
         }
     }
-    if endpoints.is_empty() {
+    if urls.is_empty() {
         bail!("no URL says where to write");
     }
     let file = |name: &str| files.get(name).with_context(|| format!("{name} is missing"));
     let tls = Some(tls_from_files(file("--cacert")?, file("--cert")?, file("--key")?)?);
-    Ok(Doors { endpoints, tls })
+    Ok(Endpoints { urls, tls })
 }
 
 #[derive(Clone, Copy)]
-enum Order {
+enum Command {
     Judge,
     Rest,
     Restored(Revision),
 }
 
 /// Reads the next command from stdin; `None` at EOF.
-fn order() -> anyhow::Result<Option<Order>> {
+fn read_command() -> anyhow::Result<Option<Command>> {
     let mut line = String::new();
     if std::io::stdin().read_line(&mut line)? == 0 {
         return Ok(None);
     }
     match line.split_whitespace().collect::<Vec<_>>()[..] {
-        ["judge"] => Ok(Some(Order::Judge)),
-        ["rest"] => Ok(Some(Order::Rest)),
-        ["restored", revision] => Ok(Some(Order::Restored(revision.parse()?))),
+        ["judge"] => Ok(Some(Command::Judge)),
+        ["rest"] => Ok(Some(Command::Rest)),
+        ["restored", revision] => Ok(Some(Command::Restored(revision.parse()?))),
         _ => bail!("not an order: {line:?}"),
     }
 }
 
 /// Deletes the recorded keys, because the checkers assume that a history starts without them.
-async fn begin(doors: &Doors) -> anyhow::Result<(Arc<Record>, Watchers)> {
+async fn start_history(endpoints: &Endpoints) -> anyhow::Result<(Arc<Recorder>, Watchers)> {
     let request = pb::DeleteRangeRequest {
         key: RANGE.0.into(),
         range_end: RANGE.1.into(),
         ..Default::default()
     };
-    let emptied = patiently(doors, async |client| client.delete_range(&request).await).await?;
+    let emptied = call_any_member(endpoints, async |client| client.delete_range(&request).await).await?;
     let revision = emptied.header.context("an answer without a header")?.revision;
-    Ok((Arc::new(Record::new(16, false)), Watchers::of_the_record(doors, revision + 1)))
+    Ok((
+        Arc::new(Recorder::new(16, false)),
+        Watchers::for_recorded_keys(endpoints, revision + 1),
+    ))
 }
 
 /// Tries the members in turn until a call succeeds.
-async fn patiently<T>(doors: &Doors, ask: impl AsyncFn(Client) -> Result<T, api::Status>) -> anyhow::Result<T> {
-    let begun = Instant::now();
+async fn call_any_member<T>(
+    endpoints: &Endpoints,
+    call: impl AsyncFn(Client) -> Result<T, api::Status>,
+) -> anyhow::Result<T> {
+    let started = Instant::now();
     loop {
-        for client in doors.clients(PATIENCE) {
-            match ask(client).await {
-                Ok(answer) => return Ok(answer),
-                Err(status) if begun.elapsed() > PATIENCE => bail!("no member answers: {}", status.message),
+        for client in endpoints.clients(CHECK_TIMEOUT) {
+            match call(client).await {
+                Ok(response) => return Ok(response),
+                Err(status) if started.elapsed() > CHECK_TIMEOUT => bail!("no member answers: {}", status.message),
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
             }
         }
     }
 }
 
-async fn read_all(doors: &Doors, record: &Record) -> anyhow::Result<HashMap<Key, Seen>> {
-    let (_, found) = patiently(doors, async |client| record.read_all(&client, READER).await).await?;
+async fn read_all(endpoints: &Endpoints, recorder: &Recorder) -> anyhow::Result<HashMap<Key, Seen>> {
+    let (_, found) = call_any_member(endpoints, async |client| recorder.read_all(&client, READER).await).await?;
     Ok(found.into_iter().collect())
 }
 
-async fn judge(doors: &Doors, record: &Record, watchers: &Watchers) -> anyhow::Result<String> {
-    let found = read_all(doors, record).await?;
-    let operations = record.operations();
+async fn check_history(endpoints: &Endpoints, recorder: &Recorder, watchers: &Watchers) -> anyhow::Result<String> {
+    let found = read_all(endpoints, recorder).await?;
+    let operations = recorder.operations();
     if let Some(lost) = durable::lost(&operations, &found).first() {
         bail!("{lost}");
     }
-    linearizable::check(&operations).map_err(|fault| anyhow::anyhow!("{fault}"))?;
-    revisions::check(&operations).map_err(|fault| anyhow::anyhow!("{fault}"))?;
+    linearizable::check(&operations).map_err(|violation| anyhow::anyhow!("{violation}"))?;
+    revisions::check(&operations).map_err(|violation| anyhow::anyhow!("{violation}"))?;
     let revisions = found.values().map(|seen| seen.mod_revision);
     let last = revisions.chain(operations.iter().filter_map(Operation::acknowledged)).max();
-    let watches = watchers.shown(last.unwrap_or_default(), PATIENCE).await?;
+    let watches = watchers.wait_for_revision(last.unwrap_or_default(), CHECK_TIMEOUT).await?;
     let events = watches::check(&operations, &watches)
-        .map_err(|(number, fault)| anyhow::anyhow!("watcher {number}: {fault}"))?;
+        .map_err(|(number, violation)| anyhow::anyhow!("watcher {number}: {violation}"))?;
     Ok(format!(
         "{} writes acknowledged, none lost; {} operations linearizable; {events} events for {} watchers, none lost or \
          doubled; longest wait for a write {:.1} s; of calls to one member {} failed, of those to any member {}",
-        written(&operations)?,
+        acknowledged_writes(&operations)?,
         operations.len(),
         watches.len(),
         longest_gap(&operations).as_secs_f64(),
-        record.failed(|client| client <= PACE.workers),
-        record.failed(|client| client > PACE.workers && client != READER),
+        recorder.failed(|client| client <= LOAD.workers),
+        recorder.failed(|client| client > LOAD.workers && client != READER),
     ))
 }
 
-async fn judge_restored(doors: &Doors, record: &Record, revision: Revision) -> anyhow::Result<String> {
-    let mut operations = record.operations();
+async fn check_restore(endpoints: &Endpoints, recorder: &Recorder, revision: Revision) -> anyhow::Result<String> {
+    let mut operations = recorder.operations();
     operations.retain(|operation| operation.acknowledged().is_none_or(|acknowledged| acknowledged <= revision));
-    let found = read_all(doors, record).await?;
+    let found = read_all(endpoints, recorder).await?;
     if let Some(lost) = durable::lost(&operations, &found).first() {
         bail!("{lost}");
     }
@@ -187,12 +192,12 @@ async fn judge_restored(doors: &Doors, record: &Record, revision: Revision) -> a
     }
     Ok(format!(
         "all {} writes up to revision {revision} are there, and nothing later",
-        written(&operations)?
+        acknowledged_writes(&operations)?
     ))
 }
 
 /// Counts the acknowledged writes. Fails if there are none, because such a history proves nothing.
-fn written(operations: &[Operation]) -> anyhow::Result<usize> {
+fn acknowledged_writes(operations: &[Operation]) -> anyhow::Result<usize> {
     match operations.iter().filter_map(Operation::acknowledged).count() {
         0 => bail!("no write was acknowledged"),
         writes => Ok(writes),

@@ -17,11 +17,11 @@ impl Proxy {
         let proxy = Proxy(Arc::new(listener.local_addr()?));
         let alive = Arc::downgrade(&proxy.0);
         spawn(move || {
-            for near in listener.incoming().flatten().take_while(|_| alive.strong_count() > 0) {
-                let Ok(far) = TcpStream::connect(target) else { continue };
-                let (near, far) = (Arc::new(near), Arc::new(far));
-                forward(near.clone(), far.clone(), round_trip / 2);
-                forward(far, near, round_trip / 2);
+            for downstream in listener.incoming().flatten().take_while(|_| alive.strong_count() > 0) {
+                let Ok(upstream) = TcpStream::connect(target) else { continue };
+                let (downstream, upstream) = (Arc::new(downstream), Arc::new(upstream));
+                forward(downstream.clone(), upstream.clone(), round_trip / 2);
+                forward(upstream, downstream, round_trip / 2);
             }
         });
         Ok(proxy)

@@ -45,7 +45,7 @@ pub const REMOVED: &[u8] = b"removed";
 /// Encodes JSON as Go does, which also escapes the characters that are special in HTML. They can only occur inside
 /// strings, so a plain replacement is safe.
 fn go_json(value: &impl serde::Serialize) -> String {
-    let text = serde_json::to_string(value).expect("plain structs have JSON");
+    let text = serde_json::to_string(value).expect("plain structs always serialize");
     if !text.contains(['<', '>', '&', '\u{2028}', '\u{2029}']) {
         return text;
     }

@@ -47,14 +47,14 @@ fn commits_after_a_failed_sync_outlive_a_power_cut() {
         disk.fault_at(disk.calls() + call, Fault::Errno(EIO));
         backend.append(batch(4));
         let failed = committer.commit().is_err();
-        assert!(failed || call == 5, "call {call} went by unseen");
+        assert!(failed || call == 5, "the failure of call {call} was not reported");
 
         let next = disk.kill();
         next.clear_faults();
         let (backend, mut committer) = open(&next);
-        let begun = backend.consistent_index().0;
-        assert!(begun >= 3, "call {call}");
-        for index in begun + 1..begun + 4 {
+        let start_index = backend.consistent_index().0;
+        assert!(start_index >= 3, "call {call}");
+        for index in start_index + 1..start_index + 4 {
             backend.append(batch(index));
             committer.commit().expect("commits");
             let (after, _) = open(&next.crash_losing_all());

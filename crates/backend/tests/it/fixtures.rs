@@ -62,7 +62,7 @@ fn entries(view: &ReadView, bucket: Bucket) -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 #[test]
-fn hashes() {
+fn hashes_and_sizes_match_etcd() {
     for name in FIXTURES {
         let want = expected(name);
         for read_only in [true, false] {
@@ -83,7 +83,7 @@ fn hashes() {
 }
 
 #[test]
-fn small_buckets() {
+fn small_buckets_round_trip() {
     for name in FIXTURES {
         let want = expected(name);
         let view = open(name, true).view();
@@ -119,7 +119,7 @@ fn small_buckets() {
 }
 
 #[test]
-fn versions() {
+fn storage_versions_parse_and_migrate() {
     assert_eq!("3.6.0".parse(), Ok(StorageVersion::V3_6));
     assert_eq!("3.6".parse::<StorageVersion>(), Err(()));
     assert_eq!(StorageVersion::V3_7.to_string(), "3.7.0");
@@ -136,7 +136,7 @@ fn versions() {
 }
 
 #[test]
-fn a_version_from_the_future_is_refused() {
+fn newer_storage_version_is_rejected() {
     let backend = open("3.7.1-clean", false);
     let mut batch = backend::Batch::new();
     batch.put(Bucket::Meta, schema::STORAGE_VERSION, "3.8.0");
@@ -146,7 +146,7 @@ fn a_version_from_the_future_is_refused() {
 }
 
 #[test]
-fn images_open_again() {
+fn image_opens_with_the_same_content() {
     let disk = SimDisk::new();
     disk.install_file(Path::new("/db"), &db("3.7.1-clean")).unwrap();
     let options = Options {
@@ -169,7 +169,7 @@ fn images_open_again() {
     assert_eq!(image.len() as u64, backend.size());
     let copy = SimDisk::new();
     copy.install_file(Path::new("/db"), &image).unwrap();
-    let (again, _) = Backend::open(&copy.dyn_disk(), Path::new("/db"), options).unwrap();
-    assert_eq!(again.view().hash().unwrap(), view.hash().unwrap());
-    assert_eq!(again.view().get(Bucket::Cluster, b"k").unwrap().unwrap(), "v");
+    let (reopened, _) = Backend::open(&copy.dyn_disk(), Path::new("/db"), options).unwrap();
+    assert_eq!(reopened.view().hash().unwrap(), view.hash().unwrap());
+    assert_eq!(reopened.view().get(Bucket::Cluster, b"k").unwrap().unwrap(), "v");
 }

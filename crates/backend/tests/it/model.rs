@@ -28,7 +28,7 @@ enum Op {
     Hold,
     Reopen,
     /// Kills the process, which loses the uncommitted batches.
-    Cut,
+    Crash,
     Reclaim,
 }
 
@@ -41,7 +41,7 @@ fn op() -> impl Strategy<Value = Op> {
         3 => Just(Op::Commit),
         2 => Just(Op::Hold),
         1 => Just(Op::Reopen),
-        1 => Just(Op::Cut),
+        1 => Just(Op::Crash),
         1 => Just(Op::Reclaim),
     ]
 }
@@ -103,8 +103,8 @@ impl Model {
                 self.committed = self.content.clone();
                 self.reopen(None);
             }
-            Op::Cut => {
-                self.look_at_held();
+            Op::Crash => {
+                self.check_held_views();
                 let disk = self.disk.kill();
                 self.content = self.committed.clone();
                 self.reopen(Some(disk));
@@ -116,7 +116,7 @@ impl Model {
     }
 
     fn reopen(&mut self, disk: Option<SimDisk>) {
-        self.look_at_held();
+        self.check_held_views();
         let disk = disk.unwrap_or_else(|| self.disk.clone());
         // Open a placeholder, so that the old database is closed and unlocked before it is reopened.
         let empty = SimDisk::with_page_size(4096);
@@ -156,11 +156,12 @@ impl Model {
         }
         if let Some(one_in) = delete {
             let all: Vec<RevisionKey> = revisions(&self.content);
-            let gone: Vec<RevisionKey> = all.into_iter().filter(|k| k.revision.main % i64::from(one_in) == 0).collect();
-            for key in &gone {
+            let deleted: Vec<RevisionKey> =
+                all.into_iter().filter(|k| k.revision.main % i64::from(one_in) == 0).collect();
+            for key in &deleted {
                 self.content.remove(&(Bucket::Key, key.with_bytes(<[u8]>::to_vec)));
             }
-            batch.delete_revisions(gone);
+            batch.delete_revisions(deleted);
         }
         self.index += 1;
         batch.set_consistent_index(RaftIndex(self.index), Term(7));
@@ -170,7 +171,7 @@ impl Model {
         self.backend.append(batch);
     }
 
-    fn look_at_held(&mut self) {
+    fn check_held_views(&mut self) {
         for (view, content) in self.held.drain(..) {
             compare(&view, &content);
         }
@@ -252,13 +253,13 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_view_is_a_map(ops in prop::collection::vec(op(), 1..60)) {
+    fn view_matches_the_model(ops in prop::collection::vec(op(), 1..60)) {
         let mut model = Model::new();
         for op in ops {
             model.step(op);
             compare(&model.backend.view(), &model.content);
         }
-        model.look_at_held();
+        model.check_held_views();
     }
 }
 
@@ -314,7 +315,7 @@ fn a_commit_is_due_by_operations_and_by_bytes() {
 
 #[test]
 #[should_panic(expected = "consistent index 4 after 5")]
-fn the_consistent_index_never_goes_down() {
+fn decreasing_consistent_index_panics() {
     let (backend, _committer) = open(&SimDisk::with_page_size(4096));
     for index in [5, 4] {
         let mut batch = Batch::new();
@@ -325,7 +326,7 @@ fn the_consistent_index_never_goes_down() {
 
 #[test]
 #[should_panic(expected = "after Some")]
-fn revisions_never_go_down() {
+fn repeated_revision_panics() {
     let (backend, _committer) = open(&SimDisk::with_page_size(4096));
     for main in [5, 5] {
         let mut batch = Batch::new();

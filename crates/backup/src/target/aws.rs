@@ -27,9 +27,13 @@ fn variable(name: &str) -> Option<String> {
 }
 
 /// The sections of the file that `path_variable` names, or else of `~/.aws/DEFAULT_NAME`. Empty if it does not exist.
-fn read(named_by: &str, usual: &str) -> Result<HashMap<String, Section>, String> {
-    let in_home = || Some(PathBuf::from(variable("HOME")?).join(".aws").join(usual));
-    let Some(path) = variable(named_by).map(PathBuf::from).or_else(in_home).filter(|path| path.is_file()) else {
+fn read(path_variable: &str, default_name: &str) -> Result<HashMap<String, Section>, String> {
+    let in_home = || Some(PathBuf::from(variable("HOME")?).join(".aws").join(default_name));
+    let Some(path) = variable(path_variable)
+        .map(PathBuf::from)
+        .or_else(in_home)
+        .filter(|path| path.is_file())
+    else {
         return Ok(HashMap::new());
     };
     let text = std::fs::read_to_string(&path).map_err(|error| error.to_string());
@@ -273,7 +277,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn profiles_are_read_as_people_save_them() {
+    fn parses_hand_edited_profiles() {
         let config = "\u{feff}[default]\r\nregion = eu-1\r\n# a comment\r\n\r\n[profile Other]\nREGION: eu-2\n\
                       services = own\naws_session_token = stale\ns3 =\n  region = no\n  addressing_style = virtual\n\
                       [services own]\ns3 =\n  endpoint_url = http://127.0.0.1:9000\n";

@@ -105,19 +105,19 @@ impl Store for Cloud {
             .collect())
     }
 
-    fn list(&self, folder: &str, after: &str) -> io::Result<Vec<Item>> {
+    fn list(&self, dir: &str, after: &str) -> io::Result<Vec<Item>> {
         let mut items = Vec::new();
-        self.list_each(folder, after, &mut |item| items.push(item))?;
+        self.list_each(dir, after, &mut |item| items.push(item))?;
         Ok(items)
     }
 
-    fn list_each(&self, folder: &str, after: &str, visit: &mut dyn FnMut(Item)) -> io::Result<()> {
-        let (bucket, directory) = (&self.0, self.0.path(folder)?);
+    fn list_each(&self, dir: &str, after: &str, visit: &mut dyn FnMut(Item)) -> io::Result<()> {
+        let (bucket, directory) = (&self.0, self.0.path(dir)?);
         let objects = match after {
             "" => bucket.store.list(Some(&directory)),
             _ => bucket
                 .store
-                .list_with_offset(Some(&directory), &bucket.path(&format!("{folder}/{after}"))?),
+                .list_with_offset(Some(&directory), &bucket.path(&format!("{dir}/{after}"))?),
         };
         let prefix = format!("{directory}/");
         // A console's empty "folder" object has no name after the prefix.

@@ -40,10 +40,10 @@ mod tests {
             let objects = keys
                 .iter()
                 .map(|key| format!("<Contents><Key>{key}</Key><Size>1</Size></Contents>"));
-            let folders = prefixes
+            let dirs = prefixes
                 .iter()
                 .map(|name| format!("<CommonPrefixes><Prefix>{name}</Prefix></CommonPrefixes>"));
-            format!("<Result><Prefix>p/</Prefix>{}</Result>", objects.chain(folders).collect::<String>())
+            format!("<Result><Prefix>p/</Prefix>{}</Result>", objects.chain(dirs).collect::<String>())
         };
         let all = listing(&["p//a", "p/b&amp;c", "p/./d", "p/&#x1;", "p/e"], &["p//", "p/f/"]);
         assert_eq!(super::without_invalid_names(all), listing(&["p/b&amp;c", "p/e"], &["p/f/"]));

@@ -12,7 +12,7 @@ pub struct Location {
     parameters: Vec<(String, String)>,
     had_credentials: bool,
     /// Retry requests for minutes, because the caller does not retry them.
-    pub is_patient: bool,
+    pub has_long_retries: bool,
 }
 
 /// A URL without credentials and parameters, for logs. It need not be valid.
@@ -47,7 +47,7 @@ impl Location {
             history,
             parameters,
             had_credentials,
-            is_patient: false,
+            has_long_retries: false,
         })
     }
 

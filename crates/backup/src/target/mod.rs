@@ -2,7 +2,7 @@
 
 mod aws;
 mod cloud;
-mod folder;
+mod directory;
 mod listing;
 mod location;
 mod providers;
@@ -110,22 +110,24 @@ impl Target {
     ///
     /// # Errors
     /// As [`Target::open`].
-    pub fn open_patiently(text: &str) -> Result<Target, String> {
+    pub fn open_with_long_retries(text: &str) -> Result<Target, String> {
         Target::open_with(text, true)
     }
 
-    fn open_with(text: &str, is_patient: bool) -> Result<Target, String> {
+    fn open_with(text: &str, has_long_retries: bool) -> Result<Target, String> {
         let wanted = "a backup's URL is file:///path, s3://bucket/prefix, gs://bucket/prefix or az://container/prefix";
         let shown = redact(text);
         if text.starts_with('/') {
             return Err(format!("{shown}: write a directory as file://{shown}: {wanted}"));
         }
         let mut location = Location::parse(text).map_err(|error| format!("{shown}: {error}: {wanted}"))?;
-        location.is_patient = is_patient;
+        location.has_long_retries = has_long_retries;
         let parameters = location.addressing();
         let identities = Arc::new(Identities::new(location.take_all("identity")));
         let store: Arc<dyn Store> = match location.url.scheme() {
-            "file" => Arc::new(folder::Folder::new(&location.url).map_err(|why| format!("{shown}: {why}: {wanted}"))?),
+            "file" => Arc::new(
+                directory::DirectoryStore::new(&location.url).map_err(|why| format!("{shown}: {why}: {wanted}"))?,
+            ),
             "s3" | "gs" | "az" => Arc::new(providers::open(&mut location).map_err(|why| format!("{shown}: {why}"))?),
             other => return Err(format!("{shown}: {other}:// is not supported: {wanted}")),
         };
@@ -195,7 +197,7 @@ impl Target {
     ///
     /// # Errors
     /// The store's error.
-    pub fn folders(&self) -> io::Result<Vec<String>> {
+    pub fn dirs(&self) -> io::Result<Vec<String>> {
         match self.history {
             Some(history) => Ok(vec![history.to_string()]),
             None => self.store.folders(),
@@ -242,8 +244,8 @@ impl Target {
     ///
     /// # Errors
     /// The store's error.
-    pub fn list(&self, folder: &str, after: &str) -> io::Result<Vec<Item>> {
-        let mut items = self.store.list(folder, after)?;
+    pub fn list(&self, dir: &str, after: &str) -> io::Result<Vec<Item>> {
+        let mut items = self.store.list(dir, after)?;
         for item in &mut items {
             if let Some(bare) = item.name.strip_suffix(ENCRYPTED) {
                 item.name.truncate(bare.len());
@@ -275,7 +277,7 @@ impl Target {
     /// # Errors
     /// The store's error.
     pub fn write(&self, path: &str, size: u64) -> io::Result<Box<dyn Upload>> {
-        self.store.create_folder(path.rsplit_once('/').map_or("", |(folder, _)| folder))?;
+        self.store.create_folder(path.rsplit_once('/').map_or("", |(dir, _)| dir))?;
         let suffix = if self.recipients.is_empty() { "" } else { ENCRYPTED };
         self.create_object(&format!("{path}{suffix}"), size)
     }

@@ -33,7 +33,7 @@ pub fn retry() -> RetryConfig {
 
 fn retry_for(location: &Location) -> RetryConfig {
     let mut retry = retry();
-    if location.is_patient {
+    if location.has_long_retries {
         (retry.max_retries, retry.backoff.max_backoff) = (40, Duration::from_secs(5));
     }
     retry

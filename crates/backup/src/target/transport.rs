@@ -75,7 +75,7 @@ impl Transport {
             ..Default::default()
         };
         Ok(Transport {
-            tls: TlsConnector::speaking("http/1.1", files.config().map_err(|error| error.to_string())?, None),
+            tls: TlsConnector::with_alpn("http/1.1", files.config().map_err(|error| error.to_string())?, None),
             metadata_refusal,
             routes: Arc::default(),
             retries_left: Arc::new(FIRST_RETRIES.into()),
@@ -153,7 +153,7 @@ impl HttpService for Transport {
         }
         if response.status().is_success() {
             let (head, body) = response.into_parts();
-            let mut body = until_silent(body, limit.max(SILENCE_TIMEOUT));
+            let mut body = with_idle_timeout(body, limit.max(SILENCE_TIMEOUT));
             if is_listing {
                 let xml = Limited::new(body, MAX_LISTING_BYTES).collect().await;
                 let xml = xml.map_err(|error| failed(HttpErrorKind::Request, error))?.to_bytes();
@@ -165,7 +165,7 @@ impl HttpService for Transport {
     }
 }
 
-fn until_silent(body: Incoming, limit: Duration) -> HttpResponseBody {
+fn with_idle_timeout(body: Incoming, limit: Duration) -> HttpResponseBody {
     let frames = stream::try_unfold(body, move |mut body| async move {
         let frame: Option<Result<Frame<Bytes>, _>> = timeout(limit, body.frame())
             .await
@@ -203,7 +203,9 @@ async fn error_response(response: Response<Incoming>, secrets: &[String]) -> Res
         let advice = format!("the bucket is in region {region}: set AWS_REGION or ?region={region}");
         return Err(failed(HttpErrorKind::Unknown, advice));
     }
-    let body = Limited::new(until_silent(body, SILENCE_TIMEOUT), MAX_ERROR_BYTES).collect().await;
+    let body = Limited::new(with_idle_timeout(body, SILENCE_TIMEOUT), MAX_ERROR_BYTES)
+        .collect()
+        .await;
     let body = body.map(|body| body.to_bytes()).unwrap_or_default();
     let text = secrets.iter().fold(String::from_utf8_lossy(&body).into_owned(), |text, secret| {
         text.replace(secret, "REDACTED")

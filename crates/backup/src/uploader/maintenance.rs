@@ -212,9 +212,9 @@ impl Uploader {
         self.histories.values().filter(move |parent| {
             let tip = parent.history.tip();
             // Strictly behind, so that two members with different keys never delete each other's history.
-            let is_given_up = |link: &Link| link.relation == Relation::Continues && Some(tip) < base;
+            let is_abandoned = |link: &Link| link.relation == Relation::Continues && Some(tip) < base;
             let is_expired = |link: &Link| {
-                (parent.history.name < name || is_given_up(link))
+                (parent.history.name < name || is_abandoned(link))
                     && tip <= link.tip
                     && self.is_expired(current, link.clock)
             };

@@ -43,7 +43,7 @@ use tracked::{Tracked, Verdict};
 const MAX_SEGMENT_BYTES: usize = 4 << 20;
 
 /// However slow the target or the uploader is, a member waits at most this long per rank for its next segment.
-const MAX_PATIENCE: Duration = Duration::from_secs(10);
+const MAX_TAKEOVER_WAIT: Duration = Duration::from_secs(10);
 
 /// The simulator shortens these.
 #[derive(Clone, Copy, Debug)]
@@ -106,7 +106,7 @@ enum Task {
         history: HistoryName,
         start: Point,
     },
-    Look {
+    Poll {
         history: HistoryName,
         after: String,
     },
@@ -217,7 +217,7 @@ impl Uploader {
     pub fn finish(&mut self, now: Duration, lane: Lane, result: Result<Response, String>) {
         self.now = now;
         let (task, began) = self.in_flight[lane as usize].take().expect("a response follows a request");
-        if matches!(task, Task::Survey | Task::Look { .. }) && result.is_ok() {
+        if matches!(task, Task::Survey | Task::Poll { .. }) && result.is_ok() {
             self.request_time = now - began;
         }
         match (task, result) {
@@ -232,12 +232,12 @@ impl Uploader {
             (Task::Audit { history, after }, Ok(Response::Objects(items))) => {
                 self.audited(history, &after, &items, began);
             }
-            (Task::Look { history, after }, Ok(Response::Objects(items))) => {
-                self.looked(history, &after, &items, began);
+            (Task::Poll { history, after }, Ok(Response::Objects(items))) => {
+                self.polled(history, &after, &items, began);
             }
             (Task::Create { history, start }, Ok(_)) => self.created(history, start),
             (Task::Segment(upload), Ok(_)) => self.segment_uploaded(upload, began),
-            (_, Ok(response)) => unreachable!("{response:?} does not answer a listing"),
+            (_, Ok(response)) => unreachable!("{response:?} is not a response to a listing"),
         }
     }
 
@@ -308,7 +308,7 @@ impl Uploader {
 
     /// How long to wait for the member of the next lower rank. It needs a listing and an upload before anything shows.
     fn takeover(&self) -> Duration {
-        self.settings.timing.takeover.max(MAX_PATIENCE.min(3 * self.request_time))
+        self.settings.timing.takeover.max(MAX_TAKEOVER_WAIT.min(3 * self.request_time))
     }
 
     fn is_busy(&self, lane: Lane) -> bool {

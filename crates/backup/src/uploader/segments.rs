@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use super::lineage::offset;
 use super::maintenance::Chore;
-use super::{Lane, Log, LogError, MAX_PATIENCE, MAX_SEGMENT_BYTES, Request, Severity, TargetRequest, Task, Uploader};
+use super::{
+    Lane, Log, LogError, MAX_SEGMENT_BYTES, MAX_TAKEOVER_WAIT, Request, Severity, TargetRequest, Task, Uploader,
+};
 use crate::HistoryName;
 use crate::object::Point;
 use crate::segment::Segment;
@@ -49,7 +51,7 @@ struct Run {
 pub struct Progress {
     pub is_active: bool,
     /// When the last poll of the end of the history began, and the first index of its last segment.
-    looked: Option<(Duration, u64)>,
+    last_poll: Option<(Duration, u64)>,
     /// Another member's next segment may be in flight until then.
     expected: Duration,
     /// This member's last upload took long enough for another member's to appear.
@@ -75,7 +77,7 @@ impl Uploader {
             return Ok(());
         };
         let last_first = tracked.history.last_segment().map(|segment| segment.first);
-        let (looked, from) = self.segments.looked.unwrap_or((tracked.audited, last_first.unwrap_or(0)));
+        let (polled_at, from) = self.segments.last_poll.unwrap_or((tracked.audited, last_first.unwrap_or(0)));
         let (now, timing) = (self.now, self.settings.timing);
         self.segments.is_active |= self.rank == 0;
         if self.segments.run.as_ref().is_some_and(|run| now >= run.began + timing.merge) {
@@ -87,19 +89,19 @@ impl Uploader {
             return Ok(());
         }
         let is_urgent = self.is_stopping || self.snapshots.is_requested();
-        let must_look = match self.segments.is_active {
+        let must_poll = match self.segments.is_active {
             _ if self.is_stopping => false,
-            true if self.segments.stuck.is_some() => now >= looked + timing.takeover,
-            true => self.segments.was_slow || now >= looked + timing.recheck,
-            false => self.is_overdue(end.index) && now >= looked + timing.upload * 2,
+            true if self.segments.stuck.is_some() => now >= polled_at + timing.takeover,
+            true => self.segments.was_slow || now >= polled_at + timing.recheck,
+            false => self.is_overdue(end.index) && now >= polled_at + timing.upload * 2,
         };
-        if must_look {
+        if must_poll {
             let after = offset(from);
             let request = TargetRequest::List {
                 history,
                 after: after.clone(),
             };
-            self.start(Lane::Segments, Task::Look { history, after }, Request::Target(request));
+            self.start(Lane::Segments, Task::Poll { history, after }, Request::Target(request));
         } else if is_urgent || (self.segments.is_active && now >= self.segments.next_upload) {
             self.upload_after(log, history, end)?;
         }
@@ -217,7 +219,7 @@ impl Uploader {
         }
     }
 
-    pub(super) fn looked(&mut self, history: HistoryName, after: &str, items: &[Item], began: Duration) {
+    pub(super) fn polled(&mut self, history: HistoryName, after: &str, items: &[Item], began: Duration) {
         let Some(tracked) = self.histories.get_mut(&history).filter(|_| self.current == Some(history)) else {
             return;
         };
@@ -231,11 +233,11 @@ impl Uploader {
         let last = tracked.history.last_segment().filter(|_| others_upload);
         let last = last.and_then(|segment| items.iter().find(|item| item.name == segment.file));
         let transfer = Duration::from_secs(last.map_or(0, |item| item.size / MIN_UPLOAD_RATE));
-        let patience = transfer.max(3 * self.request_time).min(MAX_PATIENCE);
-        if others_upload && patience > self.settings.timing.upload * 2 {
-            self.segments.expected = self.now + patience * self.rank;
+        let wait = transfer.max(3 * self.request_time).min(MAX_TAKEOVER_WAIT);
+        if others_upload && wait > self.settings.timing.upload * 2 {
+            self.segments.expected = self.now + wait * self.rank;
         }
-        (self.segments.looked, self.segments.was_slow) = (Some((began, first)), false);
+        (self.segments.last_poll, self.segments.was_slow) = (Some((began, first)), false);
         let keeps_turn = !others_upload && (self.segments.is_active || self.is_overdue(end));
         self.segments.is_active = self.rank == 0 || keeps_turn;
         if others_upload {

@@ -80,7 +80,7 @@ impl Uploader {
     pub(super) fn pinned(&mut self, result: Result<Response, String>) {
         match result {
             Ok(Response::Pinned(position)) => self.snapshots.pinned = Some((position, self.now)),
-            Ok(response) => unreachable!("{response:?} does not answer a pin"),
+            Ok(response) => unreachable!("{response:?} is not a response to a pin"),
             Err(error) => self.snapshot_failed(error),
         }
     }

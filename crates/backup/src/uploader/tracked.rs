@@ -11,8 +11,8 @@ use api::pb::raftpb::Entry;
 use super::timeline::{Timeline, millis};
 use super::{Log, LogError, MAX_SEGMENT_BYTES};
 use crate::object::{FORMAT, Object, Point, SegmentFormat, SegmentObject};
-use crate::piece::Draft;
 use crate::segment::is_request;
+use crate::segment_v1::Draft;
 use crate::target::Item;
 use crate::{History, HistoryName};
 

@@ -23,7 +23,7 @@ enum Step {
 }
 
 fn script(seed: u64) -> Script {
-    let mut random = SplitMix(seed);
+    let mut rng = SplitMix(seed);
     let mut steps = vec![Step::Commit(vec![
         Op::Create(vec![b"key".to_vec()]),
         Op::Create(vec![b"meta".to_vec()]),
@@ -33,8 +33,8 @@ fn script(seed: u64) -> Script {
         let mut ops = Vec::new();
         let key = || vec![b"key".to_vec()];
         ops.push(Op::Fill(key(), 0.9));
-        let count = 5 + random.next_u64() as u32 % 60;
-        ops.push(Op::Append(key(), next, count, 20 + random.next_u64() as usize % 200));
+        let count = 5 + rng.next_u64() as u32 % 60;
+        ops.push(Op::Append(key(), next, count, 20 + rng.next_u64() as usize % 200));
         next += count;
         let meta = round.to_be_bytes().to_vec();
         ops.push(Op::Put(vec![b"meta".to_vec()], b"consistent_index".to_vec(), meta));
@@ -70,11 +70,11 @@ impl Script {
     /// Runs until an error. Returns the last acknowledged state, the state if the failed commit took effect, and
     /// whether the script completed.
     fn run(&self, disk: &SimDisk) -> (Model, Model, bool) {
-        self.run_noting(disk, &mut Vec::new())
+        self.run_recording(disk, &mut Vec::new())
     }
 
     /// Like `run`, but records in `replaced` each state that a commit replaces.
-    fn run_noting(&self, disk: &SimDisk, replaced: &mut Vec<Model>) -> (Model, Model, bool) {
+    fn run_recording(&self, disk: &SimDisk, replaced: &mut Vec<Model>) -> (Model, Model, bool) {
         let mut committed = Model::default();
         let Ok(db) = self.open(disk) else {
             return (committed.clone(), committed, false);
@@ -103,34 +103,36 @@ impl Script {
     }
 
     /// Opens the file after a crash. It must be consistent, hold one of the two states, and accept another commit.
-    fn recover(&self, disk: &SimDisk, committed: &Model, on_its_way: &Model, what: &str) {
-        let db = self.open(disk).unwrap_or_else(|error| panic!("{what}: {error}"));
+    fn recover(&self, disk: &SimDisk, committed: &Model, in_flight: &Model, context: &str) {
+        let db = self.open(disk).unwrap_or_else(|error| panic!("{context}: {error}"));
         let report = db.begin_read().check();
-        assert!(report.is_clean(), "{what}: {:?}", report.faults);
+        assert!(report.is_clean(), "{context}: {:?}", report.faults);
         let mut found = read_all(&db.begin_read());
         assert!(
-            found == *committed || found == *on_its_way,
-            "{what}: neither the commit nor the one on its way"
+            found == *committed || found == *in_flight,
+            "{context}: neither the last commit nor the one in flight"
         );
         let mut tx = db.begin_write();
         let bucket = tx.create_bucket_if_missing(&[b"after"]).unwrap();
         tx.put(bucket, b"key", b"value").unwrap();
         tx.commit().unwrap();
         let after = read_all(&db.begin_read());
-        assert!(after.entries.contains_key(&b"after"[..]), "{what}");
+        assert!(after.entries.contains_key(&b"after"[..]), "{context}");
         found.entries.remove(&b"after"[..]);
-        assert!(db.begin_read().check().is_clean(), "{what}");
+        assert!(db.begin_read().check().is_clean(), "{context}");
     }
 
     /// Checks that the commit of [`Script::recover`] survived a power loss.
-    fn check_kept(&self, disk: &SimDisk, what: &str) {
-        let db = self.open(disk).unwrap_or_else(|error| panic!("{what}, then a power cut: {error}"));
+    fn assert_durable(&self, disk: &SimDisk, context: &str) {
+        let db = self
+            .open(disk)
+            .unwrap_or_else(|error| panic!("{context}, then a power cut: {error}"));
         let report = db.begin_read().check();
-        assert!(report.is_clean(), "{what}, then a power cut: {:?}", report.faults);
+        assert!(report.is_clean(), "{context}, then a power cut: {:?}", report.faults);
         let found = read_all(&db.begin_read());
         assert!(
             found.entries.contains_key(&b"after"[..]),
-            "{what}, then a power cut: a commit is gone"
+            "{context}, then a power cut: a commit is gone"
         );
     }
 }
@@ -144,9 +146,9 @@ fn assert_poisoned(db: &Db, committed: &Model) {
     assert!(error.to_string().contains(PATH), "{error}");
 }
 
-fn calls_of(script: &Script) -> u64 {
+fn count_disk_calls(script: &Script) -> u64 {
     let disk = SimDisk::new();
-    assert!(script.run(&disk).2, "the script runs through");
+    assert!(script.run(&disk).2, "the script completes without faults");
     disk.calls()
 }
 
@@ -154,16 +156,16 @@ fn calls_of(script: &Script) -> u64 {
 fn power_cut_at_every_call() {
     for seed in 0..4 {
         let script = script(seed);
-        for call in 1..=calls_of(&script) {
+        for call in 1..=count_disk_calls(&script) {
             let disk = SimDisk::new();
             disk.fault_at(call, Fault::PowerCut);
-            let (committed, on_its_way, _) = script.run(&disk);
+            let (committed, in_flight, _) = script.run(&disk);
             assert!(disk.is_off());
             for crash in 0..6 {
-                let what = format!("script {seed}, call {call}, crash {crash}");
-                script.recover(&disk.crash(call * 100 + crash), &committed, &on_its_way, &what);
+                let context = format!("script {seed}, call {call}, crash {crash}");
+                script.recover(&disk.crash(call * 100 + crash), &committed, &in_flight, &context);
             }
-            script.recover(&disk.crash_losing_all(), &committed, &on_its_way, "all lost");
+            script.recover(&disk.crash_losing_all(), &committed, &in_flight, "all lost");
         }
     }
 }
@@ -171,17 +173,17 @@ fn power_cut_at_every_call() {
 /// A commit's pages stay intact until two later commits are durable. So the older meta page is a valid fallback, even
 /// after an interrupted commit.
 #[test]
-fn the_newest_meta_rots_after_a_power_cut() {
+fn older_meta_is_usable_after_a_power_cut() {
     for seed in 0..4 {
         let script = script(seed);
-        for call in 1..=calls_of(&script) {
+        for call in 1..=count_disk_calls(&script) {
             let mut disk = SimDisk::new();
             disk.fault_at(call, Fault::PowerCut);
             let mut states = Vec::new();
-            let (committed, on_its_way, _) = script.run_noting(&disk, &mut states);
-            states.extend([committed, on_its_way]);
+            let (committed, in_flight, _) = script.run_recording(&disk, &mut states);
+            states.extend([committed, in_flight]);
             disk = disk.crash(call);
-            let what = format!("script {seed}, call {call}");
+            let context = format!("script {seed}, call {call}");
             // Also interrupt a commit after a restart, which must rediscover the pages of the older meta page.
             for cut_again in [false, true] {
                 if cut_again {
@@ -194,74 +196,76 @@ fn the_newest_meta_rots_after_a_power_cut() {
                     }
                     disk = disk.crash(call);
                 }
-                let Some(rotten) = without_newest_meta(&disk, script.page_size) else {
+                let Some(corrupt) = corrupt_newest_meta(&disk, script.page_size) else {
                     continue;
                 };
-                let db = script.open(&rotten).unwrap_or_else(|error| panic!("{what}, {cut_again}: {error}"));
+                let db = script
+                    .open(&corrupt)
+                    .unwrap_or_else(|error| panic!("{context}, {cut_again}: {error}"));
                 let found = read_all(&db.begin_read());
                 let known = states.iter().rev().take(3).any(|state| *state == found);
-                assert!(known, "{what}, {cut_again}: no state that was committed");
+                assert!(known, "{context}, {cut_again}: not a recently committed state");
             }
         }
     }
 }
 
 /// A copy of the disk with a bit flipped in the newer meta page, or `None` if the file is not yet initialized.
-fn without_newest_meta(disk: &SimDisk, page_size: usize) -> Option<SimDisk> {
+fn corrupt_newest_meta(disk: &SimDisk, page_size: usize) -> Option<SimDisk> {
     const TXID_AT: usize = 64;
     let found = disk.read_file(Path::new(PATH)).ok();
     let mut bytes = found.filter(|bytes| bytes.len() >= 4 * page_size)?;
     let txid = |page: usize| bytes[page * page_size + TXID_AT];
     let newest = usize::from(txid(1) > txid(0));
     bytes[newest * page_size + TXID_AT] ^= 0x80;
-    let rotten = SimDisk::new();
-    rotten.install_file(Path::new(PATH), &bytes).unwrap();
-    Some(rotten)
+    let corrupt = SimDisk::new();
+    corrupt.install_file(Path::new(PATH), &bytes).unwrap();
+    Some(corrupt)
 }
 
 #[test]
 fn disk_error_at_every_call() {
     for seed in 0..4 {
         let script = script(seed);
-        for call in 1..=calls_of(&script) {
+        for call in 1..=count_disk_calls(&script) {
             for errno in [EIO, ENOSPC] {
                 let disk = SimDisk::new();
                 disk.fault_at(call, Fault::Errno(errno));
-                let (committed, on_its_way, through) = script.run(&disk);
+                let (committed, in_flight, completed) = script.run(&disk);
                 assert!(
-                    !through || call == calls_of(&script),
-                    "an error at call {call} of script {seed} went by unseen"
+                    !completed || call == count_disk_calls(&script),
+                    "an error at call {call} of script {seed} was not reported"
                 );
-                let what = format!("script {seed}, error at call {call}");
+                let context = format!("script {seed}, error at call {call}");
                 let next = disk.kill();
                 // A database cannot be opened for writing in a directory that cannot be synced.
                 if next.sync_dir(Path::new("/")).is_ok() {
-                    script.recover(&next, &committed, &on_its_way, &what);
-                    script.check_kept(&next.crash_losing_all(), &what);
+                    script.recover(&next, &committed, &in_flight, &context);
+                    script.assert_durable(&next.crash_losing_all(), &context);
                 }
                 let disk = SimDisk::new();
                 disk.fault_at(call, Fault::Errno(errno));
-                let (committed, on_its_way, _) = script.run(&disk);
-                script.recover(&disk.crash(call), &committed, &on_its_way, &what);
+                let (committed, in_flight, _) = script.run(&disk);
+                script.recover(&disk.crash(call), &committed, &in_flight, &context);
             }
         }
     }
 }
 
 #[test]
-fn a_full_disk_is_an_error_and_nothing_is_lost() {
+fn full_disk_loses_no_commit() {
     let script = script(1);
     for free in (20_000..200_000u64).step_by(9973) {
         let disk = SimDisk::new();
         disk.set_free_bytes(Some(free));
-        let (committed, on_its_way, _) = script.run(&disk);
+        let (committed, in_flight, _) = script.run(&disk);
         disk.set_free_bytes(None);
-        script.recover(&disk.kill(), &committed, &on_its_way, &format!("{free} bytes free"));
+        script.recover(&disk.kill(), &committed, &in_flight, &format!("{free} bytes free"));
     }
 }
 
 #[test]
-fn locked() {
+fn file_lock_is_exclusive_for_writers_and_shared_for_readers() {
     let disk = SimDisk::new();
     let script = script(0);
     let db = script.open(&disk).unwrap();

@@ -8,14 +8,14 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use bolt::{Bucket, BucketStats, Db, Options, Verify};
-use common::{Entry, assert_same, read_all, reclaim_all};
+use common::{Entry, assert_matches_model, read_all, reclaim_all};
 use flate2::read::GzDecoder;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use world::DynDisk;
 use world::sim::SimDisk;
 
-fn folder() -> PathBuf {
+fn fixture_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/fixtures/bolt")
 }
 
@@ -27,13 +27,13 @@ fn unpack(path: &Path) -> Vec<u8> {
 }
 
 /// Every fixture's name, file and expected results.
-fn all() -> Vec<(String, Vec<u8>, Value)> {
+fn all_fixtures() -> Vec<(String, Vec<u8>, Value)> {
     let mut fixtures = Vec::new();
-    for entry in std::fs::read_dir(folder()).unwrap() {
+    for entry in std::fs::read_dir(fixture_dir()).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_str().unwrap();
         let Some(name) = name.strip_suffix(".db.gz") else { continue };
-        let expect = unpack(&folder().join(format!("{name}.expect.json.gz")));
+        let expect = unpack(&fixture_dir().join(format!("{name}.expect.json.gz")));
         fixtures.push((name.to_owned(), unpack(&path), serde_json::from_slice(&expect).unwrap()));
     }
     assert!(fixtures.len() >= 31, "{} fixtures", fixtures.len());
@@ -162,7 +162,7 @@ fn without_panic(text: &str) -> &str {
 
 #[test]
 fn read_as_bbolt_reads_them() {
-    for (name, bytes, expect) in all() {
+    for (name, bytes, expect) in all_fixtures() {
         for read_only in [true, false] {
             let (_, disk) = install(&bytes);
             let db = match (open(&disk, read_only, false), expect.get("open_error")) {
@@ -200,14 +200,14 @@ fn compare_check(name: &str, report: &bolt::CheckReport, expect: &Value) {
         .map(|text| text.as_str().unwrap())
         .collect();
     // bbolt's check panics on some faults. Its other messages must appear here too, in order.
-    let dies = expected.iter().any(|text| text.contains("panic") || text.contains("runtime error"));
+    let panics = expected.iter().any(|text| text.contains("panic") || text.contains("runtime error"));
     for (index, text) in expected.iter().filter(|text| !text.contains("runtime error")).enumerate() {
         assert!(
             found.get(index).is_some_and(|found| found.contains(without_panic(text))),
             "{name}: {text} not in {found:?}"
         );
     }
-    assert!(dies || found.len() == expected.len(), "{name}: {found:?}");
+    assert!(panics || found.len() == expected.len(), "{name}: {found:?}");
     assert_eq!(Some(report.free.len() as u64), expect["free_page_count"].as_u64(), "{name}");
     let mut digest = Sha256::new();
     report.free.iter().for_each(|id| digest.update(id.to_le_bytes()));
@@ -216,7 +216,7 @@ fn compare_check(name: &str, report: &bolt::CheckReport, expect: &Value) {
         expect["free_ids_sha256_u64le"].as_str(),
         "{name}"
     );
-    if !dies {
+    if !panics {
         let pages = &expect["pages"];
         let of = |kind: &str| pages["by_type"][kind].as_u64().unwrap_or(0);
         let (counts, fresh) = (report.pages, name.starts_with("fresh"));
@@ -228,8 +228,8 @@ fn compare_check(name: &str, report: &bolt::CheckReport, expect: &Value) {
 
 /// Every intact fixture accepts writes, with and without a stored freelist, and keeps its content.
 #[test]
-fn written_to_and_still_sound() {
-    for (name, bytes, expect) in all() {
+fn fixtures_stay_consistent_after_writes() {
+    for (name, bytes, expect) in all_fixtures() {
         if expect.get("check").is_none_or(|check| check != &Value::Array(Vec::new())) {
             continue;
         }
@@ -250,7 +250,7 @@ fn written_to_and_still_sound() {
                     added.entries.insert(key, Entry::Value(value));
                 }
                 tx.commit().unwrap();
-                assert_same(&db, &model);
+                assert_matches_model(&db, &model);
             }
             drop(db);
             let options = Options {
@@ -260,15 +260,15 @@ fn written_to_and_still_sound() {
             };
             let db = Db::open(&disk, Path::new("/db"), options).unwrap();
             reclaim_all(&db, 50);
-            assert_same(&db, &model);
+            assert_matches_model(&db, &model);
         }
     }
 }
 
 /// The copy is not much larger than the source, and stays complete if either meta page is corrupted.
 #[test]
-fn compacted() {
-    for (name, bytes, expect) in all() {
+fn compaction_keeps_the_content() {
+    for (name, bytes, expect) in all_fixtures() {
         if expect.get("check").is_none_or(|check| check != &Value::Array(Vec::new())) {
             continue;
         }
@@ -293,9 +293,9 @@ fn compacted() {
         );
         assert!(bolt::compact_into(&source, &disk, Path::new("/copy"), 0.9, 100).is_err());
         for meta in [0, 1] {
-            let mut rotten = files.read_file(Path::new("/copy")).unwrap();
-            rotten[meta * source.page_size() + 64] ^= 1;
-            let (_, disk) = install(&rotten);
+            let mut corrupt = files.read_file(Path::new("/copy")).unwrap();
+            corrupt[meta * source.page_size() + 64] ^= 1;
+            let (_, disk) = install(&corrupt);
             let copy = open(&disk, true, false).unwrap();
             assert!(read_all(&copy.begin_read()) == read_all(&source), "{name} without meta {meta}");
         }
@@ -303,8 +303,8 @@ fn compacted() {
 }
 
 #[test]
-fn images() {
-    for (name, bytes, expect) in all() {
+fn image_opens_with_the_same_pages() {
+    for (name, bytes, expect) in all_fixtures() {
         if expect.get("open_error").is_some() {
             continue;
         }
@@ -313,8 +313,8 @@ fn images() {
         let source = db.begin_read();
         let mut image = Vec::new();
         source
-            .write_image(&mut |piece| {
-                image.extend_from_slice(piece);
+            .write_image(&mut |chunk| {
+                image.extend_from_slice(chunk);
                 Ok(())
             })
             .unwrap();

@@ -2,7 +2,7 @@
 
 use crate::common;
 
-use common::{Model, Op, apply, assert_same, open};
+use common::{Model, Op, apply, assert_matches_model, open};
 use proptest::prelude::*;
 use world::sim::SimDisk;
 
@@ -13,7 +13,7 @@ enum Step {
     Rollback,
     Reopen,
     /// Reopens the file with `freelist_sync` inverted.
-    Switch,
+    ToggleFreelistSync,
     Reclaim(usize),
 }
 
@@ -61,7 +61,7 @@ fn step() -> impl Strategy<Value = Step> {
         8 => Just(Step::Commit),
         1 => Just(Step::Rollback),
         1 => Just(Step::Reopen),
-        1 => Just(Step::Switch),
+        1 => Just(Step::ToggleFreelistSync),
         3 => (1..50usize).prop_map(Step::Reclaim),
     ]
 }
@@ -96,7 +96,7 @@ fn run(page_size: usize, mut freelist_sync: bool, steps: &[Step]) {
                 drop(db);
                 db = open(&disk, page_size, freelist_sync);
             }
-            Some(Step::Switch) => {
+            Some(Step::ToggleFreelistSync) => {
                 drop(db);
                 freelist_sync = !freelist_sync;
                 db = open(&disk, page_size, freelist_sync);
@@ -108,7 +108,7 @@ fn run(page_size: usize, mut freelist_sync: bool, steps: &[Step]) {
             }
             _ => {}
         }
-        assert_same(&db, &committed);
+        assert_matches_model(&db, &committed);
         at += 1;
     }
 }
@@ -118,12 +118,12 @@ proptest! {
         ..ProptestConfig::default() })]
 
     #[test]
-    fn small_pages(freelist_sync: bool, steps in prop::collection::vec(step(), 1..150)) {
+    fn matches_model_with_1k_pages(freelist_sync: bool, steps in prop::collection::vec(step(), 1..150)) {
         run(1024, freelist_sync, &steps);
     }
 
     #[test]
-    fn pages_of_4096(freelist_sync: bool, steps in prop::collection::vec(step(), 1..150)) {
+    fn matches_model_with_4k_pages(freelist_sync: bool, steps in prop::collection::vec(step(), 1..150)) {
         run(4096, freelist_sync, &steps);
     }
 }

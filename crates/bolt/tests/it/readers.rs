@@ -12,12 +12,12 @@ use world::Rng;
 use world::os::SplitMix;
 use world::sim::SimDisk;
 
-struct Held {
+struct PinnedReader {
     tx: ReadTx,
     model: Model,
 }
 
-impl Held {
+impl PinnedReader {
     fn verify(&self) {
         assert!(
             read_all(&self.tx) == self.model,
@@ -28,8 +28,8 @@ impl Held {
         assert!(report.is_clean(), "{:?}", report.faults);
         let mut size = 0;
         self.tx
-            .write_image(&mut |piece| {
-                size += piece.len() as u64;
+            .write_image(&mut |chunk| {
+                size += chunk.len() as u64;
                 Ok(())
             })
             .unwrap();
@@ -38,7 +38,7 @@ impl Held {
 }
 
 #[test]
-fn says_what_readers_hold_back() {
+fn reclaim_reports_pages_held_by_readers() {
     let disk = SimDisk::new().dyn_disk();
     let db = open(&disk, 4096, false);
     let (mut model, path) = (Model::default(), vec![b"key".to_vec()]);
@@ -77,42 +77,42 @@ fn tiny_files_shrink() {
 }
 
 #[test]
-fn held_through_commits_and_reclaim() {
+fn readers_are_isolated_from_commits_and_reclaim() {
     for seed in 0..8u64 {
         let (page_size, freelist_sync) = (if seed % 2 == 0 { 1024 } else { 4096 }, seed % 4 >= 2);
         let disk = SimDisk::new().dyn_disk();
         let db = open(&disk, page_size, freelist_sync);
-        let mut random = SplitMix(seed);
+        let mut rng = SplitMix(seed);
         let mut model = Model::default();
-        let mut held: Vec<Held> = Vec::new();
+        let mut held: Vec<PinnedReader> = Vec::new();
         let mut tx = db.begin_write();
         let path = vec![b"key".to_vec()];
         apply(&mut tx, &mut model, &Op::Create(path.clone()));
         tx.commit().unwrap();
         for _ in 0..40 {
             let mut tx = db.begin_write();
-            for _ in 0..1 + random.next_u64() % 4 {
-                let (from, count) = (random.next_u64() as u32 % 2000, random.next_u64() as u32 % 200);
-                let op = match random.next_u64() % 3 {
+            for _ in 0..1 + rng.next_u64() % 4 {
+                let (from, count) = (rng.next_u64() as u32 % 2000, rng.next_u64() as u32 % 200);
+                let op = match rng.next_u64() % 3 {
                     0 => Op::Trim(path.clone(), from, count * 4),
-                    _ => Op::Append(path.clone(), from, count, random.next_u64() as usize % 150),
+                    _ => Op::Append(path.clone(), from, count, rng.next_u64() as usize % 150),
                 };
                 apply(&mut tx, &mut model, &op);
             }
             tx.commit().unwrap();
-            if random.next_u64().is_multiple_of(2) {
+            if rng.next_u64().is_multiple_of(2) {
                 let tx = db.begin_read();
-                held.push(Held { tx, model: model.clone() });
+                held.push(PinnedReader { tx, model: model.clone() });
             }
-            for _ in 0..random.next_u64() % 3 {
+            for _ in 0..rng.next_u64() % 3 {
                 db.reclaim(30).unwrap();
             }
-            if random.next_u64().is_multiple_of(3) && !held.is_empty() {
-                let index = random.next_u64() as usize % held.len();
+            if rng.next_u64().is_multiple_of(3) && !held.is_empty() {
+                let index = rng.next_u64() as usize % held.len();
                 held.swap_remove(index).verify();
             }
         }
-        held.iter().for_each(Held::verify);
+        held.iter().for_each(PinnedReader::verify);
         drop(held);
         reclaim_all(&db, 40);
         let used = db.size() - db.free_bytes();
@@ -127,7 +127,7 @@ fn held_through_commits_and_reclaim() {
 
 /// Pages that no open reader can reach are reused, even while an old reader is open.
 #[test]
-fn an_old_reader_does_not_make_the_file_grow_for_ever() {
+fn old_reader_does_not_cause_unbounded_growth() {
     let disk = SimDisk::new().dyn_disk();
     let db = open(&disk, 4096, false);
     let write = |round: u32| {
@@ -150,7 +150,7 @@ fn an_old_reader_does_not_make_the_file_grow_for_ever() {
 
 /// An open write transaction does not block readers, and readers on other threads see only complete commits.
 #[test]
-fn readers_on_other_threads() {
+fn concurrent_readers_see_atomic_commits() {
     let disk = SimDisk::new().dyn_disk();
     let options = Options {
         page_size: Some(1024),
@@ -202,7 +202,7 @@ fn readers_on_other_threads() {
 
 /// A file that outgrows its memory map is remapped, and existing readers keep the old map.
 #[test]
-fn the_map_grows() {
+fn readers_survive_remapping() {
     let disk = SimDisk::new().dyn_disk();
     let db = open(&disk, 4096, false);
     let mut held = Vec::new();
@@ -215,10 +215,10 @@ fn the_map_grows() {
         apply(&mut tx, &mut model, &Op::Append(vec![b"key".to_vec()], round * 1000, 1000, 200));
         tx.commit().unwrap();
         let tx = db.begin_read();
-        held.push(Held { tx, model: model.clone() });
+        held.push(PinnedReader { tx, model: model.clone() });
     }
-    assert!(db.size() > 20 * (32 << 10), "the first map was of 32 KiB");
-    held.iter().for_each(Held::verify);
+    assert!(db.size() > 20 * (32 << 10), "the file must outgrow its initial 32 KiB map");
+    held.iter().for_each(PinnedReader::verify);
 }
 
 /// Large values are relocated too, even if small ones are scattered across their destination.
@@ -254,7 +254,7 @@ fn big_values_are_reclaimed() {
 
 /// After scattered deletes, the file shrinks to about the size of a compacted copy, and a second pass moves little.
 #[test]
-fn half_empty_pages_are_joined() {
+fn half_empty_pages_are_merged() {
     for (len, part) in [(100, 2), (700, 3), (20, 2)] {
         let disk = SimDisk::new().dyn_disk();
         let db = open(&disk, 4096, false);

@@ -188,14 +188,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_last_result_outlives_an_outage_but_not_the_name() {
+    async fn cached_result_survives_outage_but_not_nxdomain() {
         static LOOKUPS: Lookups<u8> = Lookups::new();
         assert!(LOOKUPS.get("m1", |_| fail(true)).await.is_err());
         assert_eq!(LOOKUPS.get("m1", |_| Ok(1)).await.unwrap(), 1);
-        let (answer, silence) = std::sync::mpsc::channel();
-        assert_eq!(LOOKUPS.get("m1", move |_| silence.recv().unwrap()).await.unwrap(), 1);
+        let (sender, receiver) = std::sync::mpsc::channel();
+        assert_eq!(LOOKUPS.get("m1", move |_| receiver.recv().unwrap()).await.unwrap(), 1);
         assert_eq!(LOOKUPS.get("m1", |_| Ok(2)).await.unwrap(), 1, "callers share the running lookup");
-        answer.send(fail(true)).unwrap();
+        sender.send(fail(true)).unwrap();
         assert_eq!(LOOKUPS.get("m1", |_| fail(true)).await.unwrap(), 1);
         while LOOKUPS.get("m1", |_| fail(false)).await.is_ok() {}
         assert!(LOOKUPS.get("m1", |_| fail(true)).await.is_err());

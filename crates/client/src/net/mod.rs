@@ -3,7 +3,7 @@
 //! Every step can be cancelled, so the caller's deadline covers all of them.
 
 mod dns;
-mod eyeballs;
+mod happy_eyeballs;
 mod no_proxy;
 pub(crate) mod proxy;
 
@@ -44,5 +44,5 @@ pub async fn connect(host: &str, port: u16, local: Option<IpAddr>, proxy: ProxyU
 }
 
 async fn connect_directly(host: &str, port: u16, local: Option<IpAddr>) -> io::Result<TcpStream> {
-    eyeballs::connect(resolve(host, port).await?, local).await
+    happy_eyeballs::connect(resolve(host, port).await?, local).await
 }

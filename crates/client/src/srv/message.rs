@@ -4,7 +4,7 @@ use super::Record;
 
 const SRV: u16 = 33;
 const PTR: u16 = 12;
-const INTERNET: u16 = 1;
+const CLASS_IN: u16 = 1;
 const OPT: u16 = 41;
 /// The UDP payload size that queries advertise through EDNS.
 pub(super) const DATAGRAM_BYTES: u16 = 1232;
@@ -25,7 +25,7 @@ pub enum Malformed {
 
 /// A parsed DNS response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct Response {
     /// The TC flag: the response did not fit a datagram, and the query must be repeated over TCP.
     pub truncated: bool,
     /// The RCODE: 0 for success, 3 for NXDOMAIN. Other values are server failures.
@@ -43,7 +43,7 @@ fn record_type(name: &str) -> u16 {
 }
 
 /// Encodes a query for `name`. Returns `None` if it is not a valid DNS name.
-pub fn question(id: u16, name: &str) -> Option<Vec<u8>> {
+pub fn encode_query(id: u16, name: &str) -> Option<Vec<u8>> {
     let mut message = Vec::with_capacity(64);
     message.extend_from_slice(&id.to_be_bytes());
     // Recursion desired; one question, and one additional record.
@@ -58,7 +58,7 @@ pub fn question(id: u16, name: &str) -> Option<Vec<u8>> {
     if message.len() - name_from > MAX_NAME {
         return None;
     }
-    for number in [record_type(name), INTERNET] {
+    for number in [record_type(name), CLASS_IN] {
         message.extend_from_slice(&number.to_be_bytes());
     }
     // The EDNS OPT record advertises the maximum response size.
@@ -73,44 +73,44 @@ pub fn question(id: u16, name: &str) -> Option<Vec<u8>> {
 ///
 /// # Errors
 /// The response is malformed, or belongs to another query. Every length in it is bounds-checked.
-pub fn answer(message: &[u8], id: u16, name: &str) -> Result<Answer, Malformed> {
+pub fn parse_response(message: &[u8], id: u16, name: &str) -> Result<Response, Malformed> {
     let mut reader = Reader { message, at: 0 };
-    let answered = reader.number()?;
-    let flags = reader.number()?;
-    let (questions, answers) = (reader.number()?, reader.number()?);
+    let response_id = reader.read_u16()?;
+    let flags = reader.read_u16()?;
+    let (questions, answers) = (reader.read_u16()?, reader.read_u16()?);
     reader.skip(4)?;
-    if answered != id || flags & 0x8000 == 0 || questions != 1 {
+    if response_id != id || flags & 0x8000 == 0 || questions != 1 {
         return Err(Malformed::Foreign);
     }
-    let asked = reader.name()?;
-    let same = asked.eq_ignore_ascii_case(name.trim_end_matches('.').as_bytes());
-    if !same || reader.number()? != record_type(name) || reader.number()? != INTERNET {
+    let query_name = reader.name()?;
+    let same = query_name.eq_ignore_ascii_case(name.trim_end_matches('.').as_bytes());
+    if !same || reader.read_u16()? != record_type(name) || reader.read_u16()? != CLASS_IN {
         return Err(Malformed::Foreign);
     }
-    let mut answer = Answer {
+    let mut response = Response {
         truncated: flags & 0x0200 != 0,
         code: (flags & 0xf) as u8,
         records: Vec::new(),
     };
-    if answer.truncated {
-        return Ok(answer);
+    if response.truncated {
+        return Ok(response);
     }
     for _ in 0..answers {
         reader.name()?;
-        let kind = (reader.number()?, reader.number()?);
+        let kind = (reader.read_u16()?, reader.read_u16()?);
         reader.skip(4)?;
-        let length = usize::from(reader.number()?);
+        let length = usize::from(reader.read_u16()?);
         let end = reader.at + length;
         // Skip other types, such as the CNAME records that precede their targets.
-        if kind == (record_type(name), INTERNET) {
+        if kind == (record_type(name), CLASS_IN) {
             let (priority, weight, port) = match kind.0 {
-                SRV => (reader.number()?, reader.number()?, reader.number()?),
+                SRV => (reader.read_u16()?, reader.read_u16()?, reader.read_u16()?),
                 _ => (0, 0, 0),
             };
             let target = host(reader.name()?)?;
             // A target of "." means that the service is not available.
             if !target.is_empty() {
-                answer.records.push(Record {
+                response.records.push(Record {
                     priority,
                     weight,
                     port,
@@ -124,13 +124,13 @@ pub fn answer(message: &[u8], id: u16, name: &str) -> Result<Answer, Malformed> 
             reader.skip(length)?;
         }
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Validates a host name. It ends up in URLs and lists, so it must not contain their delimiters.
 fn host(name: Vec<u8>) -> Result<String, Malformed> {
-    let fits = name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(byte));
-    String::from_utf8(name).ok().filter(|_| fits).ok_or(Malformed::Name)
+    let is_valid = name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(byte));
+    String::from_utf8(name).ok().filter(|_| is_valid).ok_or(Malformed::Name)
 }
 
 struct Reader<'m> {
@@ -147,7 +147,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    fn number(&mut self) -> Result<u16, Malformed> {
+    fn read_u16(&mut self) -> Result<u16, Malformed> {
         let bytes = self.message.get(self.at..self.at + 2).ok_or(Malformed::Message)?;
         self.at += 2;
         Ok(u16::from_be_bytes([bytes[0], bytes[1]]))
@@ -157,7 +157,7 @@ impl Reader<'_> {
     /// one, which rules out loops.
     fn name(&mut self) -> Result<Vec<u8>, Malformed> {
         let mut name = Vec::new();
-        let (mut at, mut began) = (self.at, self.at);
+        let (mut at, mut segment_start) = (self.at, self.at);
         let mut after = None;
         loop {
             let length = usize::from(*self.message.get(at).ok_or(Malformed::Message)?);
@@ -175,10 +175,10 @@ impl Reader<'_> {
                     let low = *self.message.get(at + 1).ok_or(Malformed::Message)?;
                     after.get_or_insert(at + 2);
                     at = (length & 0x3f) << 8 | usize::from(low);
-                    if at >= began {
+                    if at >= segment_start {
                         return Err(Malformed::Message);
                     }
-                    began = at;
+                    segment_start = at;
                 }
                 _ => return Err(Malformed::Message),
             }
@@ -199,7 +199,7 @@ mod tests {
 
     /// A response with these records. Each record's name is a pointer to the question.
     fn message(records: &[(u16, &[u8])]) -> Vec<u8> {
-        let mut message = question(7, NAME).unwrap();
+        let mut message = encode_query(7, NAME).unwrap();
         message.truncate(message.len() - 11);
         message[2..12].copy_from_slice(&[0x81, 0x80, 0, 1, 0, records.len() as u8, 0, 0, 0, 0]);
         for (kind, data) in records {
@@ -216,7 +216,7 @@ mod tests {
     fn reads_records() {
         // "Example.com" starts at offset 12 + 13 + 5.
         let m0 = b"\x00\x01\x00\x02\x09\x4c\x02m0\xc0\x1e";
-        let answered = answer(
+        let response = parse_response(
             &message(&[(5, b"\xc0\x0c"), (SRV, m0), (SRV, b"\0\0\0\0\0\0\0")]),
             7,
             "_ETCD-server._tcp.example.com.",
@@ -228,17 +228,17 @@ mod tests {
             port: 2380,
             target: "m0.Example.com".to_owned(),
         };
-        assert_eq!((answered.code, answered.truncated, answered.records), (0, false, vec![record]));
+        assert_eq!((response.code, response.truncated, response.records), (0, false, vec![record]));
     }
 
     #[test]
-    fn refuses_what_is_no_answer() {
+    fn rejects_malformed_and_mismatched_responses() {
         let good = message(&[(SRV, b"\0\0\0\0\0\x01\x01a\0")]);
-        assert!(answer(&good, 7, NAME).is_ok());
-        assert_eq!(answer(&good, 8, NAME), Err(Malformed::Foreign));
-        assert_eq!(answer(&good, 7, "other"), Err(Malformed::Foreign));
+        assert!(parse_response(&good, 7, NAME).is_ok());
+        assert_eq!(parse_response(&good, 8, NAME), Err(Malformed::Foreign));
+        assert_eq!(parse_response(&good, 7, "other"), Err(Malformed::Foreign));
         for end in 0..good.len() {
-            assert!(answer(&good[..end], 7, NAME).is_err(), "{end} bytes");
+            assert!(parse_response(&good[..end], 7, NAME).is_err(), "{end} bytes");
         }
         for (data, error) in [
             // A pointer loop, a forward pointer, a record length that does not match the name, and a name with a comma.
@@ -247,16 +247,16 @@ mod tests {
             (b"\0\0\0\0\0\x01\x01a\0\0", Malformed::Message),
             (b"\0\0\0\0\0\x01\x03a,b\0", Malformed::Name),
         ] {
-            assert_eq!(answer(&message(&[(SRV, data)]), 7, NAME), Err(error), "{data:?}");
+            assert_eq!(parse_response(&message(&[(SRV, data)]), 7, NAME), Err(error), "{data:?}");
         }
     }
 
     #[test]
-    fn asks_for_names_that_can_be() {
+    fn rejects_invalid_query_names() {
         let long = "a".repeat(64);
         let many = ["a"; 128].join(".");
         for name in ["", "a..b", &long, &many] {
-            assert_eq!(question(1, name), None, "{name}");
+            assert_eq!(encode_query(1, name), None, "{name}");
         }
     }
 }

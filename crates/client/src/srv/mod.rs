@@ -10,7 +10,8 @@ use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
-pub use message::{Answer, Malformed, answer, question};
+pub use crate::deprecated::srv::*;
+pub use message::{Malformed, Response, encode_query, parse_response};
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const PORT: u16 = 53;
@@ -126,7 +127,7 @@ impl Resolver {
         let name = format!("_{service}._tcp.{domain}");
         let mut failure = None;
         for candidate in self.candidates(&name) {
-            match self.ask(&candidate) {
+            match self.query(&candidate) {
                 Ok(mut records) => {
                     records.sort_by_key(|record| (record.priority, u16::MAX - record.weight));
                     return Ok(records);
@@ -148,7 +149,7 @@ impl Resolver {
                 nibbles.collect::<String>() + "ip6.arpa"
             }
         };
-        self.ask(&name).into_iter().flatten().map(|record| record.target).collect()
+        self.query(&name).into_iter().flatten().map(|record| record.target).collect()
     }
 
     /// The names to query for `name`, in order, according to `search` and `ndots`.
@@ -163,13 +164,13 @@ impl Resolver {
         names
     }
 
-    fn ask(&self, name: &str) -> Result<Vec<Record>, (Option<SocketAddr>, String)> {
+    fn query(&self, name: &str) -> Result<Vec<Record>, (Option<SocketAddr>, String)> {
         let mut failure = (None, NO_SUCH_HOST.to_owned());
         for _ in 0..self.attempts {
             for server in &self.servers {
                 let reason = match self.exchange(*server, name) {
-                    Ok(answer) if answer.code == OK && !answer.records.is_empty() => return Ok(answer.records),
-                    Ok(answer) if matches!(answer.code, OK | NO_SUCH_NAME) => {
+                    Ok(response) if response.code == OK && !response.records.is_empty() => return Ok(response.records),
+                    Ok(response) if matches!(response.code, OK | NO_SUCH_NAME) => {
                         return Err((Some(*server), NO_SUCH_HOST.to_owned()));
                     }
                     Ok(_) => "server misbehaving".to_owned(),
@@ -185,9 +186,9 @@ impl Resolver {
     }
 
     /// Queries one server over UDP, and again over TCP if the response is truncated.
-    fn exchange(&self, server: SocketAddr, name: &str) -> io::Result<Answer> {
-        let id = chance();
-        let question = question(id, name).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, NO_SUCH_HOST))?;
+    fn exchange(&self, server: SocketAddr, name: &str) -> io::Result<Response> {
+        let id = random_id();
+        let packet = encode_query(id, name).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, NO_SUCH_HOST))?;
         let any: IpAddr = match server {
             SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
             SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -195,19 +196,19 @@ impl Resolver {
         let socket = UdpSocket::bind((any, 0))?;
         // Connecting makes the kernel drop datagrams from other addresses.
         socket.connect(server)?;
-        socket.send(&question)?;
+        socket.send(&packet)?;
         let deadline = Instant::now() + self.timeout;
         let mut buffer = [0; message::DATAGRAM_BYTES as usize];
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
                 return Err(io::ErrorKind::TimedOut.into());
             }
-            socket.set_read_timeout(Some(left))?;
+            socket.set_read_timeout(Some(remaining))?;
             let length = socket.recv(&mut buffer)?;
-            match answer(&buffer[..length], id, name) {
-                Ok(answer) if answer.truncated => return self.exchange_whole(server, name, id, &question),
-                Ok(answer) => return Ok(answer),
+            match parse_response(&buffer[..length], id, name) {
+                Ok(response) if response.truncated => return self.exchange_tcp(server, name, id, &packet),
+                Ok(response) => return Ok(response),
                 // A late or spoofed response.
                 Err(Malformed::Foreign) => {}
                 Err(error) => return Err(io::Error::other(error)),
@@ -215,25 +216,25 @@ impl Resolver {
         }
     }
 
-    fn exchange_whole(&self, server: SocketAddr, name: &str, id: u16, question: &[u8]) -> io::Result<Answer> {
+    fn exchange_tcp(&self, server: SocketAddr, name: &str, id: u16, packet: &[u8]) -> io::Result<Response> {
         let mut stream = TcpStream::connect_timeout(&server, self.timeout)?;
         stream.set_read_timeout(Some(self.timeout))?;
         stream.set_write_timeout(Some(self.timeout))?;
-        let mut request = (question.len() as u16).to_be_bytes().to_vec();
-        request.extend_from_slice(question);
+        let mut request = (packet.len() as u16).to_be_bytes().to_vec();
+        request.extend_from_slice(packet);
         stream.write_all(&request)?;
         let mut length = [0; 2];
         stream.read_exact(&mut length)?;
         let mut message = vec![0; usize::from(u16::from_be_bytes(length))];
         stream.read_exact(&mut message)?;
-        answer(&message, id, name).map_err(io::Error::other)
+        parse_response(&message, id, name).map_err(io::Error::other)
     }
 }
 
 const NO_SUCH_HOST: &str = "no such host";
 
 /// An unpredictable query ID, from the random seed of the standard library's hasher.
-fn chance() -> u16 {
+fn random_id() -> u16 {
     use std::hash::BuildHasher;
     std::hash::RandomState::new().hash_one(()) as u16
 }
@@ -258,13 +259,13 @@ pub struct Found {
 /// # Errors
 /// Both the TLS and the plain lookup fail. The text has both errors.
 pub fn client_urls(resolver: &Resolver, domain: &str, service_name: &str) -> Result<Vec<Found>, String> {
-    let ask = |tls: bool| -> Result<Vec<Found>, LookUpError> {
+    let look_up_urls = |tls: bool| -> Result<Vec<Found>, LookUpError> {
         let records = resolver.look_up(&service("etcd-client", tls, service_name), domain)?;
         let scheme = if tls { "https" } else { "http" };
         let url = |record: &Record| format!("{scheme}://{}:{}", record.host(), record.port);
         Ok(records.into_iter().map(|record| Found { url: url(&record), record }).collect())
     };
-    match (ask(true), ask(false)) {
+    match (look_up_urls(true), look_up_urls(false)) {
         (Err(secure), Err(plain)) => Err(format!("dns lookup errors: {secure} and {plain}")),
         (secure, plain) => Ok(secure.into_iter().chain(plain).flatten().collect()),
     }

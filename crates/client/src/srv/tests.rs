@@ -11,7 +11,7 @@ fn record(priority: u16, weight: u16, port: u16, target: &str) -> dns::Srv {
 }
 
 #[test]
-fn finds_clusters() {
+fn discovers_client_urls() {
     let address = dns::serve("127.0.0.1:0", |name, tcp| match (name, tcp) {
         ("_etcd-client._tcp.example.com", _) => (
             FOUND,

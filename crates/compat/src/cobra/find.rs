@@ -24,8 +24,8 @@ pub(super) fn find<R>(root: &'static Command<R>, arguments: &[OsString]) -> Foun
         help: false,
     };
     loop {
-        let command = *found.path.last().expect("the root at least");
-        let Some(at) = first_word(&found.path, &found.rest) else {
+        let command = *found.path.last().expect("the path includes the root");
+        let Some(at) = first_positional(&found.path, &found.rest) else {
             return found;
         };
         let word = found.rest[at].to_string_lossy().into_owned();
@@ -57,35 +57,35 @@ enum Next<R: 'static> {
 }
 
 /// The subcommand named `word` or, unless `exact_only`, the only one with that prefix.
-fn next<R>(command: &'static Command<R>, word: &str, is_root: bool, whole: bool) -> Option<Next<R>> {
-    if let Some(same) = command.commands.iter().find(|below| below.name() == word) {
-        return Some(Next::Command(same));
+fn next<R>(command: &'static Command<R>, word: &str, is_root: bool, exact_only: bool) -> Option<Next<R>> {
+    if let Some(exact) = command.commands.iter().find(|subcommand| subcommand.name() == word) {
+        return Some(Next::Command(exact));
     }
-    if whole {
+    if exact_only {
         return None;
     }
-    let mut alike: Vec<Next<R>> = command
+    let mut matches: Vec<Next<R>> = command
         .commands
         .iter()
-        .filter(|below| !below.is_unabbreviated && below.name().starts_with(word))
+        .filter(|subcommand| !subcommand.is_unabbreviated && subcommand.name().starts_with(word))
         .map(Next::Command)
         .collect();
     if is_root && "help".starts_with(word) {
-        alike.push(Next::Help);
+        matches.push(Next::Help);
     }
-    if alike.len() == 1 { alike.pop() } else { None }
+    if matches.len() == 1 { matches.pop() } else { None }
 }
 
 /// The index of the first argument that is neither a flag nor a flag's value. As in cobra, an unknown flag is assumed
 /// to take a value.
-pub(super) fn first_word<R>(path: &[&'static Command<R>], arguments: &[OsString]) -> Option<usize> {
+pub(super) fn first_positional<R>(path: &[&'static Command<R>], arguments: &[OsString]) -> Option<usize> {
     let mut at = 0;
     while at < arguments.len() {
         let argument = arguments[at].to_string_lossy();
         if argument == "--" {
             return None;
         }
-        if takes_next(path, &argument) {
+        if takes_value(path, &argument) {
             // The last argument is this flag's value, even if it is also a command's name.
             if at + 2 >= arguments.len() {
                 return None;
@@ -100,7 +100,7 @@ pub(super) fn first_word<R>(path: &[&'static Command<R>], arguments: &[OsString]
 }
 
 /// Whether the argument is a flag whose value is the next argument.
-pub(super) fn takes_next<R>(path: &[&'static Command<R>], argument: &str) -> bool {
+pub(super) fn takes_value<R>(path: &[&'static Command<R>], argument: &str) -> bool {
     if argument.contains('=') || matches!(argument, "--help" | "-h") {
         return false;
     }
@@ -124,22 +124,22 @@ pub(super) fn flags<R>(path: &[&'static Command<R>]) -> impl Iterator<Item = &'s
 /// cobra's "Did you mean this?" list: names that start with `word` or are within edit distance 2 of it.
 fn suggestions<R>(command: &'static Command<R>, word: &OsStr) -> String {
     let word = word.to_string_lossy().to_lowercase();
-    let alike: Vec<&str> = command
+    let similar: Vec<&str> = command
         .commands
         .iter()
-        .filter(|below| !below.hidden)
-        .map(|below| below.name())
-        .filter(|name| name.starts_with(&word) || distance(&word, name) <= 2)
+        .filter(|subcommand| !subcommand.hidden)
+        .map(|subcommand| subcommand.name())
+        .filter(|name| name.starts_with(&word) || edit_distance(&word, name) <= 2)
         .collect();
-    if alike.is_empty() {
+    if similar.is_empty() {
         return String::new();
     }
-    let lines: String = alike.iter().map(|name| format!("\t{name}\n")).collect();
+    let lines: String = similar.iter().map(|name| format!("\t{name}\n")).collect();
     format!("\n\nDid you mean this?\n{lines}")
 }
 
 /// The Levenshtein distance.
-fn distance(a: &str, b: &str) -> usize {
+fn edit_distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, from) in a.chars().enumerate() {

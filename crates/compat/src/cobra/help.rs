@@ -1,7 +1,7 @@
 //! Help texts, in cobra's layout.
 
 use super::flag::{Flag, Kind};
-use super::{Command, Said};
+use super::{Command, Printout};
 use crate::strconv::quote;
 
 /// The full command name, such as `etcdctl member list`.
@@ -10,56 +10,58 @@ pub(super) fn path<R>(path: &[&'static Command<R>]) -> String {
 }
 
 /// The output of `--help`.
-pub(super) fn help<R>(path: &[&'static Command<R>]) -> Said {
-    let command = path.last().expect("the root at least");
+pub(super) fn help<R>(path: &[&'static Command<R>]) -> Printout {
+    let command = path.last().expect("the path includes the root");
     let about = if command.long.is_empty() { command.short } else { command.long };
-    Said {
+    Printout {
         stdout: format!("{}\n\n{}", about.trim_end(), usage(path)),
-        ..Said::default()
+        ..Printout::default()
     }
 }
 
 /// The usage text, which follows the description in help and the message in a usage error.
 pub(super) fn usage<R>(commands: &[&'static Command<R>]) -> String {
-    let (command, above) = commands.split_last().expect("the root at least");
+    let (command, ancestors) = commands.split_last().expect("the path includes the root");
     let name = path(commands);
     let mut text = String::from("Usage:");
     if command.run.is_some() {
         let arguments = &command.usage[command.name().len()..];
         text += &format!("\n  {name}{arguments} [flags]");
     }
-    if command.commands.iter().any(|below| !below.hidden) {
+    if command.commands.iter().any(|subcommand| !subcommand.hidden) {
         text += &format!("\n  {name} [command]");
-        text += &below(command, above.is_empty());
+        text += &subcommand_list(command, ancestors.is_empty());
     }
     let own_help = Flag::new("help", Kind::Bool, "", "").letter('h');
     let about_help = format!("help for {}", command.name());
     let own = command.flags.iter().chain(command.persistent).map(|flag| (*flag, flag.help));
     text += &section("Flags", own.chain([(own_help, about_help.as_str())]).collect());
-    if !above.is_empty() {
+    if !ancestors.is_empty() {
         // If the tool has an `options` command, the root's flags are listed there instead of under every command.
-        let listed = above[0].commands.iter().any(|command| command.name() == "options");
-        let inherited = above[usize::from(listed)..].iter().flat_map(|above| above.persistent);
+        let has_options_command = ancestors[0].commands.iter().any(|command| command.name() == "options");
+        let inherited = ancestors[usize::from(has_options_command)..]
+            .iter()
+            .flat_map(|ancestors| ancestors.persistent);
         text += &section("Global Flags", inherited.map(|flag| (*flag, flag.help)).collect());
     }
     text += "\n";
-    if command.commands.iter().any(|below| !below.hidden) {
+    if command.commands.iter().any(|subcommand| !subcommand.hidden) {
         text += &format!("\nUse \"{name} [command] --help\" for more information about a command.\n");
     }
     let root = commands[0];
-    if !above.is_empty() && root.commands.iter().any(|command| command.name() == "options") {
+    if !ancestors.is_empty() && root.commands.iter().any(|command| command.name() == "options") {
         text += &format!("\nUse \"{} options\" for a list of the global flags.\n", root.name());
     }
     text
 }
 
 /// Lists the subcommands under their group headings.
-fn below<R>(command: &'static Command<R>, is_root: bool) -> String {
+fn subcommand_list<R>(command: &'static Command<R>, is_root: bool) -> String {
     let mut lines: Vec<(&str, &str, &str)> = command
         .commands
         .iter()
-        .filter(|below| !below.hidden)
-        .map(|below| (below.group, below.name(), below.short))
+        .filter(|subcommand| !subcommand.hidden)
+        .map(|subcommand| (subcommand.group, subcommand.name(), subcommand.short))
         .collect();
     if is_root {
         lines.push((command.groups.last().unwrap_or(&""), "help", "Help about any command"));

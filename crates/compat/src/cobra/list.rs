@@ -1,7 +1,7 @@
 //! Parses a list flag as pflag does, as one CSV record: a quoted item may contain commas, and a newline ends the list.
 
-const BARE: &str = "bare \" in non-quoted field";
-const LOOSE: &str = "extraneous or missing \" in quoted-field";
+const BARE_QUOTE: &str = "bare \" in non-quoted field";
+const BAD_QUOTE: &str = "extraneous or missing \" in quoted-field";
 
 /// Splits a list into its items.
 ///
@@ -10,10 +10,10 @@ const LOOSE: &str = "extraneous or missing \" in quoted-field";
 pub fn parse(text: &str) -> Result<Vec<String>, String> {
     let text = text.replace("\r\n", "\n");
     let text = text.strip_suffix('\r').unwrap_or(&text);
-    let wrong = |at: usize, why: &str| {
+    let error_at = |at: usize, reason: &str| {
         let line = text[..at].matches('\n').count() + 1;
         let column = at - text[..at].rfind('\n').map_or(0, |newline| newline + 1) + 1;
-        Err(format!("parse error on line {line}, column {column}: {why}"))
+        Err(format!("parse error on line {line}, column {column}: {reason}"))
     };
     let mut at = text.len() - text.trim_start_matches('\n').len();
     if at == text.len() {
@@ -26,7 +26,7 @@ pub fn parse(text: &str) -> Result<Vec<String>, String> {
             at += 1;
             loop {
                 let Some(quote) = text[at..].find('"') else {
-                    return wrong(text.len(), LOOSE);
+                    return error_at(text.len(), BAD_QUOTE);
                 };
                 item.push_str(&text[at..at + quote]);
                 at += quote + 1;
@@ -36,14 +36,14 @@ pub fn parse(text: &str) -> Result<Vec<String>, String> {
                         at += 1;
                     }
                     Some(',' | '\n') | None => break,
-                    Some(_) => return wrong(at - 1, LOOSE),
+                    Some(_) => return error_at(at - 1, BAD_QUOTE),
                 }
             }
         } else {
             let end = text[at..].find([',', '\n']).map_or(text.len(), |end| at + end);
             item.push_str(&text[at..end]);
             if let Some(quote) = item.find('"') {
-                return wrong(at + quote, BARE);
+                return error_at(at + quote, BARE_QUOTE);
             }
             at = end;
         }
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_as_pflag_reads_them() {
+    fn parses_as_pflag() {
         for (text, want) in [
             ("a", Ok(vec!["a"])),
             ("a,b,", Ok(vec!["a", "b", ""])),

@@ -14,6 +14,7 @@ mod script;
 mod tests;
 mod values;
 
+pub use crate::deprecated::cobra::*;
 pub use flag::{Flag, Kind, Value};
 pub use script::{SHELLS, script};
 pub use values::Values;
@@ -62,7 +63,7 @@ pub enum Arguments {
 
 /// Text to print instead of running a command: help, completions or a usage error.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Said {
+pub struct Printout {
     pub stdout: String,
     pub stderr: String,
     /// Whether the exit status is 1.
@@ -113,41 +114,41 @@ impl<R: Copy + 'static> Command<R> {
     ///
     /// # Errors
     /// The text to print if there is nothing to run: a usage error, but also help and completions.
-    pub fn call(&'static self, arguments: &[OsString]) -> Result<Call<R>, Said> {
+    pub fn call(&'static self, arguments: &[OsString]) -> Result<Call<R>, Printout> {
         if let Some(first) = arguments.first()
             && (first == "__complete" || first == "__completeNoDesc")
         {
-            return Err(complete::answer(self, &arguments[1..], first == "__complete"));
+            return Err(complete::complete(self, &arguments[1..], first == "__complete"));
         }
         let found = find::find(self, arguments);
         if let Some(unknown) = found.unknown {
-            return Err(Said {
+            return Err(Printout {
                 stderr: format!("Error: {unknown}\nRun '{} --help' for usage.\n", self.name()),
                 failed: true,
-                ..Said::default()
+                ..Printout::default()
             });
         }
         if found.help {
             return Err(self.help_command(&found.rest));
         }
-        let command = *found.path.last().expect("the root at least");
+        let command = *found.path.last().expect("the path includes the root");
         let mut flags = Values::new(&found.path);
-        let refused = |error: String| Said {
+        let usage_error = |error: String| Printout {
             stderr: format!("Error: {error}\n{}\n", help::usage(&found.path)),
             failed: true,
-            ..Said::default()
+            ..Printout::default()
         };
         let parsed = match pflag::parse(&found.rest, &mut flags) {
             Ok(parsed) => parsed,
             Err(ParseError::Help) => return Err(help::help(&found.path)),
-            Err(error) => return Err(refused(error.to_string())),
+            Err(error) => return Err(usage_error(error.to_string())),
         };
         let Some(run) = command.run else {
             return Err(help::help(&found.path));
         };
         let path = help::path(&found.path);
-        command.arguments.check(&parsed.arguments, &path).map_err(refused)?;
-        flags.check_required().map_err(refused)?;
+        command.arguments.check(&parsed.arguments, &path).map_err(usage_error)?;
+        flags.check_required().map_err(usage_error)?;
         Ok(Call {
             run,
             path,
@@ -158,15 +159,15 @@ impl<R: Copy + 'static> Command<R> {
     }
 
     /// Runs `help TOPIC`. As in cobra, an unknown topic prints a message and the root's usage, and exits with status 0.
-    fn help_command(&'static self, words: &[OsString]) -> Said {
+    fn help_command(&'static self, words: &[OsString]) -> Printout {
         let found = find::find(self, words);
         if found.unknown.is_none() {
             return help::help(&found.path);
         }
         let topics: Vec<String> = words.iter().map(|word| format!("`{}`", word.to_string_lossy())).collect();
-        Said {
+        Printout {
             stderr: format!("Unknown help topic [{}]\n{}", topics.join(" "), help::usage(&[self])),
-            ..Said::default()
+            ..Printout::default()
         }
     }
 }

@@ -1,6 +1,6 @@
 use std::ffi::OsString;
 
-use super::{Arguments, Command, Flag, Kind, SHELLS, Said, script};
+use super::{Arguments, Command, Flag, Kind, Printout, SHELLS, script};
 
 type Run = &'static str;
 
@@ -71,7 +71,7 @@ fn call(line: &str) -> String {
             let arguments: Vec<_> = call.arguments.iter().map(|a| a.to_string_lossy()).collect();
             format!("{} {}", call.run, arguments.join(" ")).trim_end().to_owned()
         }
-        Err(said) => format!("{}{}", said.stdout, said.stderr)
+        Err(output) => format!("{}{}", output.stdout, output.stderr)
             .lines()
             .next()
             .unwrap_or_default()
@@ -113,16 +113,16 @@ fn finds_commands_as_cobra() {
 }
 
 #[test]
-fn suggests_what_is_alike() {
-    let said = TOOL.call(&words("de a")).unwrap_err();
+fn suggests_similar_commands() {
+    let output = TOOL.call(&words("de a")).unwrap_err();
     let want = "Error: unknown command \"de\" for \"tool\"\n\nDid you mean this?\n\tget\n\tdefrag\n\tdel\n\nRun 'tool \
                 --help' for usage.\n";
     assert_eq!(
-        said,
-        Said {
+        output,
+        Printout {
             stderr: want.to_owned(),
             failed: true,
-            ..Said::default()
+            ..Printout::default()
         }
     );
 }
@@ -141,7 +141,7 @@ fn reads_flags() {
 }
 
 #[test]
-fn keeps_arguments_as_they_came() {
+fn keeps_non_utf8_arguments() {
     use std::os::unix::ffi::OsStringExt;
     let key = OsString::from_vec(vec![b'k', 0xff]);
     let call = TOOL.call(&["get".into(), key.clone()]).unwrap();
@@ -220,7 +220,7 @@ fn completes() {
 
 /// Runs only the bash script, because the other shells may not be installed.
 #[test]
-fn bash_takes_its_script() {
+fn bash_script_completes_flags() {
     let script = script("tool", "bash").unwrap();
     let test = r#"
         tool() { [[ "$*" == "__completeNoDesc get --endpoints http://a:1,b --pre" ]] && printf '%s\n' --prefix --prev-kv :4; }

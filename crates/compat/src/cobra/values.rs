@@ -22,9 +22,9 @@ struct Entry {
 impl Values {
     /// The flags of the last command on the path, at their defaults.
     pub(super) fn new<R>(path: &[&'static Command<R>]) -> Values {
-        let (command, above) = path.split_last().expect("the root at least");
+        let (command, ancestors) = path.split_last().expect("the path includes the root");
         let own = command.flags.iter().chain(command.persistent).map(|flag| (flag, false));
-        let inherited = above.iter().flat_map(|above| above.persistent).map(|flag| (flag, true));
+        let inherited = ancestors.iter().flat_map(|ancestors| ancestors.persistent).map(|flag| (flag, true));
         let entry = |(flag, inherited): (&'static Flag, bool)| Entry {
             flag,
             inherited,
@@ -131,7 +131,7 @@ impl Values {
 fn default(flag: &Flag) -> Value {
     match flag.default {
         "" => flag.kind.zero(),
-        text => flag.kind.parse(text).expect("a default is a value"),
+        text => flag.kind.parse(text).expect("a flag's default is valid"),
     }
 }
 

@@ -37,13 +37,13 @@ pub fn decode(message: MessageType, value: Value<'_>) -> Result<Vec<u8>, DecodeE
     Decoder {
         tables: tables(),
         lexer,
-        open: vec![Open::new(message.0, 0)],
+        stack: vec![Frame::new(message.0, 0)],
     }
     .run()
 }
 
 /// A message that is being decoded.
-struct Open {
+struct Frame {
     message: u16,
     /// Its field number in the parent message.
     number: u32,
@@ -55,9 +55,9 @@ struct Open {
     out: Vec<u8>,
 }
 
-impl Open {
-    fn new(message: u16, number: u32) -> Open {
-        Open {
+impl Frame {
+    fn new(message: u16, number: u32) -> Frame {
+        Frame {
             message,
             number,
             fields: 0,
@@ -71,13 +71,13 @@ impl Open {
 struct Decoder<'a> {
     tables: &'static Tables,
     lexer: Lexer<'a>,
-    open: Vec<Open>,
+    stack: Vec<Frame>,
 }
 
 impl Decoder<'_> {
     fn run(mut self) -> Result<Vec<u8>, DecodeError> {
         loop {
-            let top = self.open.last_mut().expect("left only when the last message is done");
+            let top = self.stack.last_mut().expect("the loop returns when the stack is empty");
             if let Some(index) = top.list {
                 if self.lexer.peek() == b']' {
                     self.lexer.read()?;
@@ -91,8 +91,8 @@ impl Decoder<'_> {
             let token = self.lexer.read()?;
             match &token.kind {
                 Tok::ObjectClose => {
-                    let done = self.open.pop().expect("a message is open");
-                    let Some(parent) = self.open.last_mut() else {
+                    let done = self.stack.pop().expect("a message is open");
+                    let Some(parent) = self.stack.last_mut() else {
                         return Ok(done.out);
                     };
                     wire::put_bytes(&mut parent.out, done.number, &done.out);
@@ -103,8 +103,8 @@ impl Decoder<'_> {
         }
     }
 
-    fn top(&mut self) -> &mut Open {
-        self.open.last_mut().expect("a message is open")
+    fn top(&mut self) -> &mut Frame {
+        self.stack.last_mut().expect("a message is open")
     }
 
     /// Starts decoding the nested message that is the value of `field`.
@@ -116,7 +116,7 @@ impl Decoder<'_> {
         let Kind::Message(message) = field.kind else {
             unreachable!("only messages are entered")
         };
-        self.open.push(Open::new(message, field.number));
+        self.stack.push(Frame::new(message, field.number));
         Ok(())
     }
 

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use api::limits::MESSAGE_LEVELS;
-use api::nested::with_room;
+use api::nested::with_enough_stack;
 
 use super::scalar::{base64_encode, number};
 use super::table::{Field, Kind, MessageType, Tables, tables};
@@ -183,7 +183,9 @@ impl<'a> Encoder<'a, '_> {
 
     fn value(&mut self, field: &'static Field, item: Item<'a>, depth: usize) -> Result<(), EncodeError> {
         let text: Cow<'_, str> = match (field.kind, item) {
-            (Kind::Message(index), Item::Bytes(bytes)) => return with_room(|| self.message(index, bytes, depth + 1)),
+            (Kind::Message(index), Item::Bytes(bytes)) => {
+                return with_enough_stack(|| self.message(index, bytes, depth + 1));
+            }
             (Kind::Bytes, Item::Bytes(bytes)) => {
                 self.out.push(b'"');
                 base64_encode(bytes, self.out);

@@ -29,13 +29,13 @@ pub(super) struct Token<'a> {
 }
 
 pub(super) struct Lexer<'a> {
-    whole: &'a [u8],
+    input: &'a [u8],
     at: usize,
 }
 
 impl<'a> Lexer<'a> {
     pub(super) fn new(value: Value<'a>) -> Lexer<'a> {
-        Lexer { whole: value.0, at: 0 }
+        Lexer { input: value.0, at: 0 }
     }
 
     /// Returns the first byte of the next token, skipping white space and commas.
@@ -52,15 +52,15 @@ impl<'a> Lexer<'a> {
             b'}' => self.single(Kind::ObjectClose),
             b'[' => self.single(Kind::ArrayOpen),
             b']' => self.single(Kind::ArrayClose),
-            b'n' => self.word(4, Kind::Null),
-            b't' => self.word(4, Kind::Bool(true)),
-            b'f' => self.word(5, Kind::Bool(false)),
+            b'n' => self.literal(4, Kind::Null),
+            b't' => self.literal(4, Kind::Bool(true)),
+            b'f' => self.literal(5, Kind::Bool(false)),
             b'"' => {
                 let text = self.text()?;
-                let raw = &self.whole[start..self.at];
+                let raw = &self.input[start..self.at];
                 self.skip(false);
                 // In well-formed JSON, a string is a key exactly if a colon follows it.
-                let kind = if self.whole.get(self.at) == Some(&b':') {
+                let kind = if self.input.get(self.at) == Some(&b':') {
                     self.at += 1;
                     Kind::Name(text)
                 } else {
@@ -73,7 +73,7 @@ impl<'a> Lexer<'a> {
                 });
             }
             _ => {
-                let rest = &self.whole[start..];
+                let rest = &self.input[start..];
                 let end = rest
                     .iter()
                     .position(|b| matches!(b, b',' | b']' | b'}' | b' ' | b'\t' | b'\r' | b'\n'))
@@ -85,21 +85,21 @@ impl<'a> Lexer<'a> {
         Ok(Token {
             kind,
             position: start,
-            raw: &self.whole[start..self.at],
+            raw: &self.input[start..self.at],
         })
     }
 
     /// Skips one value of any type. Its strings are still validated.
     pub(super) fn skip_value(&mut self) -> Result<(), DecodeError> {
-        let mut open = 0usize;
+        let mut depth = 0usize;
         loop {
             match self.read()?.kind {
-                Kind::ObjectOpen | Kind::ArrayOpen => open += 1,
-                Kind::ObjectClose | Kind::ArrayClose => open -= 1,
+                Kind::ObjectOpen | Kind::ArrayOpen => depth += 1,
+                Kind::ObjectClose | Kind::ArrayClose => depth -= 1,
                 Kind::Name(_) => continue,
                 _ => {}
             }
-            if open == 0 {
+            if depth == 0 {
                 return Ok(());
             }
         }
@@ -107,13 +107,13 @@ impl<'a> Lexer<'a> {
 
     /// `proto: (line L:C): ...`
     pub(super) fn error(&self, position: usize, what: String) -> DecodeError {
-        let (line, column) = self.place(position);
+        let (line, column) = self.line_and_column(position);
         DecodeError::Value { line, column, what }
     }
 
     /// `proto: syntax error (line L:C): ...`
     pub(super) fn syntax_error(&self, position: usize, what: String) -> DecodeError {
-        let (line, column) = self.place(position);
+        let (line, column) = self.line_and_column(position);
         DecodeError::Syntax { line, column, what }
     }
 
@@ -122,8 +122,8 @@ impl<'a> Lexer<'a> {
     }
 
     /// The 1-based line and column. Each character and each invalid byte is one column.
-    fn place(&self, position: usize) -> (usize, usize) {
-        let before = &self.whole[..position];
+    fn line_and_column(&self, position: usize) -> (usize, usize) {
+        let before = &self.input[..position];
         let line = before.iter().filter(|b| **b == b'\n').count() + 1;
         let last = before.iter().rposition(|b| *b == b'\n').map_or(before, |i| &before[i + 1..]);
         let column: usize = last.utf8_chunks().map(|c| c.valid().chars().count() + c.invalid().len()).sum();
@@ -131,11 +131,11 @@ impl<'a> Lexer<'a> {
     }
 
     fn byte(&self) -> u8 {
-        *self.whole.get(self.at).expect("a well-formed value has all its tokens")
+        *self.input.get(self.at).expect("a well-formed value has all its tokens")
     }
 
     fn skip(&mut self, commas: bool) {
-        while let Some(byte) = self.whole.get(self.at) {
+        while let Some(byte) = self.input.get(self.at) {
             match byte {
                 b' ' | b'\t' | b'\r' | b'\n' => self.at += 1,
                 b',' if commas => self.at += 1,
@@ -145,23 +145,23 @@ impl<'a> Lexer<'a> {
     }
 
     fn single(&mut self, kind: Kind<'a>) -> Kind<'a> {
-        self.word(1, kind)
+        self.literal(1, kind)
     }
 
-    fn word(&mut self, length: usize, kind: Kind<'a>) -> Kind<'a> {
+    fn literal(&mut self, length: usize, kind: Kind<'a>) -> Kind<'a> {
         self.at += length;
         kind
     }
 
     fn text(&mut self) -> Result<Cow<'a, str>, DecodeError> {
         let start = self.at;
-        let body = &self.whole[start + 1..];
+        let body = &self.input[start + 1..];
         let plain = body
             .iter()
             .position(|b| matches!(b, b'"' | b'\\'))
             .expect("a well-formed string ends");
-        let bad_text = || self.syntax_error(start, "invalid UTF-8 in string".to_owned());
-        let head = std::str::from_utf8(&body[..plain]).map_err(|_| bad_text())?;
+        let invalid_utf8 = || self.syntax_error(start, "invalid UTF-8 in string".to_owned());
+        let head = std::str::from_utf8(&body[..plain]).map_err(|_| invalid_utf8())?;
         if body[plain] == b'"' {
             self.at = start + 1 + plain + 1;
             return Ok(Cow::Borrowed(head));
@@ -169,19 +169,19 @@ impl<'a> Lexer<'a> {
         let mut out = head.to_owned();
         let mut at = start + 1 + plain;
         loop {
-            match self.whole[at] {
+            match self.input[at] {
                 b'"' => {
                     self.at = at + 1;
                     return Ok(Cow::Owned(out));
                 }
                 b'\\' => at = self.escape(start, at, &mut out)?,
                 _ => {
-                    let rest = &self.whole[at..];
+                    let rest = &self.input[at..];
                     let plain = rest
                         .iter()
                         .position(|b| matches!(b, b'"' | b'\\'))
                         .expect("a well-formed string ends");
-                    out.push_str(std::str::from_utf8(&rest[..plain]).map_err(|_| bad_text())?);
+                    out.push_str(std::str::from_utf8(&rest[..plain]).map_err(|_| invalid_utf8())?);
                     at += plain;
                 }
             }
@@ -190,7 +190,7 @@ impl<'a> Lexer<'a> {
 
     /// Decodes the escape at `at` in the string that starts at `start`, and returns the offset after it.
     fn escape(&self, start: usize, at: usize, out: &mut String) -> Result<usize, DecodeError> {
-        let plain = match self.whole[at + 1] {
+        let plain = match self.input[at + 1] {
             b'b' => '\u{8}',
             b'f' => '\u{c}',
             b'n' => '\n',
@@ -204,13 +204,13 @@ impl<'a> Lexer<'a> {
     }
 
     fn unicode(&self, start: usize, at: usize, out: &mut String) -> Result<usize, DecodeError> {
-        let unit = hex4(&self.whole[at + 2..at + 6]).expect("a well-formed escape");
+        let unit = hex4(&self.input[at + 2..at + 6]).expect("a well-formed escape");
         if let Some(character) = char::from_u32(unit) {
             out.push(character);
             return Ok(at + 6);
         }
         // A surrogate, which needs a second `\uXXXX`. The scanner does not guarantee that one follows.
-        let rest = &self.whole[at + 6..];
+        let rest = &self.input[at + 6..];
         let Some(second) = rest.get(..6) else {
             return Err(DecodeError::UnexpectedEof);
         };

@@ -15,7 +15,7 @@ pub(super) fn number(kind: Kind, item: Item<'_>) -> String {
         (Kind::Uint64, Item::Varint(v)) | (Kind::Fixed64, Item::Fixed64(v)) => v.to_string(),
         (Kind::Sint64, Item::Varint(v)) => unzigzag(v).to_string(),
         (Kind::Sfixed64, Item::Fixed64(v)) => (v as i64).to_string(),
-        (kind, item) => unreachable!("{} does not travel as {item:?}", kind.name()),
+        (kind, item) => unreachable!("{} is not encoded as {item:?}", kind.name()),
     }
 }
 
@@ -25,7 +25,7 @@ fn unzigzag(v: u64) -> i64 {
 
 /// Normalizes a JSON number such as `5`, `5.0`, `50e-1` or `0.5e1` to a decimal integer. `None` if it has a fractional
 /// part, or if its exponent takes it beyond 20 digits.
-fn whole(number: &[u8]) -> Option<String> {
+fn normalize_integer(number: &[u8]) -> Option<String> {
     let (negative, rest) = match number.strip_prefix(b"-") {
         Some(rest) => (true, rest),
         None => (false, number),
@@ -69,12 +69,12 @@ fn whole(number: &[u8]) -> Option<String> {
 }
 
 pub(super) fn signed(number: &[u8], bits: u32) -> Option<i64> {
-    let value: i64 = whole(number)?.parse().ok()?;
+    let value: i64 = normalize_integer(number)?.parse().ok()?;
     (bits == 64 || i32::try_from(value).is_ok()).then_some(value)
 }
 
 pub(super) fn unsigned(number: &[u8], bits: u32) -> Option<u64> {
-    let value: u64 = whole(number)?.parse().ok()?;
+    let value: u64 = normalize_integer(number)?.parse().ok()?;
     (bits == 64 || u32::try_from(value).is_ok()).then_some(value)
 }
 
@@ -115,8 +115,8 @@ pub(super) fn leading_number(text: &str) -> Option<&[u8]> {
             at += 1;
         }
     }
-    let glued = |b: &u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'+' | b'.' | b'_');
-    (!bytes.get(at).is_some_and(glued)).then(|| &bytes[..at])
+    let continues_token = |b: &u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'+' | b'.' | b'_');
+    (!bytes.get(at).is_some_and(continues_token)).then(|| &bytes[..at])
 }
 
 /// Decodes base64 as Go's `protojson` does: in the standard or URL alphabet, and unpadded if the length is not a

@@ -72,7 +72,7 @@ pub enum Next<'a> {
 pub struct Values {
     buffer: Vec<u8>,
     /// The bytes before this offset have been returned.
-    from: usize,
+    consumed: usize,
     /// The bytes before this offset have been scanned.
     scanned: usize,
     scanner: Scanner,
@@ -86,7 +86,7 @@ impl Values {
     pub fn new(limit: usize) -> Values {
         Values {
             buffer: Vec::new(),
-            from: 0,
+            consumed: 0,
             scanned: 0,
             scanner: Scanner::default(),
             ended: false,
@@ -97,10 +97,10 @@ impl Values {
 
     pub fn push(&mut self, bytes: &[u8]) {
         assert!(!self.ended, "bytes after the end of a stream");
-        if self.from > 0 {
-            self.buffer.drain(..self.from);
-            self.scanned -= self.from;
-            self.from = 0;
+        if self.consumed > 0 {
+            self.buffer.drain(..self.consumed);
+            self.scanned -= self.consumed;
+            self.consumed = 0;
         }
         self.buffer.extend_from_slice(bytes);
     }
@@ -121,7 +121,7 @@ impl Values {
         }
         match self.find() {
             Ok(Found::Value { start, end }) => {
-                self.from = end;
+                self.consumed = end;
                 self.scanned = end;
                 self.scanner = Scanner::default();
                 Ok(Next::Value(Value(&self.buffer[start..end])))
@@ -139,12 +139,12 @@ impl Values {
         while self.scanned < self.buffer.len() {
             let byte = self.buffer[self.scanned];
             match self.scanner.step(byte)? {
-                Step::Go => self.scanned += 1,
+                Step::Continue => self.scanned += 1,
                 // The end of a number, literal or string is only detected at the next byte.
                 Step::EndedBefore => return Ok(self.found(self.scanned)),
                 Step::Ended => return Ok(self.found(self.scanned + 1)),
             }
-            if self.scanned - self.from > self.limit {
+            if self.scanned - self.consumed > self.limit {
                 return Err(ScanError::TooLarge { limit: self.limit });
             }
         }
@@ -154,16 +154,16 @@ impl Values {
         if self.scanner.complete_at_end() {
             return Ok(self.found(self.scanned));
         }
-        if self.buffer[self.from..].iter().all(|b| is_space(*b)) {
+        if self.buffer[self.consumed..].iter().all(|b| is_space(*b)) {
             return Ok(Found::End);
         }
         Err(ScanError::UnexpectedEof)
     }
 
     fn found(&self, end: usize) -> Found {
-        let lead = self.buffer[self.from..end].iter().take_while(|b| is_space(**b)).count();
+        let lead = self.buffer[self.consumed..end].iter().take_while(|b| is_space(**b)).count();
         Found::Value {
-            start: self.from + lead,
+            start: self.consumed + lead,
             end,
         }
     }
@@ -180,7 +180,7 @@ fn is_space(byte: u8) -> bool {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Inside {
+enum Context {
     /// Before the colon.
     Key,
     /// After the colon.
@@ -214,22 +214,22 @@ enum State {
     ESign,
     Exponent,
     /// A literal, and how many of its letters have been matched.
-    Word(Word, u8),
+    Literal(Literal, u8),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Word {
+enum Literal {
     True,
     False,
     Null,
 }
 
-impl Word {
+impl Literal {
     fn letters(self) -> &'static [u8] {
         match self {
-            Word::True => b"true",
-            Word::False => b"false",
-            Word::Null => b"null",
+            Literal::True => b"true",
+            Literal::False => b"false",
+            Literal::Null => b"null",
         }
     }
 
@@ -252,15 +252,15 @@ impl Word {
         ];
         let i = usize::from(seen) - 1;
         match self {
-            Word::True => TRUE[i],
-            Word::False => FALSE[i],
-            Word::Null => NULL[i],
+            Literal::True => TRUE[i],
+            Literal::False => FALSE[i],
+            Literal::Null => NULL[i],
         }
     }
 }
 
 enum Step {
-    Go,
+    Continue,
     Ended,
     EndedBefore,
 }
@@ -268,17 +268,17 @@ enum Step {
 #[derive(Debug, Default)]
 struct Scanner {
     state: State,
-    stack: Vec<Inside>,
+    stack: Vec<Context>,
 }
 
 impl Scanner {
-    fn wrong(byte: u8, context: &'static str) -> Result<Step, ScanError> {
+    fn invalid(byte: u8, context: &'static str) -> Result<Step, ScanError> {
         Err(ScanError::Character { byte, context })
     }
 
-    fn to(&mut self, state: State) -> Result<Step, ScanError> {
+    fn transition(&mut self, state: State) -> Result<Step, ScanError> {
         self.state = state;
-        Ok(Step::Go)
+        Ok(Step::Continue)
     }
 
     /// Whether the end of the stream completes a top-level number, literal or string.
@@ -292,123 +292,123 @@ impl Scanner {
 
     fn step(&mut self, byte: u8) -> Result<Step, ScanError> {
         match self.state {
-            State::Value if is_space(byte) => Ok(Step::Go),
+            State::Value if is_space(byte) => Ok(Step::Continue),
             State::Value => self.begin(byte),
-            State::FirstElement if is_space(byte) => Ok(Step::Go),
+            State::FirstElement if is_space(byte) => Ok(Step::Continue),
             State::FirstElement if byte == b']' => self.close(),
             State::FirstElement => self.begin(byte),
-            State::FirstKey | State::Key if is_space(byte) => Ok(Step::Go),
+            State::FirstKey | State::Key if is_space(byte) => Ok(Step::Continue),
             State::FirstKey if byte == b'}' => self.close(),
-            State::FirstKey | State::Key if byte == b'"' => self.to(State::Text),
-            State::FirstKey | State::Key => Self::wrong(byte, "looking for beginning of object key string"),
+            State::FirstKey | State::Key if byte == b'"' => self.transition(State::Text),
+            State::FirstKey | State::Key => Self::invalid(byte, "looking for beginning of object key string"),
             State::After => self.after(byte),
             State::Text | State::Escape | State::Unicode(_) => self.text(byte),
-            State::Word(word, seen) => self.word(word, seen, byte),
+            State::Literal(literal, seen) => self.literal(literal, seen, byte),
             _ => self.number(byte),
         }
     }
 
     fn begin(&mut self, byte: u8) -> Result<Step, ScanError> {
         match byte {
-            b'{' => self.open(Inside::Key, State::FirstKey),
-            b'[' => self.open(Inside::Array, State::FirstElement),
-            b'"' => self.to(State::Text),
-            b'-' => self.to(State::Minus),
-            b'0' => self.to(State::Zero),
-            b'1'..=b'9' => self.to(State::Digits),
-            b't' => self.to(State::Word(Word::True, 1)),
-            b'f' => self.to(State::Word(Word::False, 1)),
-            b'n' => self.to(State::Word(Word::Null, 1)),
-            _ => Self::wrong(byte, "looking for beginning of value"),
+            b'{' => self.open(Context::Key, State::FirstKey),
+            b'[' => self.open(Context::Array, State::FirstElement),
+            b'"' => self.transition(State::Text),
+            b'-' => self.transition(State::Minus),
+            b'0' => self.transition(State::Zero),
+            b'1'..=b'9' => self.transition(State::Digits),
+            b't' => self.transition(State::Literal(Literal::True, 1)),
+            b'f' => self.transition(State::Literal(Literal::False, 1)),
+            b'n' => self.transition(State::Literal(Literal::Null, 1)),
+            _ => Self::invalid(byte, "looking for beginning of value"),
         }
     }
 
-    fn open(&mut self, inside: Inside, state: State) -> Result<Step, ScanError> {
+    fn open(&mut self, context: Context, state: State) -> Result<Step, ScanError> {
         if self.stack.len() >= MAX_DEPTH {
             return Err(ScanError::Depth);
         }
-        self.stack.push(inside);
-        self.to(state)
+        self.stack.push(context);
+        self.transition(state)
     }
 
     /// Handles the byte that closes an array or object.
     fn close(&mut self) -> Result<Step, ScanError> {
         self.stack.pop();
         self.state = State::After;
-        Ok(if self.stack.is_empty() { Step::Ended } else { Step::Go })
+        Ok(if self.stack.is_empty() { Step::Ended } else { Step::Continue })
     }
 
     /// Handles a byte after a value or an object key.
     fn after(&mut self, byte: u8) -> Result<Step, ScanError> {
         self.state = State::After;
-        let Some(inside) = self.stack.last_mut() else {
+        let Some(context) = self.stack.last_mut() else {
             return Ok(Step::EndedBefore);
         };
         if is_space(byte) {
-            return Ok(Step::Go);
+            return Ok(Step::Continue);
         }
-        match (*inside, byte) {
-            (Inside::Key, b':') => {
-                *inside = Inside::Member;
-                self.to(State::Value)
+        match (*context, byte) {
+            (Context::Key, b':') => {
+                *context = Context::Member;
+                self.transition(State::Value)
             }
-            (Inside::Member, b',') => {
-                *inside = Inside::Key;
-                self.to(State::Key)
+            (Context::Member, b',') => {
+                *context = Context::Key;
+                self.transition(State::Key)
             }
-            (Inside::Array, b',') => self.to(State::Value),
-            (Inside::Member, b'}') | (Inside::Array, b']') => self.close(),
-            (Inside::Key, _) => Self::wrong(byte, "after object key"),
-            (Inside::Member, _) => Self::wrong(byte, "after object key:value pair"),
-            (Inside::Array, _) => Self::wrong(byte, "after array element"),
+            (Context::Array, b',') => self.transition(State::Value),
+            (Context::Member, b'}') | (Context::Array, b']') => self.close(),
+            (Context::Key, _) => Self::invalid(byte, "after object key"),
+            (Context::Member, _) => Self::invalid(byte, "after object key:value pair"),
+            (Context::Array, _) => Self::invalid(byte, "after array element"),
         }
     }
 
     fn text(&mut self, byte: u8) -> Result<Step, ScanError> {
         match self.state {
             State::Text => match byte {
-                b'"' => self.to(State::After),
-                b'\\' => self.to(State::Escape),
-                0..0x20 => Self::wrong(byte, "in string literal"),
-                _ => Ok(Step::Go),
+                b'"' => self.transition(State::After),
+                b'\\' => self.transition(State::Escape),
+                0..0x20 => Self::invalid(byte, "in string literal"),
+                _ => Ok(Step::Continue),
             },
             State::Escape => match byte {
-                b'b' | b'f' | b'n' | b'r' | b't' | b'\\' | b'/' | b'"' => self.to(State::Text),
-                b'u' => self.to(State::Unicode(4)),
-                _ => Self::wrong(byte, "in string escape code"),
+                b'b' | b'f' | b'n' | b'r' | b't' | b'\\' | b'/' | b'"' => self.transition(State::Text),
+                b'u' => self.transition(State::Unicode(4)),
+                _ => Self::invalid(byte, "in string escape code"),
             },
             State::Unicode(left) if byte.is_ascii_hexdigit() => {
-                self.to(if left == 1 { State::Text } else { State::Unicode(left - 1) })
+                self.transition(if left == 1 { State::Text } else { State::Unicode(left - 1) })
             }
-            _ => Self::wrong(byte, "in \\u hexadecimal character escape"),
+            _ => Self::invalid(byte, "in \\u hexadecimal character escape"),
         }
     }
 
-    fn word(&mut self, word: Word, seen: u8, byte: u8) -> Result<Step, ScanError> {
-        if word.letters()[usize::from(seen)] != byte {
-            return Self::wrong(byte, word.context(seen));
+    fn literal(&mut self, literal: Literal, seen: u8, byte: u8) -> Result<Step, ScanError> {
+        if literal.letters()[usize::from(seen)] != byte {
+            return Self::invalid(byte, literal.context(seen));
         }
         let seen = seen + 1;
-        self.to(if usize::from(seen) == word.letters().len() {
+        self.transition(if usize::from(seen) == literal.letters().len() {
             State::After
         } else {
-            State::Word(word, seen)
+            State::Literal(literal, seen)
         })
     }
 
     fn number(&mut self, byte: u8) -> Result<Step, ScanError> {
         match (self.state, byte) {
-            (State::Minus, b'0') => self.to(State::Zero),
-            (State::Minus, b'1'..=b'9') => self.to(State::Digits),
-            (State::Minus, _) => Self::wrong(byte, "in numeric literal"),
-            (State::Digits, b'0'..=b'9') => Ok(Step::Go),
-            (State::Zero | State::Digits, b'.') => self.to(State::Dot),
-            (State::Dot | State::Fraction, b'0'..=b'9') => self.to(State::Fraction),
-            (State::Dot, _) => Self::wrong(byte, "after decimal point in numeric literal"),
-            (State::Zero | State::Digits | State::Fraction, b'e' | b'E') => self.to(State::E),
-            (State::E, b'+' | b'-') => self.to(State::ESign),
-            (State::E | State::ESign | State::Exponent, b'0'..=b'9') => self.to(State::Exponent),
-            (State::E | State::ESign, _) => Self::wrong(byte, "in exponent of numeric literal"),
+            (State::Minus, b'0') => self.transition(State::Zero),
+            (State::Minus, b'1'..=b'9') => self.transition(State::Digits),
+            (State::Minus, _) => Self::invalid(byte, "in numeric literal"),
+            (State::Digits, b'0'..=b'9') => Ok(Step::Continue),
+            (State::Zero | State::Digits, b'.') => self.transition(State::Dot),
+            (State::Dot | State::Fraction, b'0'..=b'9') => self.transition(State::Fraction),
+            (State::Dot, _) => Self::invalid(byte, "after decimal point in numeric literal"),
+            (State::Zero | State::Digits | State::Fraction, b'e' | b'E') => self.transition(State::E),
+            (State::E, b'+' | b'-') => self.transition(State::ESign),
+            (State::E | State::ESign | State::Exponent, b'0'..=b'9') => self.transition(State::Exponent),
+            (State::E | State::ESign, _) => Self::invalid(byte, "in exponent of numeric literal"),
             _ => self.after(byte),
         }
     }

@@ -4,7 +4,7 @@
 //! is nested under the oneof's name.
 
 use api::limits::MESSAGE_LEVELS;
-use api::nested::with_room;
+use api::nested::with_enough_stack;
 
 use super::encode::{EncodeError, Escape, encode_text};
 use super::scalar::base64_encode;
@@ -105,7 +105,9 @@ fn value(
     out: &mut Vec<u8>,
 ) -> Result<(), EncodeError> {
     let number = match (field.kind, item) {
-        (Kind::Message(index), Item::Bytes(bytes)) => return with_room(|| write(tables, index, bytes, depth + 1, out)),
+        (Kind::Message(index), Item::Bytes(bytes)) => {
+            return with_enough_stack(|| write(tables, index, bytes, depth + 1, out));
+        }
         (Kind::Bytes, Item::Bytes(bytes)) => {
             out.push(b'"');
             base64_encode(bytes, out);

@@ -162,16 +162,16 @@ pub fn method(path: &str) -> Option<Method> {
 
 /// All types, by the names that descriptors use to refer to them: fully qualified, with a leading dot.
 #[derive(Default)]
-struct Found<'a> {
+struct Descriptors<'a> {
     messages: Vec<(String, &'a DescriptorProto, bool)>,
     enums: Vec<(String, &'a EnumDescriptorProto)>,
 }
 
-impl<'a> Found<'a> {
-    fn take(&mut self, scope: &str, message: &'a DescriptorProto, proto3: bool) {
+impl<'a> Descriptors<'a> {
+    fn collect_message(&mut self, scope: &str, message: &'a DescriptorProto, proto3: bool) {
         let name = format!("{scope}.{}", message.name());
         for nested in &message.nested_type {
-            self.take(&name, nested, proto3);
+            self.collect_message(&name, nested, proto3);
         }
         for nested in &message.enum_type {
             self.enums.push((format!("{name}.{}", nested.name()), nested));
@@ -181,26 +181,26 @@ impl<'a> Found<'a> {
 }
 
 fn build(set: &FileDescriptorSet) -> Tables {
-    let mut found = Found::default();
+    let mut descriptors = Descriptors::default();
     for file in &set.file {
         let scope = format!(".{}", file.package());
         let proto3 = file.syntax() == "proto3";
         for message in &file.message_type {
-            found.take(&scope, message, proto3);
+            descriptors.collect_message(&scope, message, proto3);
         }
-        for one in &file.enum_type {
-            found.enums.push((format!("{scope}.{}", one.name()), one));
+        for enumeration in &file.enum_type {
+            descriptors.enums.push((format!("{scope}.{}", enumeration.name()), enumeration));
         }
     }
     let message_index: HashMap<&str, u16> =
-        (0u16..).zip(&found.messages).map(|(i, (n, _, _))| (n.as_str(), i)).collect();
-    let enum_index: HashMap<&str, u16> = (0u16..).zip(&found.enums).map(|(i, (n, _))| (n.as_str(), i)).collect();
-    let messages = found
+        (0u16..).zip(&descriptors.messages).map(|(i, (n, _, _))| (n.as_str(), i)).collect();
+    let enum_index: HashMap<&str, u16> = (0u16..).zip(&descriptors.enums).map(|(i, (n, _))| (n.as_str(), i)).collect();
+    let messages = descriptors
         .messages
         .iter()
         .map(|(name, descriptor, proto3)| build_message(name, descriptor, *proto3, &message_index, &enum_index))
         .collect();
-    let enums = found
+    let enums = descriptors
         .enums
         .iter()
         .map(|(_, descriptor)| Enum {
@@ -251,10 +251,7 @@ fn build_message(
         .map(|field| build_field(field, proto3, messages, enums))
         .collect();
     fields.sort_by_key(|f| f.number);
-    assert!(
-        fields.len() <= 64,
-        "{name} has more fields than the decoder's set of seen ones holds"
-    );
+    assert!(fields.len() <= 64, "{name} has more fields than fit in the decoder's bit set");
     let mut names = HashMap::new();
     // The JSON name wins where one field's JSON name is another's proto name.
     for (i, field) in (0u8..).zip(&fields) {
@@ -301,7 +298,7 @@ fn build_field(
     let name = field.name().to_owned();
     let json_name = match &field.json_name {
         Some(json) => json.clone(),
-        None => camel(&name),
+        None => lower_camel_case(&name),
     };
     let repeated = field.label() == Label::Repeated;
     Field {
@@ -316,7 +313,7 @@ fn build_field(
     }
 }
 
-fn camel(name: &str) -> String {
+fn lower_camel_case(name: &str) -> String {
     let mut out = String::new();
     let mut up = false;
     for c in name.chars() {

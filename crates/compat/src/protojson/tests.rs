@@ -6,13 +6,13 @@ use std::io::Read as _;
 
 use super::*;
 
-fn read(name: &str, pieces: &[&[u8]]) -> Result<Option<Vec<u8>>, String> {
+fn read(name: &str, chunks: &[&[u8]]) -> Result<Option<Vec<u8>>, String> {
     let mut values = Values::new(1 << 26);
-    for piece in pieces {
+    for chunk in chunks {
         if let Next::Value(value) = values.next().map_err(|e| e.to_string())? {
             return decode(message(name).unwrap(), value).map(Some).map_err(|e| e.to_string());
         }
-        values.push(piece);
+        values.push(chunk);
     }
     values.end();
     match values.next().map_err(|e| e.to_string())? {
@@ -28,8 +28,8 @@ fn write(name: &str, bytes: &[u8], escape: Escape) -> String {
     String::from_utf8(out).unwrap()
 }
 
-fn answer(name: &str, pieces: &[&[u8]]) -> String {
-    match read(name, pieces) {
+fn round_trip(name: &str, chunks: &[&[u8]]) -> String {
+    match read(name, chunks) {
         Ok(None) => "EOF".to_owned(),
         Ok(Some(bytes)) => {
             let (plain, html) = (write(name, &bytes, Escape::Plain), write(name, &bytes, Escape::Html));
@@ -40,7 +40,7 @@ fn answer(name: &str, pieces: &[&[u8]]) -> String {
 }
 
 #[test]
-fn as_recorded() {
+fn matches_golden_file() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/golden/protojson.tsv.gz");
     let mut text = String::new();
     flate2::read::GzDecoder::new(std::fs::File::open(path).unwrap())
@@ -53,17 +53,17 @@ fn as_recorded() {
         let want = scalar::base64_decode(parts[2]).unwrap();
         let want = String::from_utf8_lossy(&want);
         let shown = String::from_utf8_lossy(&body);
-        assert_eq!(answer(parts[0], &[&body]), want, "{}: {shown}", parts[0]);
+        assert_eq!(round_trip(parts[0], &[&body]), want, "{}: {shown}", parts[0]);
         // The result must not depend on how the body is split.
         let bytes: Vec<&[u8]> = body.chunks(1).collect();
-        assert_eq!(answer(parts[0], &bytes), want, "{} in bytes: {shown}", parts[0]);
+        assert_eq!(round_trip(parts[0], &bytes), want, "{} in bytes: {shown}", parts[0]);
         count += 1;
     }
     assert!(count > 300, "only {count} cases");
 }
 
 #[test]
-fn several_values() {
+fn splits_consecutive_values() {
     let mut values = Values::new(100);
     values.push(b" {\"a\":1}{\"b\" : [2]}\n\"x\" 12");
     let mut seen = Vec::new();
@@ -71,7 +71,7 @@ fn several_values() {
         seen.push(String::from_utf8_lossy(value.as_bytes()).into_owned());
     }
     assert_eq!(seen, ["{\"a\":1}", "{\"b\" : [2]}", "\"x\""]);
-    assert_eq!(values.next(), Ok(Next::NeedMore), "12 may go on");
+    assert_eq!(values.next(), Ok(Next::NeedMore), "more digits may follow 12");
     values.push(b"3");
     values.end();
     assert_eq!(values.next(), Ok(Next::Value(Value(b"123"))));
@@ -79,7 +79,7 @@ fn several_values() {
 }
 
 #[test]
-fn error_stays() {
+fn scan_error_is_sticky() {
     let mut values = Values::new(100);
     values.push(b"{}x{}");
     assert_eq!(values.next(), Ok(Next::Value(Value(b"{}"))));
@@ -89,7 +89,7 @@ fn error_stays() {
 }
 
 #[test]
-fn too_large() {
+fn rejects_value_over_the_limit() {
     let mut values = Values::new(8);
     values.push(b"{\"aaaaaaaaaaaaaa");
     assert_eq!(values.next(), Err(ScanError::TooLarge { limit: 8 }));
@@ -97,7 +97,7 @@ fn too_large() {
 
 /// Go's maximum depth works on a small stack, and anything deeper is rejected.
 #[test]
-fn deep() {
+fn handles_maximum_depth_on_a_small_stack() {
     let nested = |depth: usize| {
         let mut body = String::new();
         for _ in 0..depth / 3 {
@@ -130,7 +130,7 @@ fn deep() {
 /// Follows protobuf's parsing rules: fields in any order, the last value wins, packed or unpacked, unknown fields
 /// skipped.
 #[test]
-fn any_wire() {
+fn encodes_non_canonical_messages() {
     // sort_order 1, key "b", unknown field 99, key "a".
     let bytes = [0x28, 1, 0x0a, 1, b'b', 0x98, 0x06, 7, 0x0a, 1, b'a'];
     assert_eq!(
@@ -173,7 +173,7 @@ fn methods_have_types() {
 
 /// An enum varint with only its upper 32 bits set is zero, and so is omitted.
 #[test]
-fn numbers_of_32_bits_are_cut_before_they_are_zero() {
+fn truncates_32_bit_values_before_the_zero_check() {
     // alarm (field 3) as 1 << 32.
     assert_eq!(
         write("etcdserverpb.AlarmRequest", &[0x18, 0x80, 0x80, 0x80, 0x80, 0x10], Escape::Plain),
@@ -182,10 +182,10 @@ fn numbers_of_32_bits_are_cut_before_they_are_zero() {
 }
 
 #[test]
-fn structs_as_encoding_json() {
+fn encodes_structs_as_encoding_json() {
     use api::pb::etcdserverpb::{AlarmMember, ResponseHeader, ResponseOp, TxnResponse, response_op::Response};
     use prost::Message as _;
-    let answer = TxnResponse {
+    let response = TxnResponse {
         header: Some(ResponseHeader {
             cluster_id: u64::MAX,
             revision: -1,
@@ -199,7 +199,7 @@ fn structs_as_encoding_json() {
     let mut out = Vec::new();
     super::encode_struct(
         super::message("etcdserverpb.TxnResponse").unwrap(),
-        &answer.encode_to_vec(),
+        &response.encode_to_vec(),
         &mut out,
     )
     .unwrap();

@@ -4,7 +4,7 @@
 
 use std::fmt::Write;
 
-use api::nested::with_room;
+use api::nested::with_enough_stack;
 
 use super::encode::is_zero;
 use super::scalar::number;
@@ -34,8 +34,8 @@ fn push_message(index: u16, bytes: &[u8], out: &mut String) {
     for (n, (at, item)) in items.iter().enumerate() {
         let field = &message.fields[*at];
         // If a singular field occurs more than once, the last value wins.
-        let overtaken = items.get(n + 1).is_some_and(|(next, _)| next == at);
-        if !field.repeated && (overtaken || !field.presence && is_zero(field.kind, *item)) {
+        let overridden = items.get(n + 1).is_some_and(|(next, _)| next == at);
+        if !field.repeated && (overridden || !field.presence && is_zero(field.kind, *item)) {
             continue;
         }
         if out.len() > begin {
@@ -51,7 +51,7 @@ fn push_field(field: &Field, item: Item<'_>, out: &mut String) {
     match (field.kind, item) {
         (Kind::Message(index), Item::Bytes(bytes)) => {
             out.push('{');
-            with_room(|| push_message(index, bytes, out));
+            with_enough_stack(|| push_message(index, bytes, out));
             out.push('}');
         }
         (_, Item::Bytes(bytes)) => push_quoted(bytes, out),

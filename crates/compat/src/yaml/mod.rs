@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use libyaml_safer::ErrorKind;
 
 /// The maximum nesting of maps and lists. Go allows 10,000, which no configuration file needs.
-const MOST_NESTED: usize = 100;
+const MAX_DEPTH: usize = 100;
 
 /// A value and its line. For a value in a map, this is the line of its key.
 #[derive(Clone, Debug, PartialEq)]
@@ -71,9 +71,9 @@ impl From<libyaml_safer::Error> for Error {
             0 => context,
             line => line + usize::from(error.kind() == ErrorKind::Scanner),
         };
-        let place = if shown == 0 { String::new() } else { format!("line {shown}: ") };
+        let location = if shown == 0 { String::new() } else { format!("line {shown}: ") };
         Error {
-            text: format!("yaml: {place}{}", error.problem()),
+            text: format!("yaml: {location}{}", error.problem()),
             line: error.problem_mark().map(|_| problem + 1),
         }
     }
@@ -89,7 +89,7 @@ pub fn read(bytes: &[u8]) -> Result<Document, Error> {
 
 /// Decodes the file as UTF-8, or as UTF-16 if it has that byte order mark.
 fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Error> {
-    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = rest.chunks(2).map(|pair| <[u8; 2]>::try_from(pair).map(unit));
         // An odd trailing byte becomes a lone surrogate, so that it is an error too.
         let text: Result<String, _> = char::decode_utf16(units.map(|unit| unit.unwrap_or(0xdc00))).collect();
@@ -99,8 +99,8 @@ fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Error> {
         })
     };
     match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, rest @ ..] => utf8(rest),
         _ => utf8(bytes),
     }

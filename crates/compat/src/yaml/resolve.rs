@@ -12,12 +12,12 @@ pub(super) struct Scalar {
     pub plain: bool,
 }
 
-const TAGS: &str = "tag:yaml.org,2002:";
+const TAG_PREFIX: &str = "tag:yaml.org,2002:";
 
 impl Scalar {
     /// Whether this is the merge key, `<<`.
     pub fn is_merge(&self) -> bool {
-        self.text == "<<" && (self.plain || self.tag.strip_prefix(TAGS) == Some("merge"))
+        self.text == "<<" && (self.plain || self.tag.strip_prefix(TAG_PREFIX) == Some("merge"))
     }
 }
 
@@ -51,16 +51,16 @@ fn untagged(text: &str) -> (&'static str, Value) {
 
 fn number(text: &str) -> Option<Value> {
     let signed = strconv::parse_int(text, 0, 64).map(i128::from);
-    let whole = signed.or_else(|_| strconv::parse_uint(text, 0, 64).map(i128::from));
-    whole.map(Value::Int).ok().or_else(|| decimal(text).map(Value::Float))
+    let integer = signed.or_else(|_| strconv::parse_uint(text, 0, 64).map(i128::from));
+    integer.map(Value::Int).ok().or_else(|| decimal(text).map(Value::Float))
 }
 
 /// Parses a float. Sexagesimal numbers (`1:30`) remain strings, as in YAML 1.2.
 fn decimal(text: &str) -> Option<f64> {
-    let is_form = text
+    let is_numeric = text
         .bytes()
         .all(|byte| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E'));
-    text.parse().ok().filter(|value: &f64| is_form && value.is_finite())
+    text.parse().ok().filter(|value: &f64| is_numeric && value.is_finite())
 }
 
 /// The value of a scalar.
@@ -69,7 +69,7 @@ fn decimal(text: &str) -> Option<f64> {
 /// Go's message, if the scalar does not match its tag or JSON cannot represent it.
 pub(super) fn resolve(scalar: &Scalar) -> Result<Value, String> {
     let text = &scalar.text;
-    let value = match scalar.tag.strip_prefix(TAGS) {
+    let value = match scalar.tag.strip_prefix(TAG_PREFIX) {
         None if scalar.tag.is_empty() && scalar.plain => untagged(text).1,
         Some(wanted @ ("bool" | "int" | "float" | "null")) => match untagged(text) {
             (_, Value::Int(number)) if wanted == "float" => Value::Float(number as f64),

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Formats a value in a JSON-like notation.
-fn shown(value: &Value) -> String {
+fn render(value: &Value) -> String {
     let join = |parts: Vec<String>| parts.join(",");
     match value {
         Value::Null => "null".to_owned(),
@@ -11,17 +11,17 @@ fn shown(value: &Value) -> String {
         Value::Int(number) => number.to_string(),
         Value::Float(number) => format!("{number:?}"),
         Value::Text(text) => format!("{text:?}"),
-        Value::List(parts) => format!("[{}]", join(parts.iter().map(|part| shown(&part.value)).collect())),
+        Value::List(parts) => format!("[{}]", join(parts.iter().map(|part| render(&part.value)).collect())),
         Value::Map(map) => format!(
             "{{{}}}",
-            join(map.iter().map(|(key, node)| format!("{key}:{}", shown(&node.value))).collect())
+            join(map.iter().map(|(key, node)| format!("{key}:{}", render(&node.value))).collect())
         ),
     }
 }
 
 fn read_text(text: &str) -> String {
     match read(text.as_bytes()) {
-        Ok(document) => shown(&document.root.value),
+        Ok(document) => render(&document.root.value),
         Err(error) => error.to_string(),
     }
 }
@@ -75,16 +75,16 @@ fn scalars() {
 
 /// A file that is truncated at any point yields a value or an error.
 #[test]
-fn cut_anywhere() {
-    let whole = "%YAML 1.1\n--- # first\na: &a !!str 'it''s'\n\"b\\x41\\\n  c\": *a\nc: |+2\n   text\n\n  more\nd: \
+fn truncated_input_does_not_panic() {
+    let text = "%YAML 1.1\n--- # first\na: &a !!str 'it''s'\n\"b\\x41\\\n  c\": *a\nc: |+2\n   text\n\n  more\nd: \
                  >-\r\n  folded\r\n  é\n? [x, {y: 'z'}, \"q\"]\n: - 1\n  - <<: {k: ~}\n...\n---\n- !<tag:x> last\n";
-    for (end, _) in whole.char_indices() {
-        read_text(&whole[..end]);
+    for (end, _) in text.char_indices() {
+        read_text(&text[..end]);
     }
 }
 
 #[test]
-fn merge_keys_count_where_they_stand() {
+fn merge_keys_apply_in_document_order() {
     for (text, value) in [
         ("a: &a {x: 1, z: 2}\n<<: *a\nx: 3\n", "{a:{x:1,z:2},x:3,z:2}"),
         ("x: 3\n<<: {x: 1}\n", "{x:1}"),
@@ -107,7 +107,7 @@ fn merge_keys_count_where_they_stand() {
 }
 
 #[test]
-fn only_the_first_document_counts() {
+fn reads_only_the_first_document() {
     for (text, rest) in [
         ("a: 1\n", None),
         ("a: 1\n---\n", None),
@@ -117,7 +117,7 @@ fn only_the_first_document_counts() {
         ("a: 1\n---\n[\n", Some(3)),
     ] {
         let document = read(text.as_bytes()).unwrap();
-        assert_eq!((shown(&document.root.value).as_str(), document.rest), ("{a:1}", rest), "{text}");
+        assert_eq!((render(&document.root.value).as_str(), document.rest), ("{a:1}", rest), "{text}");
     }
     assert_eq!(read_text("---\n---\na: 1\n"), "null");
     assert_eq!(read_text(""), "null");
@@ -126,15 +126,15 @@ fn only_the_first_document_counts() {
 
 #[test]
 fn encodings() {
-    let wide = |bom: [u8; 2], unit: fn(u16) -> [u8; 2]| {
+    let utf16 = |bom: [u8; 2], unit: fn(u16) -> [u8; 2]| {
         bom.into_iter().chain("a: ü\r\n".encode_utf16().flat_map(unit)).collect::<Vec<u8>>()
     };
     for bytes in [
         "\u{feff}a: ü\n".as_bytes().to_vec(),
-        wide([0xff, 0xfe], u16::to_le_bytes),
-        wide([0xfe, 0xff], u16::to_be_bytes),
+        utf16([0xff, 0xfe], u16::to_le_bytes),
+        utf16([0xfe, 0xff], u16::to_be_bytes),
     ] {
-        assert_eq!(shown(&read(&bytes).unwrap().root.value), "{a:\"ü\"}", "{bytes:x?}");
+        assert_eq!(render(&read(&bytes).unwrap().root.value), "{a:\"ü\"}", "{bytes:x?}");
     }
     for (bytes, line, text) in [
         (&b"a: 1\n# f\xfcr\n"[..], Some(2), "yaml: invalid leading UTF-8 octet"),
@@ -148,20 +148,20 @@ fn encodings() {
 }
 
 #[test]
-fn what_is_no_yaml_is_refused_with_its_line() {
-    for (text, line, words) in [
+fn syntax_errors_have_a_line() {
+    for (text, line, message) in [
         ("name: [unclosed\n", 2, "yaml: line 1: did not find expected ',' or ']'"),
         ("\tname: x\n", 1, "yaml: found character that cannot start any token"),
         ("a: 1\nb:tok\nc: 2\n", 3, "yaml: line 3: could not find expected ':'"),
         ("a: 1\nb: c: d\n", 2, "yaml: line 2: mapping values are not allowed in this context"),
     ] {
         let error = read(text.as_bytes()).unwrap_err();
-        assert_eq!((error.line, error.to_string().as_str()), (Some(line), words), "{text}");
+        assert_eq!((error.line, error.to_string().as_str()), (Some(line), message), "{text}");
     }
 }
 
 #[test]
-fn a_short_file_stays_short() {
+fn limits_alias_expansion_and_depth() {
     let mut text = "a: &a [x,x,x,x,x,x,x,x,x,x]\n".to_owned();
     for (one, next) in ('a'..'j').zip('b'..='j') {
         text.push_str(&format!(

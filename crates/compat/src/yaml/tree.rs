@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, HashMap};
 use libyaml_safer::{Encoding, Event, EventData, Parser, ScalarStyle};
 
 use super::resolve::{Scalar, resolve};
-use super::{Document, Error, MOST_NESTED, Node, Value};
+use super::{Document, Error, MAX_DEPTH, Node, Value};
 
 /// A node before aliases are expanded. Nodes refer to each other by their index in `Tree::nodes`.
-struct Written {
+struct RawNode {
     line: usize,
     kind: Kind,
 }
@@ -24,19 +24,19 @@ enum Kind {
 /// The nodes of the first document.
 struct Tree<'t> {
     parser: Parser<&'t [u8]>,
-    parts: Vec<Written>,
+    nodes: Vec<RawNode>,
     anchors: HashMap<String, usize>,
     /// If `read` appended a final newline, the length of the input in characters, including it.
-    unended: Option<u64>,
+    padded_len: Option<u64>,
 }
 
 pub(super) fn read(text: &str) -> Result<Document, Error> {
     // libyaml-safer panics if a block scalar ends at EOF without a newline.
-    let is_unended = text.rsplit(['\n', '\r']).next().is_some_and(|line| !line.trim().is_empty());
-    let ended;
-    let text = if is_unended {
-        ended = format!("{text}\n");
-        &ended
+    let lacks_final_newline = text.rsplit(['\n', '\r']).next().is_some_and(|line| !line.trim().is_empty());
+    let padded;
+    let text = if lacks_final_newline {
+        padded = format!("{text}\n");
+        &padded
     } else {
         text
     };
@@ -45,9 +45,9 @@ pub(super) fn read(text: &str) -> Result<Document, Error> {
     parser.set_input(text.as_bytes());
     let mut tree = Tree {
         parser,
-        parts: Vec::new(),
+        nodes: Vec::new(),
         anchors: HashMap::new(),
-        unended: is_unended.then(|| text.chars().count() as u64),
+        padded_len: lacks_final_newline.then(|| text.chars().count() as u64),
     };
     tree.parser.parse()?;
     if matches!(tree.parser.parse()?.data, EventData::StreamEnd) {
@@ -58,17 +58,17 @@ pub(super) fn read(text: &str) -> Result<Document, Error> {
         return Ok(Document { root, rest: None });
     }
     let first = tree.parser.parse()?;
-    let root = tree.part(first, 0)?;
+    let root = tree.parse_node(first, 0)?;
     tree.parser.parse()?;
     let rest = tree.rest();
-    let mut reading = Reading {
-        parts: &tree.parts,
-        open: Vec::new(),
-        read: 0,
-        by_alias: 0,
+    let mut expander = Expander {
+        nodes: &tree.nodes,
+        active_aliases: Vec::new(),
+        total: 0,
+        aliased: 0,
     };
     Ok(Document {
-        root: reading.node(root)?,
+        root: expander.node(root)?,
         rest,
     })
 }
@@ -92,13 +92,13 @@ impl Tree<'_> {
     }
 
     /// Parses the node that starts with `event`, and returns its index.
-    fn part(&mut self, event: Event, depth: usize) -> Result<usize, Error> {
+    fn parse_node(&mut self, event: Event, depth: usize) -> Result<usize, Error> {
         let line = event.start_mark.line as usize + 1;
-        if depth > MOST_NESTED {
-            return Err(Error::at(line, format!("yaml: exceeded max depth of {MOST_NESTED}")));
+        if depth > MAX_DEPTH {
+            return Err(Error::at(line, format!("yaml: exceeded max depth of {MAX_DEPTH}")));
         }
-        let number = self.parts.len();
-        let is_last = self.unended == Some(event.end_mark.index);
+        let index = self.nodes.len();
+        let is_last = self.padded_len == Some(event.end_mark.index);
         let (anchor, kind) = match event.data {
             EventData::Alias { anchor } => {
                 let target = self.anchors.get(&anchor).copied();
@@ -131,66 +131,66 @@ impl Tree<'_> {
         };
         // Registered before the children, so that an alias among them is reported as a cycle.
         if let Some(anchor) = anchor {
-            self.anchors.insert(anchor, number);
+            self.anchors.insert(anchor, index);
         }
-        self.parts.push(Written { line, kind });
-        while matches!(self.parts[number].kind, Kind::List(_) | Kind::Map(_)) {
+        self.nodes.push(RawNode { line, kind });
+        while matches!(self.nodes[index].kind, Kind::List(_) | Kind::Map(_)) {
             let event = self.parser.parse()?;
             if matches!(event.data, EventData::SequenceEnd | EventData::MappingEnd) {
                 break;
             }
-            let first = self.part(event, depth + 1)?;
-            let is_map = matches!(self.parts[number].kind, Kind::Map(_));
+            let first = self.parse_node(event, depth + 1)?;
+            let is_map = matches!(self.nodes[index].kind, Kind::Map(_));
             let second = if is_map {
                 let event = self.parser.parse()?;
-                self.part(event, depth + 1)?
+                self.parse_node(event, depth + 1)?
             } else {
                 first
             };
-            match &mut self.parts[number].kind {
+            match &mut self.nodes[index].kind {
                 Kind::List(parts) => parts.push(first),
                 Kind::Map(pairs) => pairs.push((first, second)),
                 Kind::Scalar(_) | Kind::Alias(..) => {}
             }
         }
-        Ok(number)
+        Ok(index)
     }
 }
 
 /// Converts raw nodes to values, expanding aliases.
-struct Reading<'t> {
-    parts: &'t [Written],
+struct Expander<'t> {
+    nodes: &'t [RawNode],
     /// The aliases that are being expanded, for cycle detection.
-    open: Vec<usize>,
+    active_aliases: Vec<usize>,
     /// The number of values produced, in total and through aliases.
-    read: usize,
-    by_alias: usize,
+    total: usize,
+    aliased: usize,
 }
 
-impl Reading<'_> {
+impl Expander<'_> {
     /// Counts a value, and limits alias expansion (the "billion laughs" attack) with Go's thresholds.
     fn count(&mut self, line: usize) -> Result<(), Error> {
-        self.read += 1;
-        self.by_alias += usize::from(!self.open.is_empty());
-        let share = match self.read {
+        self.total += 1;
+        self.aliased += usize::from(!self.active_aliases.is_empty());
+        let share = match self.total {
             ..=400_000 => 0.99,
             4_000_000.. => 0.10,
             read => 0.99 - 0.89 * ((read - 400_000) as f64 / 3_600_000.0),
         };
-        if self.by_alias > 100 && self.read > 1000 && self.by_alias as f64 / self.read as f64 > share {
+        if self.aliased > 100 && self.total > 1000 && self.aliased as f64 / self.total as f64 > share {
             return Err(Error::at(line, "yaml: document contains excessive aliasing"));
         }
         Ok(())
     }
 
-    fn node(&mut self, number: usize) -> Result<Node, Error> {
-        let parts = self.parts;
-        let Written { line, kind } = &parts[number];
+    fn node(&mut self, index: usize) -> Result<Node, Error> {
+        let nodes = self.nodes;
+        let RawNode { line, kind } = &nodes[index];
         self.count(*line)?;
         let value = match kind {
             Kind::Scalar(scalar) => resolve(scalar).map_err(|text| Error::at(*line, text))?,
-            Kind::Alias(anchor, target) => self.behind(number, anchor, |reading| reading.node(*target))?.value,
-            Kind::List(parts) => Value::List(parts.iter().map(|part| self.node(*part)).collect::<Result<_, _>>()?),
+            Kind::Alias(anchor, target) => self.within_alias(index, anchor, |expander| expander.node(*target))?.value,
+            Kind::List(nodes) => Value::List(nodes.iter().map(|part| self.node(*part)).collect::<Result<_, _>>()?),
             Kind::Map(pairs) => {
                 let mut map = BTreeMap::new();
                 self.fill(&mut map, pairs)?;
@@ -200,26 +200,26 @@ impl Reading<'_> {
         Ok(Node { line: *line, value })
     }
 
-    fn behind<T>(
+    fn within_alias<T>(
         &mut self,
         alias: usize,
         anchor: &str,
         read: impl FnOnce(&mut Self) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        if self.open.contains(&alias) {
+        if self.active_aliases.contains(&alias) {
             let text = format!("yaml: anchor '{anchor}' value contains itself");
-            return Err(Error::at(self.parts[alias].line, text));
+            return Err(Error::at(self.nodes[alias].line, text));
         }
-        self.open.push(alias);
+        self.active_aliases.push(alias);
         let result = read(self);
-        self.open.pop();
+        self.active_aliases.pop();
         result
     }
 
     fn fill(&mut self, map: &mut BTreeMap<String, Node>, pairs: &[(usize, usize)]) -> Result<(), Error> {
         for (key, value) in pairs {
-            let line = self.parts[*key].line;
-            if matches!(&self.parts[*key].kind, Kind::Scalar(scalar) if scalar.is_merge()) {
+            let line = self.nodes[*key].line;
+            if matches!(&self.nodes[*key].kind, Kind::Scalar(scalar) if scalar.is_merge()) {
                 self.merge(map, *value, line)?;
                 continue;
             }
@@ -240,22 +240,22 @@ impl Reading<'_> {
     }
 
     /// Merges the value of `<<`: a map, or a list of maps in which earlier ones take precedence.
-    fn merge(&mut self, map: &mut BTreeMap<String, Node>, number: usize, line: usize) -> Result<(), Error> {
-        let parts = self.parts;
-        let maps = match &parts[number].kind {
-            Kind::List(parts) => parts.as_slice(),
-            _ => &[number],
+    fn merge(&mut self, map: &mut BTreeMap<String, Node>, index: usize, line: usize) -> Result<(), Error> {
+        let nodes = self.nodes;
+        let maps = match &nodes[index].kind {
+            Kind::List(nodes) => nodes.as_slice(),
+            _ => &[index],
         };
-        for number in maps.iter().rev() {
-            match &parts[*number].kind {
+        for index in maps.iter().rev() {
+            match &nodes[*index].kind {
                 Kind::Map(pairs) => {
                     self.count(line)?;
                     self.fill(map, pairs)?;
                 }
-                Kind::Alias(anchor, target) if let Kind::Map(pairs) = &parts[*target].kind => {
-                    self.behind(*number, anchor, |reading| {
-                        reading.count(line)?;
-                        reading.fill(map, pairs)
+                Kind::Alias(anchor, target) if let Kind::Map(pairs) = &nodes[*target].kind => {
+                    self.within_alias(*index, anchor, |expander| {
+                        expander.count(line)?;
+                        expander.fill(map, pairs)
                     })?;
                 }
                 _ => return Err(Error::at(line, "yaml: map merge requires map or sequence of maps as the value")),

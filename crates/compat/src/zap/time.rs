@@ -41,7 +41,7 @@ mod tests {
     use super::*;
     use std::time::{Duration, UNIX_EPOCH};
 
-    fn shown(micros: u64, offset: i32) -> String {
+    fn formatted(micros: u64, offset: i32) -> String {
         let mut out = String::new();
         timestamp(UNIX_EPOCH + Duration::from_micros(micros), offset, &mut out);
         out
@@ -49,11 +49,11 @@ mod tests {
 
     #[test]
     fn prints_as_zap() {
-        assert_eq!(shown(0, 0), "1970-01-01T00:00:00.000000Z");
-        assert_eq!(shown(951_782_399_000_001, 0), "2000-02-28T23:59:59.000001Z");
-        assert_eq!(shown(951_782_400_000_000, 0), "2000-02-29T00:00:00.000000Z");
-        assert_eq!(shown(1_795_438_631_854_126, 3600), "2026-11-23T13:57:11.854126+0100");
-        assert_eq!(shown(1_795_438_631_854_126, -12_600), "2026-11-23T09:27:11.854126-0330");
+        assert_eq!(formatted(0, 0), "1970-01-01T00:00:00.000000Z");
+        assert_eq!(formatted(951_782_399_000_001, 0), "2000-02-28T23:59:59.000001Z");
+        assert_eq!(formatted(951_782_400_000_000, 0), "2000-02-29T00:00:00.000000Z");
+        assert_eq!(formatted(1_795_438_631_854_126, 3600), "2026-11-23T13:57:11.854126+0100");
+        assert_eq!(formatted(1_795_438_631_854_126, -12_600), "2026-11-23T09:27:11.854126-0330");
         let mut early = String::new();
         timestamp(UNIX_EPOCH - Duration::from_millis(500), 0, &mut early);
         assert_eq!(early, "1969-12-31T23:59:59.500000Z");

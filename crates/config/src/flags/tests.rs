@@ -62,7 +62,7 @@ fn yaml_type_text(flag: &Flag) -> &'static str {
 }
 
 #[test]
-fn the_list_is_the_contracts() {
+fn flags_match_the_contract() {
     let rows = table("server-flags.tsv");
     let ours: BTreeMap<&str, (&str, &Flag)> = GROUPS
         .iter()
@@ -70,7 +70,11 @@ fn the_list_is_the_contracts() {
         .flat_map(|(group, flags)| flags.iter().map(move |flag| (flag.name, (*group, flag))))
         .collect();
     let known = GROUPS.iter().filter(|(group, _)| *group != BEYOND_ETCD);
-    assert_eq!(rows.len(), known.map(|(_, flags)| flags.len()).sum::<usize>(), "a flag stands once");
+    assert_eq!(
+        rows.len(),
+        known.map(|(_, flags)| flags.len()).sum::<usize>(),
+        "each flag is listed once"
+    );
     for row in rows {
         let name = row["flag"].as_str();
         let (group, flag) = ours.get(name).unwrap_or_else(|| panic!("--{name} is missing"));
@@ -96,9 +100,9 @@ fn the_list_is_the_contracts() {
 }
 
 #[test]
-fn zeros_mean_what_the_contract_says() {
+fn zero_defaults_match_the_contract() {
     let config = Config::new();
-    let meant: BTreeMap<&str, String> = [
+    let effective: BTreeMap<&str, String> = [
         ("backend-batch-interval", GoDuration::from(config.batch_interval()).to_string()),
         ("backend-batch-limit", config.batch_limit().to_string()),
         ("compaction-batch-limit", config.compaction_batch().to_string()),
@@ -111,7 +115,7 @@ fn zeros_mean_what_the_contract_says() {
     ]
     .into();
     let rows = table("server-flags.tsv");
-    for (flag, value) in meant {
+    for (flag, value) in effective {
         let row = rows.iter().find(|row| row["flag"] == flag).unwrap();
         assert_eq!(row["effective_default_when_zero"], value, "--{flag}");
     }
@@ -120,7 +124,7 @@ fn zeros_mean_what_the_contract_says() {
 }
 
 #[test]
-fn the_gates_are_the_contracts() {
+fn feature_gates_match_the_contract() {
     let rows = table("feature-gates.tsv");
     let gates: Vec<_> = GATES.iter().filter(|gate| gate.name != "FastFailover").collect();
     assert_eq!(rows.len(), gates.len());
@@ -147,7 +151,7 @@ fn the_gates_are_the_contracts() {
 }
 
 #[test]
-fn every_default_is_written_as_it_is_read() {
+fn defaults_round_trip() {
     let mut config = Config::new();
     for flag in all() {
         assert_eq!(flag.text(&mut config), flag.default, "--{}", flag.name);
@@ -155,7 +159,7 @@ fn every_default_is_written_as_it_is_read() {
 }
 
 #[test]
-fn values_behave_as_gos() {
+fn values_parse_as_in_go() {
     let mut config = Config::new();
     let mut set =
         |name: &str, value: &str| find(name).unwrap().set(&mut config, value).map_err(|error| error.to_string());
@@ -182,7 +186,7 @@ fn values_behave_as_gos() {
 }
 
 #[test]
-fn a_file_says_what_the_command_line_says() {
+fn config_file_and_command_line_set_the_same_values() {
     for flag in all().filter(|flag| flag.yaml_form != YamlForm::Ignored) {
         let Some(key) = flag.yaml_key() else { continue };
         let quoted = |value: &str| (value.to_owned(), format!("'{value}'"));

@@ -35,7 +35,7 @@ pub enum ValueError {
 }
 
 /// Go's `flag` package reduces `strconv` errors to these two.
-fn short(error: NumError) -> ValueError {
+fn flag_error(error: NumError) -> ValueError {
     match error.kind {
         NumErrorKind::Syntax => ValueError::Parse,
         NumErrorKind::Range => ValueError::Range,
@@ -53,9 +53,13 @@ impl Flag {
     /// `ValueError` with Go's message.
     pub fn set(&self, config: &mut Config, text: &str) -> Result<(), ValueError> {
         match self.bind {
-            Bind::Bool(slot) => *slot(config) = strconv::parse_bool(text).map_err(short)?,
-            Bind::Int(slot) | Bind::Int64(slot) => *slot(config) = strconv::parse_int(text, 0, 64).map_err(short)?,
-            Bind::Uint(slot) | Bind::Uint64(slot) => *slot(config) = strconv::parse_uint(text, 0, 64).map_err(short)?,
+            Bind::Bool(slot) => *slot(config) = strconv::parse_bool(text).map_err(flag_error)?,
+            Bind::Int(slot) | Bind::Int64(slot) => {
+                *slot(config) = strconv::parse_int(text, 0, 64).map_err(flag_error)?
+            }
+            Bind::Uint(slot) | Bind::Uint64(slot) => {
+                *slot(config) = strconv::parse_uint(text, 0, 64).map_err(flag_error)?
+            }
             Bind::Uint32(slot) => {
                 let number = strconv::parse_uint(text, 0, 32)?;
                 *slot(config) = u32::try_from(number).map_err(|_| ValueError::Range)?;
@@ -70,8 +74,8 @@ impl Flag {
                 text.clone_into(slot(config));
             }
             Bind::Choices(choices, slot) => {
-                if let Some(wrong) = text.split(',').find(|part| !choices.contains(part)) {
-                    return Err(ValueError::Choices(wrong.to_owned()));
+                if let Some(invalid) = text.split(',').find(|part| !choices.contains(part)) {
+                    return Err(ValueError::Choices(invalid.to_owned()));
                 }
                 slot(config).extend(split(text));
                 slot(config).sort();
@@ -97,8 +101,8 @@ impl Flag {
             Bind::Choices(_, slot) => slot(config).clear(),
             Bind::Set(slot) if self.default.is_empty() => slot(config).clear(),
             _ => {
-                let done = self.set(config, self.default);
-                assert!(done.is_ok(), "the default of --{} is not a value: {done:?}", self.name);
+                let result = self.set(config, self.default);
+                assert!(result.is_ok(), "the default of --{} is invalid: {result:?}", self.name);
             }
         }
     }

@@ -40,9 +40,9 @@ fn an_empty_file_means_defaults() {
 }
 
 #[test]
-fn refuses_in_go_words() {
+fn rejects_with_gos_messages() {
     let type_error = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal ";
-    for (text, words) in [
+    for (text, message) in [
         (
             "heartbeat-interval: abc",
             "string into Go struct field configYAML.Config.heartbeat-interval of type uint",
@@ -108,7 +108,7 @@ fn refuses_in_go_words() {
             "array into Go struct field configYAML.Config.v2-deprecation of type config.V2DeprecationEnum",
         ),
     ] {
-        assert_eq!(error(text), format!("{type_error}{words}"), "{text}");
+        assert_eq!(error(text), format!("{type_error}{message}"), "{text}");
     }
     assert_eq!(
         error("name: [unclosed\n"),
@@ -141,7 +141,7 @@ fn settings_without_a_flag() {
 }
 
 #[test]
-fn no_key_is_passed_over_without_a_word() {
+fn no_key_is_silently_ignored() {
     let text =
         "name: m\nsnapshot_count: 7\nclient-transport-security:\n  crl-file: x\n  cert-file: z\n---\nmax-wals: 7\n";
     let contents = contents(text.as_bytes()).unwrap();
@@ -157,7 +157,7 @@ fn no_key_is_passed_over_without_a_word() {
 }
 
 #[test]
-fn errors_know_their_place() {
+fn errors_have_key_and_line() {
     for (text, key, line) in [
         ("name: m\nheartbeat-interval: x\n", "heartbeat-interval", Some(2)),
         (
@@ -176,10 +176,10 @@ fn errors_know_their_place() {
 
 /// The expected results were recorded from the log of etcd 3.7.4.
 #[test]
-fn values_are_etcds() {
+fn values_match_etcd() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/config/values.tsv");
     let table = std::fs::read_to_string(path).unwrap();
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for row in table.lines().skip(1) {
         let [text, setting, value] = row.split('\t').collect::<Vec<_>>()[..] else {
             panic!("{row}")
@@ -191,8 +191,8 @@ fn values_are_etcds() {
             Ok(mut config) => (setting, flags::find(setting).unwrap().text(&mut config)),
         };
         if ours != (setting, unquoted(value)) {
-            wrong.push(format!("{row}\n    ours: {ours:?}"));
+            mismatches.push(format!("{row}\n    ours: {ours:?}"));
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }

@@ -9,27 +9,27 @@ pub(super) fn text(node: Node, name: &str, wanted: &'static str) -> Result<Strin
     match node.value {
         Value::Text(text) => Ok(text),
         // A number is never converted to a string: 1.10 would become 1.1.
-        _ => Err(wrong(&node, name, wanted)),
+        _ => Err(type_error(&node, name, wanted)),
     }
 }
 
 pub(super) fn boolean(node: &Node, name: &str) -> Result<bool, FileError> {
     match node.value {
         Value::Bool(value) => Ok(value),
-        _ => Err(wrong(node, name, "bool")),
+        _ => Err(type_error(node, name, "bool")),
     }
 }
 
 /// An integer in the range of `N`. A float without a fractional part, such as `1e2`, is accepted.
 pub(super) fn number<N: TryFrom<i128>>(node: &Node, name: &str, wanted: &'static str) -> Result<N, FileError> {
-    let whole = match node.value {
+    let integer = match node.value {
         Value::Int(number) => Some(number),
         Value::Float(number) if number.fract() == 0.0 && number.abs() < 1e21 => Some(number as i128),
         _ => None,
     };
-    whole
+    integer
         .and_then(|number| N::try_from(number).ok())
-        .ok_or_else(|| wrong(node, name, wanted))
+        .ok_or_else(|| type_error(node, name, wanted))
 }
 
 pub(super) fn list(node: Node, name: &str) -> Result<Vec<String>, FileError> {
@@ -41,12 +41,12 @@ pub(super) fn list(node: Node, name: &str) -> Result<Vec<String>, FileError> {
                 _ => text(node, name, "string"),
             })
             .collect(),
-        _ => Err(wrong(&node, name, "[]string")),
+        _ => Err(type_error(&node, name, "[]string")),
     }
 }
 
 /// The error for a type mismatch. Like Go's, it names the struct that holds the field, and the path to it.
-pub(super) fn wrong(node: &Node, name: &str, wanted: &'static str) -> FileError {
+pub(super) fn type_error(node: &Node, name: &str, wanted: &'static str) -> FileError {
     let holder = name.rsplit_once('.').map_or("", |(section, _)| section);
     let structure = SECTIONS
         .iter()
@@ -55,15 +55,15 @@ pub(super) fn wrong(node: &Node, name: &str, wanted: &'static str) -> FileError 
     let top = name.split('.').next().unwrap_or_default();
     let flag = flags::in_file().find(|flag| flag.yaml_key() == Some(name));
     // etcd keeps the strings that it parses later, and the two TLS sections, in a separate struct.
-    let late = flag.is_some_and(|flag| {
+    let is_deferred = flag.is_some_and(|flag| {
         matches!(flag.bind, Bind::Urls(_) | Bind::Origins(_) | Bind::Gates(_))
             || matches!(flag.yaml_form, YamlForm::Commas)
     }) || top.ends_with("-transport-security");
-    let part = if late { "configJSON" } else { "Config" };
-    let counts = matches!(wanted, "int" | "int64" | "uint" | "uint32" | "uint64" | "time.Duration");
+    let part = if is_deferred { "configJSON" } else { "Config" };
+    let is_integer = matches!(wanted, "int" | "int64" | "uint" | "uint32" | "uint64" | "time.Duration");
     let found = match &node.value {
-        Value::Int(number) if counts => format!("number {number}"),
-        Value::Float(number) if counts => format!("number {}", json(*number)),
+        Value::Int(number) if is_integer => format!("number {number}"),
+        Value::Float(number) if is_integer => format!("number {}", json(*number)),
         value => kind(value).to_owned(),
     };
     Reason::Type {

@@ -99,7 +99,7 @@ pub const ROLE: Command<Run> = Command {
             ..Command::new("list", "Lists the roles")
         },
         Command {
-            flags: PERMITTED,
+            flags: PERMISSION_FLAGS,
             run: Some(auth::ROLE_GRANT_PERMISSION),
             ..Command::new(
                 "grant-permission [options] <role name> <permission type> <key> [endkey]",
@@ -107,7 +107,7 @@ pub const ROLE: Command<Run> = Command {
             )
         },
         Command {
-            flags: PERMITTED,
+            flags: PERMISSION_FLAGS,
             run: Some(auth::ROLE_REVOKE_PERMISSION),
             ..Command::new("revoke-permission <role name> <key> [endkey]", "Revokes a permission from a role")
         },
@@ -115,7 +115,7 @@ pub const ROLE: Command<Run> = Command {
     ..Command::new("role <subcommand>", "Manages roles and their permissions")
 };
 
-const PERMITTED: &[Flag] = &[
+const PERMISSION_FLAGS: &[Flag] = &[
     switch("from-key", "select all keys greater than or equal to the given key, in byte order"),
     switch("prefix", "select all keys with the given prefix"),
 ];

@@ -18,10 +18,10 @@ pub const WINDOW: Duration = Duration::from_secs(2);
 /// changes.
 const PING_INTERVAL: Duration = Duration::from_millis(130);
 /// How many rows of each Space response are kept. The rest are added to `other`.
-const PREFIXES: usize = 100;
+const MAX_PREFIXES: usize = 100;
 
 #[derive(serde::Deserialize)]
-struct Variables {
+struct DebugVars {
     cmdline: Vec<String>,
 }
 
@@ -43,14 +43,14 @@ pub async fn examine(members: &Members, window: Duration) -> Evidence {
 
 async fn examine_once(members: &Members, window: Duration, is_interrupted: &Cell<bool>) -> Evidence {
     let list = members.discover().await;
-    let (time_ms, begun) = (unix_ms(SystemTime::now()), Instant::now());
+    let (time_ms, started) = (unix_ms(SystemTime::now()), Instant::now());
     let probe = async |candidate: Candidate| {
         let probe = match &candidate.connection {
             Ok(connection) => {
                 let examination = Examination {
                     members,
                     connection,
-                    begun,
+                    started,
                     is_interrupted,
                     errors: RefCell::default(),
                 };
@@ -78,7 +78,7 @@ async fn examine_once(members: &Members, window: Duration, is_interrupted: &Cell
 struct Examination<'c> {
     members: &'c Members,
     connection: &'c Connection,
-    begun: Instant,
+    started: Instant,
     /// Set if an endpoint responded at first, and then stopped responding.
     is_interrupted: &'c Cell<bool>,
     errors: RefCell<BTreeMap<String, String>>,
@@ -89,12 +89,12 @@ impl Examination<'_> {
         let mut probe = Probe::default();
         let start =
             async { tokio::join!(self.status(), self.scrape(), self.space(), self.connection.certificate_expiry()) };
-        let ((status, scrape, space, expiry), ()) = tokio::join!(start, self.ping(&mut probe, self.begun + window));
+        let ((status, scrape, space, expiry), ()) = tokio::join!(start, self.ping(&mut probe, self.started + window));
         (probe.status, probe.certificate_expiry_seconds) = (status, expiry);
         probe.scrapes.extend(scrape);
         probe.space.extend(space);
         if probe.member_id().is_some() {
-            tokio::time::sleep_until((self.begun + window).into()).await;
+            tokio::time::sleep_until((self.started + window).into()).await;
             let end = async {
                 if !window.is_zero() {
                     let (scrape, space) = tokio::join!(self.scrape(), self.space());
@@ -114,22 +114,25 @@ impl Examination<'_> {
         probe
     }
 
-    fn note<T>(&self, request: &str, result: Result<T, String>) -> Option<T> {
+    fn record_error<T>(&self, request: &str, result: Result<T, String>) -> Option<T> {
         result
             .map_err(|reason| self.errors.borrow_mut().insert(request.to_owned(), reason))
             .ok()
     }
 
-    fn note_call<T>(&self, method: &str, result: Result<T, api::Status>) -> Option<T> {
-        let is_gone = |error: &api::Status| matches!(error.code, Code::Unavailable | Code::DeadlineExceeded);
-        if method == "Report" && result.as_ref().is_err_and(is_gone) && !self.errors.borrow().contains_key("Status") {
+    fn record_call_error<T>(&self, method: &str, result: Result<T, api::Status>) -> Option<T> {
+        let is_unavailable = |error: &api::Status| matches!(error.code, Code::Unavailable | Code::DeadlineExceeded);
+        if method == "Report"
+            && result.as_ref().is_err_and(is_unavailable)
+            && !self.errors.borrow().contains_key("Status")
+        {
             self.is_interrupted.set(true);
         }
-        self.note(method, result.map_err(|error| self.members.explain(&error)))
+        self.record_error(method, result.map_err(|error| self.members.explain(&error)))
     }
 
     async fn status(&self) -> Option<Status> {
-        let status = self.note_call("Status", self.connection.client.status(&StatusRequest {}).await)?;
+        let status = self.record_call_error("Status", self.connection.client.status(&StatusRequest {}).await)?;
         Some(Status {
             id: MemberId(status.header?.member_id).to_string(),
             cluster_id: ClusterId(status.header?.cluster_id).to_string(),
@@ -145,15 +148,16 @@ impl Examination<'_> {
     }
 
     async fn scrape(&self) -> Option<Scrape> {
-        let page = self.note("/metrics", self.connection.page("/metrics").await)?;
-        let scrape = Scrape::parse(&String::from_utf8_lossy(&page), self.begun.elapsed().as_millis() as u64);
-        self.note("/metrics", scrape.ok_or_else(|| "not the metrics of a member".to_owned()))
+        let body = self.record_error("/metrics", self.connection.get_body("/metrics").await)?;
+        let scrape = Scrape::parse(&String::from_utf8_lossy(&body), self.started.elapsed().as_millis() as u64);
+        self.record_error("/metrics", scrape.ok_or_else(|| "not the metrics of a member".to_owned()))
     }
 
     async fn space(&self) -> Option<SpaceResponse> {
-        let mut space = self.note_call("Space", self.connection.client.space(&SpaceRequest::default()).await)?;
+        let mut space =
+            self.record_call_error("Space", self.connection.client.space(&SpaceRequest::default()).await)?;
         let other = space.other.get_or_insert_default();
-        for row in space.rows.drain(space.rows.len().min(PREFIXES)..) {
+        for row in space.rows.drain(space.rows.len().min(MAX_PREFIXES)..) {
             other.keys += row.keys;
             other.live_bytes += row.live_bytes;
             other.history_bytes += row.history_bytes;
@@ -162,34 +166,34 @@ impl Examination<'_> {
     }
 
     async fn report(&self) -> Option<ReportResponse> {
-        match self.note_call("Report", self.connection.client.report(&ReportRequest {}).await) {
-            None => self.note("/diagnostics", self.connection.json("/diagnostics").await),
+        match self.record_call_error("Report", self.connection.client.report(&ReportRequest {}).await) {
+            None => self.record_error("/diagnostics", self.connection.json("/diagnostics").await),
             report => report,
         }
     }
 
     async fn flags(&self) -> BTreeMap<String, String> {
-        let variables: Option<Variables> = self.note("/debug/vars", self.connection.json("/debug/vars").await);
+        let variables: Option<DebugVars> = self.record_error("/debug/vars", self.connection.json("/debug/vars").await);
         variables
             .map(|variables| doctor::flags_of_command_line(&variables.cmdline))
             .unwrap_or_default()
     }
 
     /// Whether `key` exists. Cached per connection, so that the console does not show its own reads as traffic.
-    async fn exists(&self, key: &'static str, known: &Cell<Option<bool>>) -> bool {
-        if known.get().is_none() && !self.errors.borrow().contains_key("Status") {
+    async fn exists(&self, key: &'static str, cached: &Cell<Option<bool>>) -> bool {
+        if cached.get().is_none() && !self.errors.borrow().contains_key("Status") {
             let request = RangeRequest {
                 key: key.into(),
                 serializable: true,
                 count_only: true,
                 ..RangeRequest::default()
             };
-            known.set(
-                self.note_call("Range", self.connection.client.range(&request).await)
+            cached.set(
+                self.record_call_error("Range", self.connection.client.range(&request).await)
                     .map(|found| found.count > 0),
             );
         }
-        known.get().unwrap_or(false)
+        cached.get().unwrap_or(false)
     }
 
     /// Until `end`, times requests that need nothing but a CPU, and reads the member's clock from their responses.
@@ -200,13 +204,13 @@ impl Examination<'_> {
                 let Ok(response) = self.connection.get("/").await else {
                     return self.is_interrupted.update(|already| already || !probe.response_times_us.is_empty());
                 };
-                let took = timer.elapsed();
-                probe.response_times_us.push(took.as_micros() as u64);
+                let latency = timer.elapsed();
+                probe.response_times_us.push(latency.as_micros() as u64);
                 let date = response.headers().get(http::header::DATE).and_then(|date| date.to_str().ok());
                 if let Some(date) = date.and_then(|date| httpdate::parse_http_date(date).ok()).map(unix_ms) {
                     let (low, high) = probe.clock_offset_ms.unwrap_or((i64::MIN, i64::MAX));
                     probe.clock_offset_ms =
-                        Some((low.max(date - sent - took.as_millis() as i64), high.min(date + 1000 - sent)));
+                        Some((low.max(date - sent - latency.as_millis() as i64), high.min(date + 1000 - sent)));
                 }
                 // The second ping of a pair finds the process already scheduled, so it measures the network latency.
                 if probe.response_times_us.len().is_multiple_of(2) {

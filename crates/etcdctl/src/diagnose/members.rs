@@ -25,7 +25,7 @@ use crate::settings::{Login, Settings};
 const TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long other endpoints may take after the first member list, to outvote an endpoint of another cluster.
 const GRACE: Duration = Duration::from_millis(150);
-const MAX_PAGE_BYTES: usize = 32 << 20;
+const MAX_BODY_BYTES: usize = 32 << 20;
 
 pub struct Members {
     settings: Settings,
@@ -59,7 +59,7 @@ pub struct Connection {
     pub has_prefix_quotas: Cell<Option<bool>>,
     endpoint: client::Endpoint,
     dialler: Dialler,
-    pages: http1::Pool<String>,
+    http: http1::Pool<String>,
     timeout: Duration,
 }
 
@@ -87,11 +87,11 @@ impl Connection {
         let fetch = async {
             let request = http::Request::get(path).header("host", self.endpoint.authority());
             let request = request.body(String::new()).map_err(|error| error.to_string())?;
-            let response = self.pages.send(request).await;
+            let response = self.http.send(request).await;
             let (head, body) = response
                 .map_err(|error| explain(&Status::new(Code::Unavailable, error.to_string())))?
                 .into_parts();
-            let body = Limited::new(body, MAX_PAGE_BYTES)
+            let body = Limited::new(body, MAX_BODY_BYTES)
                 .collect()
                 .await
                 .map_err(|error| error.to_string())?;
@@ -102,7 +102,7 @@ impl Connection {
             .unwrap_or_else(|_| Err("no response in time".to_owned()))
     }
 
-    pub async fn page(&self, path: &str) -> Result<Bytes, String> {
+    pub async fn get_body(&self, path: &str) -> Result<Bytes, String> {
         let response = self.get(path).await?;
         if response.status().is_success() {
             Ok(response.into_body())
@@ -112,7 +112,7 @@ impl Connection {
     }
 
     pub async fn json<T: serde::de::DeserializeOwned>(&self, path: &str) -> Result<T, String> {
-        serde_json::from_slice(&self.page(path).await?).map_err(|error| error.to_string())
+        serde_json::from_slice(&self.get_body(path).await?).map_err(|error| error.to_string())
     }
 
     pub async fn certificate_expiry(&self) -> Option<i64> {
@@ -188,14 +188,14 @@ impl Members {
         if let Some(Ok(logged_in)) = &*self.login.borrow() {
             client.share_login(logged_in);
         }
-        let (for_pages, target) = (dialler("http/1.1")?, endpoint.clone());
+        let (http_dialler, target) = (dialler("http/1.1")?, endpoint.clone());
         let connection = Rc::new(Connection {
             name: name.clone(),
             client,
             is_kubernetes: Cell::default(),
             has_prefix_quotas: Cell::default(),
-            dialler: for_pages.clone(),
-            pages: http1::Pool::new(4, move || for_pages.connect(&target)),
+            dialler: http_dialler.clone(),
+            http: http1::Pool::new(4, move || http_dialler.connect(&target)),
             endpoint,
             timeout: self.timeout,
         });
@@ -204,7 +204,7 @@ impl Members {
     }
 
     async fn log_in(&self, client: &Client) {
-        if self.settings.login == Login::Nobody || matches!(*self.login.borrow(), Some(Ok(_))) {
+        if self.settings.login == Login::Anonymous || matches!(*self.login.borrow(), Some(Ok(_))) {
             return;
         }
         let result = tokio::time::timeout(self.timeout, self.settings.log_in(client)).await;
@@ -287,8 +287,8 @@ impl Members {
 
     /// Logs in, and takes the member list of the cluster that most endpoints belong to. Empty if none responds.
     pub async fn discover(&self) -> MemberList {
-        let ask = async |(n, connection)| Some((n, self.list_at(connection).await.ok()?));
-        let pending: FuturesUnordered<_> = self.connections().into_iter().enumerate().map(ask).collect();
+        let fetch_list = async |(n, connection)| Some((n, self.list_at(connection).await.ok()?));
+        let pending: FuturesUnordered<_> = self.connections().into_iter().enumerate().map(fetch_list).collect();
         let mut responses = pending.filter_map(std::future::ready);
         let mut lists = Vec::from_iter(responses.next().await);
         lists.extend(responses.take_until(tokio::time::sleep(GRACE)).collect::<Vec<_>>().await);
@@ -318,15 +318,15 @@ impl Members {
     }
 
     /// A client of the first member to respond.
-    pub async fn any(&self) -> Result<Client, String> {
+    pub async fn any_client(&self) -> Result<Client, String> {
         let (cluster_id, endpoints) = (self.discover().await.cluster_id, self.endpoints());
         let ((_, client), _) =
             select_ok(endpoints.iter().map(|endpoint| Box::pin(self.identify(endpoint, &cluster_id)))).await?;
-        Ok(client.within(Some(self.settings.command_timeout)))
+        Ok(client.with_timeout(Some(self.settings.command_timeout)))
     }
 
     /// Each member's name, with one client of it or the reason why there is none. Other endpoints that fail have no name.
-    pub async fn each(&self) -> Vec<(String, Result<Client, String>)> {
+    pub async fn clients(&self) -> Vec<(String, Result<Client, String>)> {
         let (list, endpoints) = (self.discover().await, self.endpoints());
         let results = join_all(endpoints.iter().map(|endpoint| self.identify(endpoint, &list.cluster_id))).await;
         let errors = |by: Option<String>| {
@@ -336,7 +336,7 @@ impl Members {
                 .filter(move |(endpoint, _)| endpoint.advertised_by == by);
             advertised.filter_map(|(_, result)| result.clone().err())
         };
-        let of = |member: MemberInfo| {
+        let client_of = |member: MemberInfo| {
             let client = results
                 .iter()
                 .flatten()
@@ -351,7 +351,7 @@ impl Members {
         };
         list.members
             .into_iter()
-            .map(of)
+            .map(client_of)
             .chain(errors(None).map(|reason| (String::new(), Err(reason))))
             .collect()
     }

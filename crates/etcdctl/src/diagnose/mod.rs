@@ -16,7 +16,7 @@ use etcdutl::print::shell_word;
 use crate::exit::{ARGUMENTS, ERROR, Exit};
 use crate::print::{self, Format};
 use crate::settings::Settings;
-use crate::signals::{ENDINGS, any_of};
+use crate::signals::{TERMINATION_SIGNALS, any_of};
 use crate::{Context, Run};
 
 pub use members::Members;
@@ -65,7 +65,7 @@ async fn doctor(mut context: Context) -> Result<doctor::Severity, Exit> {
         let time = ::backup::Moment {
             seconds: evidence.time_ms / 1000,
         };
-        print::complain(&format!("Examined at {}\n", time.rfc3339()));
+        print::to_stderr(&format!("Examined at {}\n", time.rfc3339()));
     }
     match printer.format {
         Format::Json => print::out((gojson::encode(&diagnosis) + "\n").as_bytes()),
@@ -73,7 +73,7 @@ async fn doctor(mut context: Context) -> Result<doctor::Severity, Exit> {
     }
     if let Some(path) = save {
         crate::snapshot::write_file(Path::new(&path), &evidence.to_bundle())?;
-        print::complain(&format!("Saved. Read it with: etcdctl doctor --from={}\n", shell_word(&path)));
+        print::to_stderr(&format!("Saved. Read it with: etcdctl doctor --from={}\n", shell_word(&path)));
     }
     Ok(diagnosis.severity)
 }
@@ -94,7 +94,7 @@ impl console::Source for Members {
     }
 
     async fn client(&self) -> Result<client::Client, String> {
-        self.any().await
+        self.any_client().await
     }
 }
 
@@ -120,12 +120,12 @@ async fn console(mut context: Context) -> Result<(), Exit> {
     random.map_err(|_| Exit::new(ERROR, "the kernel gave no random bytes for the token"))?;
     let token = format!("{:032x}", u128::from_le_bytes(secret));
     print::out(format!("http://{}/{token}/\n", listener.local_addr().map_err(failed)?).as_bytes());
-    print::complain(
+    print::to_stderr(
         "Open this URL in a browser. Anyone on this host who has it can read what you can. Press Ctrl-C to stop.\n",
     );
     tokio::select! {
         () = console::serve(listener, token, members) => {}
-        _ = any_of(ENDINGS) => {}
+        _ = any_of(TERMINATION_SIGNALS) => {}
     }
     Ok(())
 }

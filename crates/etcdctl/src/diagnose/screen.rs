@@ -12,7 +12,7 @@ use ratatui::{DefaultTerminal, Frame};
 use super::members::Members;
 use super::usage::{Column, GROUPINGS, Query, Row, Usage, sample};
 use crate::exit::{ERROR, Exit};
-use crate::signals::{ENDINGS, any_of};
+use crate::signals::{TERMINATION_SIGNALS, any_of};
 
 const NUMBER_WIDTH: u16 = 9;
 const MIN_NAME_WIDTH: u16 = 35;
@@ -54,7 +54,7 @@ pub async fn run(members: &Members, query: Query) -> Result<(), Exit> {
 async fn interact(terminal: &mut DefaultTerminal, members: &Members, mut screen: Screen) -> std::io::Result<()> {
     let (sender, mut events) = tokio::sync::mpsc::channel(16);
     std::thread::spawn(move || while sender.blocking_send(event::read()).is_ok() {});
-    let mut ended = std::pin::pin!(any_of(ENDINGS));
+    let mut ended = std::pin::pin!(any_of(TERMINATION_SIGNALS));
     loop {
         let (query, retries) = (screen.query.clone(), matches!(screen.usage, Some(Err(_))));
         let mut sampling = std::pin::pin!(async {
@@ -98,8 +98,8 @@ impl Screen {
         }
         let selected = self.selected().map(|row| row.name.clone());
         self.usage = usage;
-        let place = self.rows().iter().position(|row| Some(&row.name) == selected.as_ref());
-        self.table.select(place);
+        let position = self.rows().iter().position(|row| Some(&row.name) == selected.as_ref());
+        self.table.select(position);
     }
 
     fn rows(&self) -> Vec<&Row> {
@@ -124,11 +124,11 @@ impl Screen {
         match key.code {
             KeyCode::Char('q') => return Next::Quit,
             KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return Next::Quit,
-            KeyCode::Tab => return self.ask(regroup(grouping + 1)),
-            KeyCode::BackTab => return self.ask(regroup(grouping + GROUPINGS.len() - 1)),
+            KeyCode::Tab => return self.set_query(regroup(grouping + 1)),
+            KeyCode::BackTab => return self.set_query(regroup(grouping + GROUPINGS.len() - 1)),
             KeyCode::Enter => return self.open(),
             KeyCode::Esc | KeyCode::Backspace => {
-                return self.parents.pop().map_or(Next::Draw, |parent| self.ask(parent));
+                return self.parents.pop().map_or(Next::Draw, |parent| self.set_query(parent));
             }
             KeyCode::Char(' ') => self.is_paused ^= true,
             KeyCode::Right => self.sort = Some(self.sort.map_or(0, |n| (n + 1).min(self.query.columns().len() - 1))),
@@ -157,14 +157,14 @@ impl Screen {
             "prefix"
         };
         self.parents.push(self.query.clone());
-        self.ask(Query {
+        self.set_query(Query {
             by,
             prefix,
             ..self.query.clone()
         })
     }
 
-    fn ask(&mut self, query: Query) -> Next {
+    fn set_query(&mut self, query: Query) -> Next {
         self.sort = self.sort.filter(|n| *n < query.columns().len());
         (self.query, self.usage, self.table, self.is_paused) = (query, None, TableState::new(), false);
         Next::Resample

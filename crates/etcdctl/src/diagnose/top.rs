@@ -42,7 +42,7 @@ async fn top(mut context: Context) -> Result<(), Exit> {
     usage
         .uncounted
         .iter()
-        .for_each(|reason| print::complain(&format!("Not counted: {reason}\n")));
+        .for_each(|reason| print::to_stderr(&format!("Not counted: {reason}\n")));
     let (headings, rows) = cells(&query, &usage);
     let text = match printer.format {
         Format::Json => gojson::encode(&usage) + "\n",

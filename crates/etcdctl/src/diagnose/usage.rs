@@ -195,7 +195,7 @@ fn combine(traffic: &[TrafficResponse], space: Option<(SpaceResponse, SpaceRespo
 /// # Errors
 /// No member returned a sample.
 pub async fn sample(members: &Members, query: &Query) -> Result<Usage, String> {
-    let clients = members.each().await;
+    let clients = members.clients().await;
     let sizes = SpaceRequest {
         prefix: query.prefix.clone(),
     };
@@ -204,9 +204,9 @@ pub async fn sample(members: &Members, query: &Query) -> Result<Usage, String> {
         prefix: query.prefix.clone(),
         duration_ms: query.interval.as_millis() as u64,
     };
-    let ask = async |(name, client): &(String, Result<client::Client, String>)| {
+    let sample_member = async |(name, client): &(String, Result<client::Client, String>)| {
         let named = |reason: String| printable(&if name.is_empty() { reason } else { format!("{name}: {reason}") });
-        let (client, begun) = (client.as_ref().map_err(|reason| named(reason.clone()))?, Instant::now());
+        let (client, started) = (client.as_ref().map_err(|reason| named(reason.clone()))?, Instant::now());
         let space = async || {
             if query.by == "prefix" {
                 client.space(&sizes).await.map(Some)
@@ -216,18 +216,21 @@ pub async fn sample(members: &Members, query: &Query) -> Result<Usage, String> {
         };
         let sampled = async {
             let start = space().await?;
-            let traffic = client.within(Some(query.interval + members.timeout())).traffic(&request).await?;
+            let traffic = client
+                .with_timeout(Some(query.interval + members.timeout()))
+                .traffic(&request)
+                .await?;
             Ok((
                 traffic,
                 start
                     .zip(space().await?)
-                    .map(|(start, end)| (start, end, begun.elapsed().as_secs_f64())),
+                    .map(|(start, end)| (start, end, started.elapsed().as_secs_f64())),
             ))
         };
         sampled.await.map_err(|error: api::Status| named(explain(&error)))
     };
     let (mut traffic, mut space, mut uncounted) = (Vec::new(), None, Vec::new());
-    for result in join_all(clients.iter().map(ask)).await {
+    for result in join_all(clients.iter().map(sample_member)).await {
         match result {
             Ok((counts, sizes)) => {
                 traffic.push(counts);

@@ -104,8 +104,8 @@ pub(super) fn ranks(objects: &[Option<Object>]) -> Vec<u32> {
     for _ in 0..MAX_OWNER_DEPTH {
         for (n, object) in readable().filter(|(_, object)| object.kind != "Namespace") {
             for owner in &object.metadata.owner_references {
-                let of_owner = by_uid.get(&*owner.uid).map_or(UNREADABLE, |owner| ranks[*owner]);
-                ranks[n] = ranks[n].max(of_owner + 1);
+                let owner_rank = by_uid.get(&*owner.uid).map_or(UNREADABLE, |owner| ranks[*owner]);
+                ranks[n] = ranks[n].max(owner_rank + 1);
             }
         }
     }
@@ -129,7 +129,7 @@ fn parts(key: &[u8]) -> Vec<&[u8]> {
 
 impl<'n> Namespace<'n> {
     /// The key of the Namespace object shows the API server's prefix. Without that key, the default is assumed.
-    pub fn among<'k>(name: &'n str, keys: impl Iterator<Item = &'k [u8]>) -> Namespace<'n> {
+    pub fn detect<'k>(name: &'n str, keys: impl Iterator<Item = &'k [u8]>) -> Namespace<'n> {
         let suffix = format!("/namespaces/{name}");
         let prefixes = keys.filter_map(|key| key.strip_suffix(suffix.as_bytes()));
         Namespace {
@@ -169,7 +169,7 @@ mod tests {
         ];
         for prefix in ["/registry", "/clusters/prod"] {
             let keys: Vec<String> = inside.iter().chain(&outside).map(|key| format!("{prefix}/{key}")).collect();
-            let namespace = Namespace::among("secrets", keys.iter().map(String::as_bytes));
+            let namespace = Namespace::detect("secrets", keys.iter().map(String::as_bytes));
             let found: Vec<&String> = keys.iter().filter(|key| namespace.contains(key.as_bytes())).collect();
             assert_eq!(found, Vec::from_iter(&keys[..inside.len()]));
         }

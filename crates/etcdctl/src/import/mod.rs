@@ -132,7 +132,7 @@ async fn import(mut context: Context) -> Result<(), Exit> {
         ..RangeRequest::default()
     };
     let mut keys = file.range(all).map_err(unreadable)?;
-    let layout = namespace.map(|name| Namespace::among(name, keys.iter().map(|kv| &kv.key[..])));
+    let layout = namespace.map(|name| Namespace::detect(name, keys.iter().map(|kv| &kv.key[..])));
     keys.retain(|kv| layout.as_ref().is_none_or(|layout| layout.contains(&kv.key)));
     if keys.is_empty() {
         let advice = "check the prefix, or export an earlier revision";
@@ -157,9 +157,9 @@ async fn import(mut context: Context) -> Result<(), Exit> {
             if is_namespace && !context.flags.flag("dry-run") {
                 return Err(Exit::new(ERROR, text));
             }
-            print::complain(&format!("Warning: {text}\n"));
+            print::to_stderr(&format!("Warning: {text}\n"));
         }
-        None if is_namespace => print::complain(
+        None if is_namespace => print::to_stderr(
             "Note: an operator can replace the secrets that it owns before they are imported; stop the namespace's \
              operators first. If more than secrets is encrypted at rest, also stop the controller manager\n",
         ),
@@ -170,7 +170,7 @@ async fn import(mut context: Context) -> Result<(), Exit> {
         return Err(session.printer().unsupported());
     }
     let mut import = Import {
-        client: session.quick(),
+        client: session.timed_client(),
         overwrites: context.flags.flag("overwrite"),
         is_dry_run: context.flags.flag("dry-run"),
         leases: HashMap::new(),
@@ -184,7 +184,7 @@ async fn import(mut context: Context) -> Result<(), Exit> {
 }
 
 /// Whether a smaller write may succeed.
-fn is_about_size(error: &api::Status) -> bool {
+fn is_size_error(error: &api::Status) -> bool {
     error.is(Error::RequestTooLarge) || error.message.starts_with(quotas::REJECTED)
 }
 
@@ -224,11 +224,11 @@ impl Import {
                 Ok(true) => (keys, max_keys) = (&keys[batch.len()..], BATCH_KEYS.min(max_keys + 1)),
                 // A key has changed since it was read. Smaller batches get past one that changes often.
                 Ok(false) => max_keys = max_keys.div_ceil(2),
-                Err(error) if batch.len() > 1 && (error.is(Error::TooManyOps) || is_about_size(&error)) => {
+                Err(error) if batch.len() > 1 && (error.is(Error::TooManyOps) || is_size_error(&error)) => {
                     max_keys = batch.len() / 2;
                 }
                 Err(error) if error.is(Error::LeaseNotFound) => self.leases.clear(),
-                Err(error) if is_contended || batch[0].key == quotas::KEY || is_about_size(&error) => {
+                Err(error) if is_contended || batch[0].key == quotas::KEY || is_size_error(&error) => {
                     self.refuse(&batch[0], &error);
                     keys = &keys[1..];
                     if is_ordered {
@@ -253,7 +253,7 @@ impl Import {
             printable(error.message.as_bytes())
         );
         if kv.key == quotas::KEY {
-            print::complain(&format!("Warning: {text}\n"));
+            print::to_stderr(&format!("Warning: {text}\n"));
         } else {
             self.refusal.get_or_insert(text);
         }
@@ -266,11 +266,11 @@ impl Import {
             print::out(format!("{} {key}\n", Outcome::ALL[outcome as usize].1).as_bytes());
         }
         if outcome == Outcome::Differs && kv.key == quotas::KEY {
-            print::complain("Warning: the cluster has quotas of its own, so those of the snapshot are not imported\n");
+            print::to_stderr("Warning: the cluster has quotas of its own, so those of the snapshot are not imported\n");
         } else if outcome == Outcome::Overwrite && kv.key == quotas::KEY {
-            print::complain("Warning: --overwrite replaces the cluster's own quotas with those of the snapshot\n");
+            print::to_stderr("Warning: --overwrite replaces the cluster's own quotas with those of the snapshot\n");
         } else if outcome == Outcome::Differs && kubernetes::is_claim(&kv.key) {
-            print::complain(&format!(
+            print::to_stderr(&format!(
                 "Warning: the claim {key} differs; check that it is bound to the right volume\n"
             ));
         }
@@ -352,14 +352,14 @@ impl Import {
             .iter()
             .zip(self.counts)
             .filter(|(kind, count)| *count > 0 || kind.0 == Outcome::Create);
-        let mut parts: Vec<String> = counted.map(|((_, _, words), count)| format!("{count} {words}")).collect();
-        let left = total - self.counts.iter().sum::<usize>();
+        let mut parts: Vec<String> = counted.map(|((_, _, summary), count)| format!("{count} {summary}")).collect();
+        let remaining = total - self.counts.iter().sum::<usize>();
         let next = if self.refusal.is_some() {
             "once the refusal is resolved"
         } else {
             "to continue"
         };
-        parts.extend((left > 0).then(|| format!("{left} not done (repeat the command {next})")));
+        parts.extend((remaining > 0).then(|| format!("{remaining} not done (repeat the command {next})")));
         let lead = if self.is_dry_run { "Dry run, nothing was written. " } else { "" };
         let is_kept = self.counts[Outcome::Differs as usize] > 0;
         let advice = if is_kept { " --overwrite replaces differing values." } else { "" };

@@ -19,7 +19,7 @@ use crate::{Context, Run};
 use quota_key::QuotaKey;
 
 /// The limit of each Range request of the initial copy.
-const PAGE: i64 = 1000;
+const PAGE_KEYS: i64 = 1000;
 
 /// One transaction of the initial copy, well below the default `--max-request-bytes`.
 const COPY_BYTES: usize = 512 << 10;
@@ -116,7 +116,7 @@ impl Mirror {
                 .range(&RangeRequest {
                     key,
                     range_end: range_end.clone(),
-                    limit: PAGE,
+                    limit: PAGE_KEYS,
                     revision,
                     sort_target: SortTarget::Key.into(),
                     ..RangeRequest::default()
@@ -166,18 +166,18 @@ impl Mirror {
         };
         let mut watch = Watch::new(&self.source, request);
         loop {
-            let answer = match watch.next().await {
-                Ok(answer) => answer,
+            let response = match watch.next().await {
+                Ok(response) => response,
                 Err(error) => return error.into(),
             };
-            if answer.compact_revision != 0 {
+            if response.compact_revision != 0 {
                 return Exit::new(ERROR, Error::Compacted.message());
             }
-            if answer.canceled {
-                return Exit::new(ERROR, answer.cancel_reason);
+            if response.canceled {
+                return Exit::new(ERROR, response.cancel_reason);
             }
             let mut revision = 0;
-            for event in answer.events {
+            for event in response.events {
                 let kv = event.kv.unwrap_or_default();
                 // Each source transaction stays one transaction, unless it exceeds `--max-txn-ops`.
                 if kv.mod_revision != revision
@@ -236,7 +236,7 @@ impl Mirror {
             if !error.message.starts_with(quotas::REJECTED) {
                 return Err(error.into());
             }
-            let Some(settings) = self.quota_key.lift().await else {
+            let Some(settings) = self.quota_key.suspend().await else {
                 let advice = "if the destination's quotas are from an earlier run, delete that key there";
                 return Err(Exit::new(ERROR, format!("{} ({}: {advice})", error.message, quotas::KEY)));
             };

@@ -32,7 +32,7 @@ async fn read(client: &Client, key: Bytes, revision: i64) -> Result<Option<KeyVa
 }
 
 fn warn(reason: &str) {
-    print::complain(&format!("Warning: the quotas in {KEY} are not copied: {}\n", printable(reason)));
+    print::to_stderr(&format!("Warning: the quotas in {KEY} are not copied: {}\n", printable(reason)));
 }
 
 impl QuotaKey {
@@ -47,9 +47,9 @@ impl QuotaKey {
 
     /// Writes this value of the source to the destination. `None` deletes the key.
     pub async fn copy(&mut self, value: Option<Bytes>) {
-        match self.held().await {
-            Ok(held) if held == value => self.copied = value,
-            Ok(Some(held)) if self.copied.as_ref() != Some(&held) => {
+        match self.read_destination().await {
+            Ok(current) if current == value => self.copied = value,
+            Ok(Some(current)) if self.copied.as_ref() != Some(&current) => {
                 warn("the destination has quotas of its own; to follow the source's, delete that key there");
             }
             Ok(_) => match self.write(value.clone()).await {
@@ -61,17 +61,21 @@ impl QuotaKey {
     }
 
     /// Removes the mirrored quotas from the destination, so that a rejected write can be retried. Returns them.
-    pub async fn lift(&mut self) -> Option<Bytes> {
-        let held = self.held().await.ok()?.filter(|held| self.copied.as_ref() == Some(held))?;
-        self.write(None).await.ok().map(|()| held)
+    pub async fn suspend(&mut self) -> Option<Bytes> {
+        let current = self
+            .read_destination()
+            .await
+            .ok()?
+            .filter(|current| self.copied.as_ref() == Some(current))?;
+        self.write(None).await.ok().map(|()| current)
     }
 
     /// Reads the destination's value. If the source once had it, an earlier run copied it, so it is recorded in
     /// `copied`.
-    async fn held(&mut self) -> Result<Option<Bytes>, Status> {
-        let held = read(&self.destination, KEY.into(), 0).await?.map(|kv| kv.value);
-        let Some(origin) = self.origin.as_ref().filter(|_| held.is_some() && held != self.copied) else {
-            return Ok(held);
+    async fn read_destination(&mut self) -> Result<Option<Bytes>, Status> {
+        let current = read(&self.destination, KEY.into(), 0).await?.map(|kv| kv.value);
+        let Some(origin) = self.origin.as_ref().filter(|_| current.is_some() && current != self.copied) else {
+            return Ok(current);
         };
         let mut revision = 0;
         for _ in 0..MAX_VERSIONS {
@@ -79,13 +83,13 @@ impl QuotaKey {
             let Ok(Some(version)) = read(&self.source, origin.clone(), revision).await else {
                 break;
             };
-            if held == Some(version.value) {
-                self.copied.clone_from(&held);
+            if current == Some(version.value) {
+                self.copied.clone_from(&current);
                 break;
             }
             revision = version.mod_revision - 1;
         }
-        Ok(held)
+        Ok(current)
     }
 
     async fn write(&self, value: Option<Bytes>) -> Result<(), Status> {

@@ -84,35 +84,35 @@ fn members_table(members: &[Member]) -> Vec<Vec<String>> {
 }
 
 impl Printer {
-    pub fn alarms(&self, answer: &AlarmResponse) -> Result<(), Exit> {
-        self.answer(answer, |out| {
-            let lines: String = answer.alarms.iter().map(|alarm| alarm_text(alarm) + "\n").collect();
+    pub fn alarms(&self, response: &AlarmResponse) -> Result<(), Exit> {
+        self.response(response, |out| {
+            let lines: String = response.alarms.iter().map(|alarm| alarm_text(alarm) + "\n").collect();
             out.extend_from_slice(lines.as_bytes());
         })
     }
 
-    pub fn members(&self, answer: &MemberListResponse) -> Result<(), Exit> {
-        let rows = members_table(&answer.members);
+    pub fn members(&self, response: &MemberListResponse) -> Result<(), Exit> {
+        let rows = members_table(&response.members);
         match self.format {
             Format::Table => out(table::draw(MEMBER_COLUMNS, &rows, self.style).as_bytes()),
             // The only JSON output that `--hex` affects: IDs become hexadecimal strings.
-            Format::Json if self.hex => out(&members_hex_json(answer)),
-            _ => return self.answer(answer, |out| out.extend_from_slice(super::endpoint::lines(&rows).as_bytes())),
+            Format::Json if self.hex => out(&members_hex_json(response)),
+            _ => return self.response(response, |out| out.extend_from_slice(super::endpoint::lines(&rows).as_bytes())),
         }
         Ok(())
     }
 }
 
-fn members_hex_json(answer: &MemberListResponse) -> Vec<u8> {
+fn members_hex_json(response: &MemberListResponse) -> Vec<u8> {
     let mut text = Vec::new();
     let kind = protojson::message("etcdserverpb.MemberListResponse").expect("the API has this message");
-    protojson::encode_struct(kind, &answer.encode_to_vec(), &mut text).expect("what was just encoded is a message");
+    protojson::encode_struct(kind, &response.encode_to_vec(), &mut text).expect("the message was just encoded");
     let mut text = String::from_utf8_lossy(&text).into_owned();
     for name in ["cluster_id", "member_id", "ID"] {
         let mut done = String::new();
-        let begin = format!("\"{name}\":");
-        while let Some(at) = text.find(&begin) {
-            let rest = text.split_off(at + begin.len());
+        let marker = format!("\"{name}\":");
+        while let Some(at) = text.find(&marker) {
+            let rest = text.split_off(at + marker.len());
             let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
             let id: u64 = rest[..digits].parse().unwrap_or_default();
             done += &format!("{text}\"{id:x}\"");

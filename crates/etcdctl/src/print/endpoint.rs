@@ -3,7 +3,7 @@
 use api::pb::etcdserverpb::{HashKvResponse, StatusResponse};
 use compat::{gojson, sizes, table};
 
-use super::{Fields, Format, Printer, complain, json, member_id, out};
+use super::{Fields, Format, Printer, json, member_id, out, to_stderr};
 use crate::exit::Exit;
 
 /// The `simple` form of a table: one comma-separated line per row.
@@ -58,7 +58,7 @@ impl Printer {
                     match error.as_str() {
                         "" => out(format!("{endpoint} is healthy: successfully committed proposal: took = {took}\n")
                             .as_bytes()),
-                        error => complain(&format!("{endpoint} is unhealthy: failed to commit proposal: {error}\n")),
+                        error => to_stderr(&format!("{endpoint} is unhealthy: failed to commit proposal: {error}\n")),
                     }
                 }
                 Ok(())
@@ -70,7 +70,7 @@ impl Printer {
                 };
                 self.table(HEALTH_COLUMNS, &list.iter().map(row).collect::<Vec<_>>())
             }
-            _ => self.each(
+            _ => self.print_list(
                 list,
                 |health| {
                     let error = match health.error.as_str() {
@@ -100,7 +100,7 @@ impl Printer {
                 let json = |member: &MemberStatus| {
                     member_json(&member.endpoint, "Status", &json("StatusResponse", &member.status))
                 };
-                return self.each(list, json, status_fields);
+                return self.print_list(list, json, status_fields);
             }
         }
         Ok(())
@@ -115,7 +115,7 @@ impl Printer {
             Format::Simple => out(lines(&rows).as_bytes()),
             Format::Table => return self.table(HASH_COLUMNS, &rows),
             _ => {
-                return self.each(
+                return self.print_list(
                     list,
                     |member| member_json(&member.endpoint, "HashKV", &json("HashKVResponse", &member.hash)),
                     |HashKv { endpoint, hash }, fields| {
@@ -136,15 +136,20 @@ impl Printer {
     }
 
     /// Prints a JSON array, or each item's fields followed by an empty line.
-    fn each<T>(&self, list: &[T], json: impl Fn(&T) -> String, fields: impl Fn(&T, &mut Fields)) -> Result<(), Exit> {
+    fn print_list<T>(
+        &self,
+        list: &[T],
+        json: impl Fn(&T) -> String,
+        fields: impl Fn(&T, &mut Fields),
+    ) -> Result<(), Exit> {
         match self.format {
             // Go encodes a nil slice as `null`.
             Format::Json if list.is_empty() => out(b"null\n"),
             Format::Json => out(format!("[{}]\n", list.iter().map(json).collect::<Vec<_>>().join(",")).as_bytes()),
             Format::Fields => {
                 let mut text = Fields::new(self.hex);
-                for one in list {
-                    fields(one, &mut text);
+                for item in list {
+                    fields(item, &mut text);
                     text.text.push('\n');
                 }
                 out(text.text.as_bytes());
@@ -155,9 +160,9 @@ impl Printer {
     }
 }
 
-fn member_json(endpoint: &str, name: &str, answer: &[u8]) -> String {
-    let answer = String::from_utf8_lossy(answer);
-    format!("{{\"Endpoint\":{},\"{name}\":{answer}}}", gojson::encode(&endpoint))
+fn member_json(endpoint: &str, name: &str, response: &[u8]) -> String {
+    let response = String::from_utf8_lossy(response);
+    format!("{{\"Endpoint\":{},\"{name}\":{response}}}", gojson::encode(&endpoint))
 }
 
 fn status_row(MemberStatus { endpoint, status }: &MemberStatus) -> Vec<String> {

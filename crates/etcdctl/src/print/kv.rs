@@ -61,63 +61,63 @@ impl Answer for TxnResponse {
 
     fn fields(&self, out: &mut Fields) -> bool {
         out.plain("Succeeded", self.succeeded);
-        for answer in self.responses.iter().filter_map(|op| op.response.as_ref()) {
-            match answer {
-                Response::ResponseRange(answer) => nested(answer, out),
-                Response::ResponsePut(answer) => nested(answer, out),
-                Response::ResponseDeleteRange(answer) => nested(answer, out),
-                Response::ResponseTxn(answer) => answer.enter(|answer| nested(answer, out)),
+        for response in self.responses.iter().filter_map(|op| op.response.as_ref()) {
+            match response {
+                Response::ResponseRange(response) => nested(response, out),
+                Response::ResponsePut(response) => nested(response, out),
+                Response::ResponseDeleteRange(response) => nested(response, out),
+                Response::ResponseTxn(response) => response.enter(|response| nested(response, out)),
             }
         }
         true
     }
 }
 
-fn nested(answer: &impl Answer, out: &mut Fields) {
-    out.header(answer.header());
-    answer.fields(out);
+fn nested(response: &impl Answer, out: &mut Fields) {
+    out.header(response.header());
+    response.fields(out);
 }
 
 impl Printer {
-    pub fn range(&self, answer: &RangeResponse) -> Result<(), Exit> {
-        self.answer(answer, |out| self.push_range(answer, out))
+    pub fn range(&self, response: &RangeResponse) -> Result<(), Exit> {
+        self.response(response, |out| self.push_range(response, out))
     }
 
-    pub fn put(&self, answer: &PutResponse) -> Result<(), Exit> {
-        self.answer(answer, |out| self.push_put(answer, out))
+    pub fn put(&self, response: &PutResponse) -> Result<(), Exit> {
+        self.response(response, |out| self.push_put(response, out))
     }
 
-    pub fn deleted(&self, answer: &DeleteRangeResponse) -> Result<(), Exit> {
-        self.answer(answer, |out| self.push_deleted(answer, out))
+    pub fn deleted(&self, response: &DeleteRangeResponse) -> Result<(), Exit> {
+        self.response(response, |out| self.push_deleted(response, out))
     }
 
-    pub fn txn(&self, answer: &TxnResponse) -> Result<(), Exit> {
-        self.answer(answer, |out| self.push_txn(answer, out))
+    pub fn txn(&self, response: &TxnResponse) -> Result<(), Exit> {
+        self.response(response, |out| self.push_txn(response, out))
     }
 
-    fn push_range(&self, answer: &RangeResponse, out: &mut Vec<u8>) {
-        answer.kvs.iter().for_each(|kv| push_kv(self, kv, out));
+    fn push_range(&self, response: &RangeResponse, out: &mut Vec<u8>) {
+        response.kvs.iter().for_each(|kv| push_kv(self, kv, out));
     }
 
-    fn push_put(&self, answer: &PutResponse, out: &mut Vec<u8>) {
+    fn push_put(&self, response: &PutResponse, out: &mut Vec<u8>) {
         out.extend_from_slice(b"OK\n");
-        answer.prev_kv.iter().for_each(|kv| push_kv(self, kv, out));
+        response.prev_kv.iter().for_each(|kv| push_kv(self, kv, out));
     }
 
-    fn push_deleted(&self, answer: &DeleteRangeResponse, out: &mut Vec<u8>) {
-        out.extend_from_slice(format!("{}\n", answer.deleted).as_bytes());
-        answer.prev_kvs.iter().for_each(|kv| push_kv(self, kv, out));
+    fn push_deleted(&self, response: &DeleteRangeResponse, out: &mut Vec<u8>) {
+        out.extend_from_slice(format!("{}\n", response.deleted).as_bytes());
+        response.prev_kvs.iter().for_each(|kv| push_kv(self, kv, out));
     }
 
-    fn push_txn(&self, answer: &TxnResponse, out: &mut Vec<u8>) {
-        out.extend_from_slice(if answer.succeeded { b"SUCCESS\n" } else { b"FAILURE\n" });
-        for answer in answer.responses.iter().filter_map(|op| op.response.as_ref()) {
+    fn push_txn(&self, response: &TxnResponse, out: &mut Vec<u8>) {
+        out.extend_from_slice(if response.succeeded { b"SUCCESS\n" } else { b"FAILURE\n" });
+        for response in response.responses.iter().filter_map(|op| op.response.as_ref()) {
             out.push(b'\n');
-            match answer {
-                Response::ResponseRange(answer) => self.push_range(answer, out),
-                Response::ResponsePut(answer) => self.push_put(answer, out),
-                Response::ResponseDeleteRange(answer) => self.push_deleted(answer, out),
-                Response::ResponseTxn(answer) => answer.enter(|answer| self.push_txn(answer, out)),
+            match response {
+                Response::ResponseRange(response) => self.push_range(response, out),
+                Response::ResponsePut(response) => self.push_put(response, out),
+                Response::ResponseDeleteRange(response) => self.push_deleted(response, out),
+                Response::ResponseTxn(response) => response.enter(|response| self.push_txn(response, out)),
             }
         }
     }
@@ -145,32 +145,32 @@ fn push_bytes(printer: &Printer, bytes: &[u8], out: &mut Vec<u8>) {
 impl Printer {
     /// # Errors
     /// The format is `table`, which watches do not support.
-    pub fn watch(&self, answer: &WatchResponse) -> Result<(), Exit> {
+    pub fn watch(&self, response: &WatchResponse) -> Result<(), Exit> {
         // One write: a script that stops the watch at the progress line must not lose the response after it.
         let mut text = Vec::new();
-        if !answer.canceled && answer.events.is_empty() {
-            let revision = answer.header.as_ref().map_or(0, |header| header.revision);
+        if !response.canceled && response.events.is_empty() {
+            let revision = response.header.as_ref().map_or(0, |header| header.revision);
             text.extend(format!("progress notify: {revision}\n").as_bytes());
         }
         match self.format {
             Format::Simple => {
-                for event in &answer.events {
+                for event in &response.events {
                     text.extend_from_slice(format!("{}\n", kind(event.r#type)).as_bytes());
                     event.prev_kv.iter().chain(&event.kv).for_each(|kv| push_kv(self, kv, &mut text));
                 }
             }
-            Format::Json => text.extend(watch_json(answer)),
+            Format::Json => text.extend(watch_json(response)),
             Format::Protobuf => {
-                let answer = WatchResponse {
+                let response = WatchResponse {
                     watch_id: 0,
-                    ..answer.clone()
+                    ..response.clone()
                 };
-                text.extend(answer.encode_to_vec());
+                text.extend(response.encode_to_vec());
             }
             Format::Fields => {
                 let mut fields = Fields::new(self.hex);
-                fields.header(answer.header.as_ref());
-                for event in &answer.events {
+                fields.header(response.header.as_ref());
+                for event in &response.events {
                     fields.plain("Type", kind(event.r#type));
                     event.prev_kv.iter().for_each(|kv| fields.kv("Prev", kv));
                     event.kv.iter().for_each(|kv| fields.kv("", kv));
@@ -193,9 +193,9 @@ fn kind(number: i32) -> &'static str {
 }
 
 /// The JSON of clientv3's `WatchResponse` struct, which differs from the API's message.
-fn watch_json(answer: &WatchResponse) -> Vec<u8> {
-    let header = json("ResponseHeader", &answer.header.unwrap_or_default());
-    let events: Vec<Vec<u8>> = answer.events.iter().map(|event| json("Event", event)).collect();
+fn watch_json(response: &WatchResponse) -> Vec<u8> {
+    let header = json("ResponseHeader", &response.header.unwrap_or_default());
+    let events: Vec<Vec<u8>> = response.events.iter().map(|event| json("Event", event)).collect();
     let mut text = [b"{\"Header\":", &*header, b",\"Events\":"].concat();
     match events.is_empty() {
         true => text.extend_from_slice(b"null"),
@@ -203,10 +203,10 @@ fn watch_json(answer: &WatchResponse) -> Vec<u8> {
     }
     let rest = format!(
         ",\"CompactRevision\":{},\"Canceled\":{},\"Created\":{},\"CancelReason\":{}}}\n",
-        answer.compact_revision,
-        answer.canceled,
-        answer.created,
-        gojson::encode(&answer.cancel_reason)
+        response.compact_revision,
+        response.canceled,
+        response.created,
+        gojson::encode(&response.cancel_reason)
     );
     text.extend_from_slice(rest.as_bytes());
     text

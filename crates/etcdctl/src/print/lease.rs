@@ -22,8 +22,8 @@ pub fn lease_id(id: i64) -> String {
 }
 
 impl Printer {
-    pub fn lease_granted(&self, answer: &LeaseGrantResponse) -> Result<(), Exit> {
-        let LeaseGrantResponse { header, id, ttl, error } = answer;
+    pub fn lease_granted(&self, response: &LeaseGrantResponse) -> Result<(), Exit> {
+        let LeaseGrantResponse { header, id, ttl, error } = response;
         let simple = format!("lease {} granted with TTL({ttl}s)\n", lease_id(*id));
         let json = format!("\"ID\":{id},\"TTL\":{ttl},\"Error\":{}", gojson::encode(error));
         self.lease(header.as_ref(), &simple, &json, |out| {
@@ -32,8 +32,8 @@ impl Printer {
         })
     }
 
-    pub fn lease_kept(&self, answer: &LeaseKeepAliveResponse) -> Result<(), Exit> {
-        let LeaseKeepAliveResponse { header, id, ttl } = answer;
+    pub fn lease_renewed(&self, response: &LeaseKeepAliveResponse) -> Result<(), Exit> {
+        let LeaseKeepAliveResponse { header, id, ttl } = response;
         let simple = format!("lease {} keepalived with TTL({ttl})\n", lease_id(*id));
         let json = format!("\"ID\":{id},\"TTL\":{ttl}");
         self.lease(header.as_ref(), &simple, &json, |out| {
@@ -43,14 +43,14 @@ impl Printer {
     }
 
     /// `with_keys` is whether `--keys` was given.
-    pub fn lease_time(&self, answer: &LeaseTimeToLiveResponse, with_keys: bool) -> Result<(), Exit> {
+    pub fn lease_time_to_live(&self, response: &LeaseTimeToLiveResponse, with_keys: bool) -> Result<(), Exit> {
         let LeaseTimeToLiveResponse {
             header,
             id,
             ttl,
             granted_ttl,
             keys,
-        } = answer;
+        } = response;
         let name = lease_id(*id);
         let mut simple = match (granted_ttl, ttl) {
             (0, -1) => format!("lease {name} already expired"),
@@ -60,7 +60,7 @@ impl Printer {
             let keys: Vec<_> = keys.iter().map(|key| String::from_utf8_lossy(key)).collect();
             simple += &format!(", attached keys([{}])", keys.join(" "));
         }
-        let all = json("LeaseTimeToLiveResponse", answer);
+        let all = json("LeaseTimeToLiveResponse", response);
         let json = format!(
             "\"id\":{id},\"ttl\":{ttl},\"granted-ttl\":{granted_ttl},\"keys\":{}",
             keys_json(&all)
@@ -73,13 +73,13 @@ impl Printer {
         })
     }
 
-    pub fn leases(&self, answer: &LeaseLeasesResponse) -> Result<(), Exit> {
-        let ids: Vec<i64> = answer.leases.iter().map(|lease| lease.id).collect();
+    pub fn leases(&self, response: &LeaseLeasesResponse) -> Result<(), Exit> {
+        let ids: Vec<i64> = response.leases.iter().map(|lease| lease.id).collect();
         let lines: String = ids.iter().map(|id| lease_id(*id) + "\n").collect();
         let simple = format!("found {} leases\n{lines}", ids.len());
         let list: Vec<String> = ids.iter().map(|id| format!("{{\"id\":{id}}}")).collect();
         let json = format!("\"leases\":[{}]", list.join(","));
-        self.lease(answer.header.as_ref(), &simple, &json, |out| {
+        self.lease(response.header.as_ref(), &simple, &json, |out| {
             ids.iter().for_each(|id| out.lease("ID", *id))
         })
     }
@@ -92,11 +92,11 @@ impl Printer {
         json_rest: &str,
         fields: impl FnOnce(&mut Fields),
     ) -> Result<(), Exit> {
-        let known = header.cloned().unwrap_or_default();
+        let header_or_default = header.cloned().unwrap_or_default();
         match self.format {
             Format::Simple => out(simple.as_bytes()),
             Format::Json => {
-                let mut text = json("ResponseHeader", &known);
+                let mut text = json("ResponseHeader", &header_or_default);
                 let closing = text.pop();
                 debug_assert_eq!(closing, Some(b'}'));
                 if text.len() > 1 {
@@ -106,7 +106,7 @@ impl Printer {
                 text.extend_from_slice(b"}\n");
                 out(&text);
             }
-            Format::Protobuf => out(&known.encode_to_vec()),
+            Format::Protobuf => out(&header_or_default.encode_to_vec()),
             Format::Fields => {
                 let mut list = Fields::new(self.hex);
                 list.header(header);
@@ -120,8 +120,8 @@ impl Printer {
 }
 
 /// Extracts the `keys` array from a response's JSON; `null` if it has none.
-fn keys_json(answer: &[u8]) -> String {
-    let text = String::from_utf8_lossy(answer);
+fn keys_json(response: &[u8]) -> String {
+    let text = String::from_utf8_lossy(response);
     match text.split_once("\"keys\":") {
         Some((_, keys)) => keys.trim_end_matches('}').to_owned(),
         None => "null".to_owned(),

@@ -96,19 +96,19 @@ impl Printer {
     ///
     /// # Errors
     /// The response does not support the format.
-    pub fn answer<A: Answer>(&self, answer: &A, simple: impl FnOnce(&mut Vec<u8>)) -> Result<(), Exit> {
+    pub fn response<A: Answer>(&self, response: &A, simple: impl FnOnce(&mut Vec<u8>)) -> Result<(), Exit> {
         let mut text = Vec::new();
         match self.format {
             Format::Simple => simple(&mut text),
             Format::Json => {
-                text = json(A::NAME, answer);
+                text = json(A::NAME, response);
                 text.push(b'\n');
             }
-            Format::Protobuf => text = answer.encode_to_vec(),
+            Format::Protobuf => text = response.encode_to_vec(),
             Format::Fields => {
                 let mut fields = Fields::new(self.hex);
-                fields.header(answer.header());
-                if !answer.fields(&mut fields) {
+                fields.header(response.header());
+                if !response.fields(&mut fields) {
                     return Err(self.unsupported());
                 }
                 text = fields.text.into_bytes();
@@ -130,7 +130,7 @@ pub fn json(name: &str, message: &impl Message) -> Vec<u8> {
         .or_else(|| protojson::message(&format!("mvccpb.{name}")))
         .expect("the API has this message");
     let mut text = Vec::new();
-    protojson::encode_struct(kind, &message.encode_to_vec(), &mut text).expect("what was just encoded is a message");
+    protojson::encode_struct(kind, &message.encode_to_vec(), &mut text).expect("the message was just encoded");
     text
 }
 
@@ -192,11 +192,11 @@ impl Fields {
 /// Writes to stdout, and exits with an error if that fails, so that a script never takes partial output for success.
 pub fn out(bytes: &[u8]) {
     if let Err(error) = output::to_stdout(bytes) {
-        complain(&format!("Error: write /dev/stdout: {}\n", compat::errno::reason(&error)));
+        to_stderr(&format!("Error: write /dev/stdout: {}\n", compat::errno::reason(&error)));
         std::process::exit(crate::exit::ERROR);
     }
 }
 
-pub fn complain(text: &str) {
+pub fn to_stderr(text: &str) {
     output::to_stderr(text.as_bytes());
 }

@@ -2,7 +2,7 @@
 
 use api::pb::etcdserverpb::{Member, StatusRequest};
 
-use super::{Pair, Replacement, called};
+use super::{Pair, Replacement, display_name};
 use crate::exit::{ERROR, Exit};
 use crate::metrics;
 
@@ -11,7 +11,7 @@ const MIN_ID_DIGITS: usize = 12;
 
 /// Whether an unknown member may have been removed already, which usually leaves an even number of voters. Otherwise
 /// its name is more likely mistyped.
-pub fn may_be_gone(members: &[Member]) -> bool {
+pub fn may_be_removed(members: &[Member]) -> bool {
     members.iter().filter(|member| !member.is_learner).count() % 2 == 0
 }
 
@@ -19,36 +19,36 @@ pub fn may_be_gone(members: &[Member]) -> bool {
 pub fn check_arguments(
     members: &[Member],
     pair: &Pair<'_>,
-    wanted: &str,
+    target: &str,
     urls: &[String],
     name: Option<&str>,
 ) -> Result<(), String> {
-    let is_id = wanted.len() >= MIN_ID_DIGITS && u64::from_str_radix(wanted, 16).is_ok();
+    let is_id = target.len() >= MIN_ID_DIGITS && u64::from_str_radix(target, 16).is_ok();
     // Once the old member is removed, its name cannot be looked up by its ID.
-    let expected = name.or(pair.old.map(|old| &*old.name)).or((!is_id).then_some(wanted));
+    let expected = name.or(pair.old.map(|old| &*old.name)).or((!is_id).then_some(target));
     let is_successor = |new: &Member| new.is_learner || expected.is_none_or(|expected| new.name == expected);
     let is_involved = |member: &Member| {
         pair.old.is_some_and(|old| old.id == member.id)
             || pair.new.is_some_and(|new| new.id == member.id && is_successor(new))
     };
     if let Some(other) = members.iter().find(|member| name == Some(&member.name) && !is_involved(member)) {
-        return Err(format!("--name is already used by another member, {}", called(other)));
+        return Err(format!("--name is already used by another member, {}", display_name(other)));
     }
     let has_url = |member: &&Member| member.peer_ur_ls.iter().any(|url| urls.contains(url));
     let holder = members.iter().filter(has_url).find(|member| !is_involved(member));
     match (pair.old, holder) {
         (Some(old), Some(holder)) => Err(format!(
             "--peer-urls belongs to {}, not to a new member; {} has {}. Nothing was changed",
-            called(holder),
-            called(old),
+            display_name(holder),
+            display_name(old),
             old.peer_ur_ls.join(",")
         )),
-        (None, holder) if holder.is_some() || (pair.new.is_none() && !may_be_gone(members)) => {
-            let all: Vec<String> = members.iter().map(called).collect();
-            Err(format!("there is no member {wanted}; there are {}", all.join(", ")))
+        (None, holder) if holder.is_some() || (pair.new.is_none() && !may_be_removed(members)) => {
+            let all: Vec<String> = members.iter().map(display_name).collect();
+            Err(format!("there is no member {target}; there are {}", all.join(", ")))
         }
         (None, _) if expected.is_none() && pair.new.is_none_or(|new| new.name.is_empty()) => Err(format!(
-            "{wanted} is no longer a member, so its name is unknown: set the new member's name with --name"
+            "{target} is no longer a member, so its name is unknown: set the new member's name with --name"
         )),
         _ => Ok(()),
     }
@@ -56,7 +56,7 @@ pub fn check_arguments(
 
 /// The remaining steps, for `--dry-run`.
 pub fn plan(old: Option<&Member>, new: Option<&Member>, removes_first: bool, name: &str, urls: &[String]) -> String {
-    let remove = old.map(|old| format!("remove {}", called(old)));
+    let remove = old.map(|old| format!("remove {}", display_name(old)));
     let (first, last) = if removes_first { (remove, None) } else { (None, remove) };
     let add = new.is_none().then(|| format!("add {name} as a learner at {}", urls.join(",")));
     let is_learner = new.is_none_or(|new| new.is_learner);
@@ -77,12 +77,13 @@ pub fn plan(old: Option<&Member>, new: Option<&Member>, removes_first: bool, nam
 }
 
 /// Whether a member's metrics show a connection to the member `id`; `None` if they are not etcd's metrics.
-fn is_connected(page: &str, id: u64) -> Option<bool> {
+fn is_connected(metrics_text: &str, id: u64) -> Option<bool> {
     let label = format!("Remote=\"{id:x}\"");
-    let mut peers = page
+    let mut peers = metrics_text
         .lines()
         .filter(|line| line.starts_with("etcd_network_active_peers{") && line.contains(&label));
-    page.contains("etcd_server_has_leader")
+    metrics_text
+        .contains("etcd_server_has_leader")
         .then(|| peers.any(|line| !line.ends_with(" 0")))
 }
 
@@ -90,9 +91,9 @@ impl Replacement {
     /// A client URL that this host cannot reach proves nothing, so the other members' metrics are checked too.
     pub(super) async fn is_running(&self, member: &Member) -> Result<bool, Exit> {
         let settings = &self.session.settings;
-        let (mut is_denied, mut problem) = (false, String::new());
+        let (mut is_disconnected, mut problem) = (false, String::new());
         for url in member.client_ur_ls.iter().chain(&settings.endpoints) {
-            let Some(client) = self.at(url) else { continue };
+            let Some(client) = self.client_for(url) else { continue };
             let Ok(status) = client.status(&StatusRequest {}).await else {
                 continue;
             };
@@ -100,16 +101,16 @@ impl Replacement {
                 return Ok(true);
             }
             match tokio::time::timeout(settings.command_timeout, metrics::fetch(settings, url)).await {
-                Ok(Ok(page)) => match is_connected(&page, member.id) {
+                Ok(Ok(metrics_text)) => match is_connected(&metrics_text, member.id) {
                     Some(true) => return Ok(true),
-                    Some(false) => is_denied = true,
+                    Some(false) => is_disconnected = true,
                     None => problem = format!("{url} serves no metrics"),
                 },
                 Ok(Err(error)) => problem = format!("{url}/metrics: {error}"),
                 Err(_) => problem = format!("{url}/metrics: timed out"),
             }
         }
-        if is_denied || self.refuses_connections(member).await {
+        if is_disconnected || self.refuses_connections(member).await {
             return Ok(false);
         }
         Err(Exit::new(
@@ -117,7 +118,7 @@ impl Replacement {
             format!(
                 "cannot tell whether {} is running: it does not respond, and {problem}. If it is down, remove it \
                  (etcdctl member remove {:x}) and repeat this command",
-                called(member),
+                display_name(member),
                 member.id
             ),
         ))
@@ -142,10 +143,10 @@ impl Replacement {
 mod tests {
     #[test]
     fn metrics_show_connected_peers() {
-        let page = "etcd_network_active_peers{Local=\"a\",Remote=\"b\"} 1\netcd_network_active_peers{Local=\"a\",\
+        let metrics_text = "etcd_network_active_peers{Local=\"a\",Remote=\"b\"} 1\netcd_network_active_peers{Local=\"a\",\
                     Remote=\"c\"} 0\netcd_server_has_leader 1\n";
         assert_eq!(
-            [0xb, 0xc, 0xd].map(|id| super::is_connected(page, id)),
+            [0xb, 0xc, 0xd].map(|id| super::is_connected(metrics_text, id)),
             [Some(true), Some(false), Some(false)]
         );
         assert_eq!(super::is_connected("404 page not found", 0xb), None);

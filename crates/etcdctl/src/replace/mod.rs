@@ -13,25 +13,25 @@ use api::pb::etcdserverpb::*;
 use api::{Code, Error, Status};
 use client::Client;
 
-use crate::cluster::{peer_urls, settings_of};
-use crate::exit::{ERROR, Exit, say};
+use crate::cluster::{peer_urls, startup_settings};
+use crate::exit::{ERROR, Exit, error_text};
 use crate::print::{self, Format, member_id};
 use crate::progress::Progress;
 use crate::settings::Session;
 use crate::{Context, Run};
 
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout of one promotion attempt, after which the learner's progress is checked. A server may hold the request
 /// while the learner catches up.
-const PROMOTION_LIMIT: Duration = Duration::from_secs(2);
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to retry a change. Members reject changes until they have been connected to each other for five seconds.
-const HEALTH_LIMIT: Duration = Duration::from_secs(10);
+const UNHEALTHY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub const MEMBER_REPLACE: Run = |context| Box::pin(member_replace(context));
 
 async fn member_replace(mut context: Context) -> Result<(), Exit> {
     context.expect(1, "member name or ID is not provided")?;
-    let wanted = context.text(0)?;
+    let target = context.text(0)?;
     let urls = peer_urls(&context)?;
     let name = Some(context.flags.text("name").to_owned()).filter(|name| !name.is_empty());
     let session = context.connect().await?;
@@ -40,7 +40,7 @@ async fn member_replace(mut context: Context) -> Result<(), Exit> {
     }
     let replacement = Replacement {
         session,
-        wanted,
+        target,
         urls,
         name,
         is_dry_run: context.flags.flag("dry-run"),
@@ -51,7 +51,7 @@ async fn member_replace(mut context: Context) -> Result<(), Exit> {
 struct Replacement {
     session: Session,
     /// The name or ID of the member to replace.
-    wanted: String,
+    target: String,
     /// The new member's peer URLs.
     urls: Vec<String>,
     /// The new member's name; `None` keeps the old member's.
@@ -68,22 +68,22 @@ struct Pair<'m> {
 
 impl<'m> Pair<'m> {
     /// Both are the same member if it is to be replaced at its own peer URLs, or if the replacement is complete.
-    fn find(members: &'m [Member], wanted: &str, urls: &[String]) -> Result<Pair<'m>, String> {
+    fn find(members: &'m [Member], target: &str, urls: &[String]) -> Result<Pair<'m>, String> {
         let is_new = |member: &&Member| {
             member.peer_ur_ls.len() == urls.len() && urls.iter().all(|url| member.peer_ur_ls.contains(url))
         };
         let new = members.iter().find(is_new);
         let others = || members.iter().filter(|member| new.is_none_or(|new| new.id != member.id));
-        let mut named = others().filter(|member| member.name == wanted);
+        let mut named = others().filter(|member| member.name == target);
         let old = match (named.next(), named.next()) {
             (Some(_), Some(_)) => {
-                return Err(format!("several members are called {wanted}: give the ID of the one to replace"));
+                return Err(format!("several members are called {target}: give the ID of the one to replace"));
             }
             (Some(old), None) => Some(old),
-            (None, _) => others().find(|member| has_id(member, wanted)),
+            (None, _) => others().find(|member| has_id(member, target)),
         };
         // A learner with that name is the new member, whose predecessor is already removed.
-        let itself = new.filter(|new| !new.is_learner && (new.name == wanted || has_id(new, wanted)));
+        let itself = new.filter(|new| !new.is_learner && (new.name == target || has_id(new, target)));
         Ok(Pair { old: old.or(itself), new })
     }
 }
@@ -92,7 +92,7 @@ fn has_id(member: &Member, text: &str) -> bool {
     u64::from_str_radix(text, 16) == Ok(member.id)
 }
 
-fn called(member: &Member) -> String {
+fn display_name(member: &Member) -> String {
     match member.name.as_str() {
         "" => member_id(member.id),
         name => format!("{name} ({})", member_id(member.id)),
@@ -103,39 +103,39 @@ impl Replacement {
     async fn run(&self) -> Result<(), Exit> {
         let members = self.members().await?;
         let refuse = |text: String| Exit::new(ERROR, text);
-        let pair = Pair::find(&members, &self.wanted, &self.urls).map_err(refuse)?;
-        checks::check_arguments(&members, &pair, &self.wanted, &self.urls, self.name.as_deref()).map_err(refuse)?;
+        let pair = Pair::find(&members, &self.target, &self.urls).map_err(refuse)?;
+        checks::check_arguments(&members, &pair, &self.target, &self.urls, self.name.as_deref()).map_err(refuse)?;
         let Pair { old, new } = pair;
         if old.is_some_and(|old| old.is_learner) {
             let text = format!(
                 "{} is a learner: remove it (etcdctl member remove) and add another one",
-                self.wanted
+                self.target
             );
             return Err(refuse(text));
         }
         let name = self.name.as_deref().or(old.map(|old| &*old.name)).filter(|name| !name.is_empty());
-        let name = name.unwrap_or(&self.wanted);
+        let name = name.unwrap_or(&self.target);
         let shares_address = old.filter(|old| old.peer_ur_ls.iter().any(|url| self.urls.contains(url)));
         let new = new.filter(|new| old.is_none_or(|old| old.id != new.id));
         if let Some(old) = shares_address
             && self.is_running(old).await?
         {
-            say_done(&format!(
+            print_line(&format!(
                 "{} runs at that address: nothing is left to do. (If it is the one to be replaced, stop it first.)",
-                called(old)
+                display_name(old)
             ));
             return Ok(());
         }
         if let Some(voter) = new.filter(|new| !new.is_learner)
             && !self.is_running(voter).await?
         {
-            let voter = called(voter);
+            let voter = display_name(voter);
             return Err(refuse(format!(
                 "{voter} has these peer URLs and is down: start it, or name it to replace it"
             )));
         }
         if self.is_dry_run {
-            say_done(&checks::plan(old, new, shares_address.is_some(), name, &self.urls));
+            print_line(&checks::plan(old, new, shares_address.is_some(), name, &self.urls));
             return Ok(());
         }
         let mut old = old.cloned();
@@ -148,16 +148,16 @@ impl Replacement {
         };
         if new.is_learner {
             if new.name.is_empty() {
-                self.say_what_to_start(&new, name).await?;
+                self.print_startup_settings(&new, name).await?;
             }
             self.promote(new.id).await?;
-            say_done(&format!("Member {} has caught up and is now a voting member.", member_id(new.id)));
+            print_line(&format!("Member {} has caught up and is now a voting member.", member_id(new.id)));
         }
         match &old {
             Some(old) => self.remove(old, Some(new.id)).await?,
-            None => say_done(&format!(
+            None => print_line(&format!(
                 "{} is no longer a member; {} has replaced it.",
-                self.wanted,
+                self.target,
                 member_id(new.id)
             )),
         }
@@ -166,17 +166,17 @@ impl Replacement {
 
     /// A client that logs no failed attempts, because this command retries or explains them itself.
     fn client(&self) -> Client {
-        self.session.quick().unobserved()
+        self.session.timed_client().unobserved()
     }
 
     /// As `client`, for one endpoint.
-    fn at(&self, url: &str) -> Option<Client> {
-        self.session.at(url).ok().map(|client| client.unobserved())
+    fn client_for(&self, url: &str) -> Option<Client> {
+        self.session.client_for(url).ok().map(|client| client.unobserved())
     }
 
     async fn members(&self) -> Result<Vec<Member>, Status> {
-        let answer = self.client().member_list(&MemberListRequest { linearizable: true }).await?;
-        Ok(answer.members)
+        let response = self.client().member_list(&MemberListRequest { linearizable: true }).await?;
+        Ok(response.members)
     }
 
     /// Adds the new member as a learner. An old member that is down may have to be removed first, and is `None` then.
@@ -185,82 +185,87 @@ impl Replacement {
             peer_ur_ls: self.urls.clone(),
             is_learner: true,
         };
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             match self.client().member_add(&request).await {
-                Ok(answer) => return answer.member.ok_or_else(|| Exit::new(ERROR, "the response contains no member")),
+                Ok(response) => {
+                    return response.member.ok_or_else(|| Exit::new(ERROR, "the response contains no member"));
+                }
                 Err(error) if error.is(Error::Unhealthy) => match old.take() {
                     Some(down) if !self.is_running(&down).await? => self.remove(&down, None).await?,
-                    up if begun.elapsed() < HEALTH_LIMIT => *old = up,
+                    up if started.elapsed() < UNHEALTHY_TIMEOUT => *old = up,
                     _ => return Err(error.into()),
                 },
                 // Raft ignores a change that reaches the leader before it has applied the removal. Retrying is safe:
                 // a peer URL cannot be added twice.
-                Err(error) if passes(&error) && begun.elapsed() < HEALTH_LIMIT => {
+                Err(error) if is_transient(&error) && started.elapsed() < UNHEALTHY_TIMEOUT => {
                     let members = self.members().await?;
-                    if let Ok(Pair { new: Some(new), .. }) = Pair::find(&members, &self.wanted, &self.urls) {
+                    if let Ok(Pair { new: Some(new), .. }) = Pair::find(&members, &self.target, &self.urls) {
                         return Ok(new.clone());
                     }
                 }
                 Err(error) => return Err(error.into()),
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
-    async fn say_what_to_start(&self, new: &Member, name: &str) -> Result<(), Exit> {
+    async fn print_startup_settings(&self, new: &Member, name: &str) -> Result<(), Exit> {
         let mut members = self.members().await?;
         // Members are matched by their peer URLs, so the other names only have to be unique.
         for member in members.iter_mut().filter(|member| member.name == name) {
             member.name = format!("{name}-{:x}", member.id);
         }
-        say_done("Start the new member now, with an empty data directory and these settings:");
-        print::out(settings_of(new, name, &members).as_bytes());
-        say_done("");
+        print_line("Start the new member now, with an empty data directory and these settings:");
+        print::out(startup_settings(new, name, &members).as_bytes());
+        print_line("");
         Ok(())
     }
 
     /// Promotes the learner as soon as it has caught up, however long that takes.
     async fn promote(&self, id: u64) -> Result<(), Exit> {
-        let client = self.client().within(Some(PROMOTION_LIMIT));
+        let client = self.client().with_timeout(Some(PROMOTION_TIMEOUT));
         let mut progress = Progress::new();
-        let mut told = "";
+        let mut last_state = "";
         loop {
             match client.member_promote(&MemberPromoteRequest { id }).await {
                 Ok(_) => return Ok(()),
                 // An earlier attempt succeeded, but its response was lost.
                 Err(error) if error.is(Error::MemberNotLearner) => return Ok(()),
-                Err(error) if passes(&error) => {
-                    let (state, detail) = self.how_far(id, &error).await;
+                Err(error) if is_transient(&error) => {
+                    let (state, detail) = self.learner_progress(id, &error).await;
                     progress.show(|| format!("{state}{detail}"));
-                    if !progress.is_shown() && state != told {
-                        print::complain(&format!("{state}\n"));
-                        told = state;
+                    if !progress.is_shown() && state != last_state {
+                        print::to_stderr(&format!("{state}\n"));
+                        last_state = state;
                     }
                 }
                 Err(error) => return Err(error.into()),
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
     /// The learner's state, and details for the progress line.
-    async fn how_far(&self, id: u64, error: &Status) -> (&'static str, String) {
+    async fn learner_progress(&self, id: u64, error: &Status) -> (&'static str, String) {
         let members = self.members().await.unwrap_or_default();
         let Some(learner) = members.into_iter().find(|member| member.id == id) else {
-            return ("Waiting for the cluster", format!(": {}", say(error)));
+            return ("Waiting for the cluster", format!(": {}", error_text(error)));
         };
         if learner.name.is_empty() {
             return ("Waiting for the new member to start", String::new());
         }
-        let there = match learner.client_ur_ls.first().and_then(|url| self.at(url)) {
+        let learner_status = match learner.client_ur_ls.first().and_then(|url| self.client_for(url)) {
             Some(client) => client.status(&StatusRequest {}).await.ok(),
             None => None,
         };
-        let here = self.client().status(&StatusRequest {}).await.ok();
-        let detail = match (there, here) {
-            (Some(there), Some(here)) => format!(": {} of {} Raft entries", there.raft_applied_index, here.raft_index),
-            _ => format!(": {}", say(error)),
+        let cluster_status = self.client().status(&StatusRequest {}).await.ok();
+        let detail = match (learner_status, cluster_status) {
+            (Some(learner_status), Some(cluster_status)) => format!(
+                ": {} of {} Raft entries",
+                learner_status.raft_applied_index, cluster_status.raft_index
+            ),
+            _ => format!(": {}", error_text(error)),
         };
         ("Waiting for the new member to catch up", detail)
     }
@@ -269,28 +274,33 @@ impl Replacement {
     /// an election.
     async fn remove(&self, old: &Member, successor: Option<u64>) -> Result<(), Exit> {
         if let Some(target_id) = successor {
-            self.hand_over(old, target_id).await;
+            self.transfer_leadership(old, target_id).await;
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             match self.client().member_remove(&MemberRemoveRequest { id: old.id }).await {
                 Ok(_) => break,
                 Err(error) if error.is(Error::MemberNotFound) => break,
-                Err(error) if passes(&error) && begun.elapsed() < HEALTH_LIMIT => tokio::time::sleep(PAUSE).await,
+                Err(error) if is_transient(&error) && started.elapsed() < UNHEALTHY_TIMEOUT => {
+                    tokio::time::sleep(RETRY_INTERVAL).await
+                }
                 Err(error) => return Err(error.into()),
             }
         }
-        say_done(&format!("Removed {}. Its data directory must not be used again.", called(old)));
+        print_line(&format!(
+            "Removed {}. Its data directory must not be used again.",
+            display_name(old)
+        ));
         Ok(())
     }
 
     /// Transfers leadership if `old` is the leader. Errors are ignored: the cluster then elects a leader after the
     /// removal.
-    async fn hand_over(&self, old: &Member, target_id: u64) {
+    async fn transfer_leadership(&self, old: &Member, target_id: u64) {
         let status = self.client().status(&StatusRequest {}).await;
         if status.is_ok_and(|status| status.leader == old.id) {
             for url in &old.client_ur_ls {
-                let Some(client) = self.at(url) else { continue };
+                let Some(client) = self.client_for(url) else { continue };
                 if client.move_leader(&MoveLeaderRequest { target_id }).await.is_ok() {
                     return;
                 }
@@ -299,21 +309,21 @@ impl Replacement {
     }
 }
 
-fn say_done(line: &str) {
+fn print_line(line: &str) {
     print::out(format!("{line}\n").as_bytes());
 }
 
 /// Whether a retry may succeed, because members are starting, catching up or have only just connected.
-fn passes(error: &Status) -> bool {
+fn is_transient(error: &Status) -> bool {
     matches!(error.code, Code::Unavailable | Code::DeadlineExceeded)
         || [Error::LearnerNotReady, Error::MemberNotEnoughStarted, Error::Unhealthy]
             .into_iter()
-            .any(|passing| error.is(passing))
+            .any(|transient| error.is(transient))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::checks::{check_arguments, may_be_gone};
+    use super::checks::{check_arguments, may_be_removed};
     use super::*;
 
     fn member(id: u64, name: &str, url: &str, is_learner: bool) -> Member {
@@ -327,32 +337,32 @@ mod tests {
     }
 
     /// The IDs of the old and the new member; 0 for none.
-    fn found(members: &[Member], wanted: &str, url: &str) -> (u64, u64) {
-        let pair = Pair::find(members, wanted, &[url.to_owned()]).expect("clear");
+    fn pair_ids(members: &[Member], target: &str, url: &str) -> (u64, u64) {
+        let pair = Pair::find(members, target, &[url.to_owned()]).expect("the target is unambiguous");
         (pair.old.map_or(0, |old| old.id), pair.new.map_or(0, |new| new.id))
     }
 
     #[test]
-    fn each_step_is_found_again() {
+    fn resumes_after_each_step() {
         let mut members = vec![
             member(1, "a", "u1", false),
             member(2, "b", "u2", false),
             member(0xab, "c", "u3", false),
         ];
-        assert_eq!(found(&members, "c", "u4"), (0xab, 0));
-        assert_eq!(found(&members, "ab", "u4"), (0xab, 0));
-        assert_eq!(found(&members, "d", "u4"), (0, 0));
-        assert!(!may_be_gone(&members), "d is mistyped");
+        assert_eq!(pair_ids(&members, "c", "u4"), (0xab, 0));
+        assert_eq!(pair_ids(&members, "ab", "u4"), (0xab, 0));
+        assert_eq!(pair_ids(&members, "d", "u4"), (0, 0));
+        assert!(!may_be_removed(&members), "d is mistyped");
         members.push(member(4, "", "u4", true));
-        assert_eq!(found(&members, "c", "u4"), (0xab, 4));
+        assert_eq!(pair_ids(&members, "c", "u4"), (0xab, 4));
         members[3].name = "c".to_owned();
-        assert_eq!(found(&members, "c", "u4"), (0xab, 4), "of the same name");
+        assert_eq!(pair_ids(&members, "c", "u4"), (0xab, 4), "both have the same name");
         members[3].is_learner = false;
-        assert_eq!(found(&members, "c", "u4"), (0xab, 4));
-        assert!(Pair::find(&members, "c", &["u5".to_owned()]).is_err(), "which one?");
+        assert_eq!(pair_ids(&members, "c", "u4"), (0xab, 4));
+        assert!(Pair::find(&members, "c", &["u5".to_owned()]).is_err(), "the name is ambiguous");
         members.remove(2);
-        assert_eq!(found(&members, "c", "u4"), (4, 4), "done");
-        assert_eq!(found(&members, "ab", "u4"), (0, 4), "done");
+        assert_eq!(pair_ids(&members, "c", "u4"), (4, 4), "done");
+        assert_eq!(pair_ids(&members, "ab", "u4"), (0, 4), "done");
     }
 
     #[test]
@@ -362,14 +372,14 @@ mod tests {
             member(2, "b", "u2", false),
             member(3, "c", "u3", false),
         ];
-        let check = |members: &[Member], wanted: &str, urls: &[&str]| {
+        let check = |members: &[Member], target: &str, urls: &[&str]| {
             let urls: Vec<String> = urls.iter().map(ToString::to_string).collect();
-            check_arguments(members, &Pair::find(members, wanted, &urls)?, wanted, &urls, None)
+            check_arguments(members, &Pair::find(members, target, &urls)?, target, &urls, None)
         };
         assert_eq!(check(&members, "c", &["u3"]), Ok(()));
         assert_eq!(check(&members, "c", &["u4"]), Ok(()));
         assert!(check(&members, "c", &["u2"]).is_err(), "another member's URL");
-        assert!(check(&members, "c", &["u3", "u2"]).is_err(), "one of them is");
+        assert!(check(&members, "c", &["u3", "u2"]).is_err(), "one URL is another member's");
         assert!(check(&members, "x", &["u3"]).is_err(), "a mistyped name with the right URL");
         assert!(check(&members, "x", &["u4"]).is_err());
         members.push(member(4, "c", "u4", false));
@@ -377,17 +387,17 @@ mod tests {
     }
 
     #[test]
-    fn at_its_own_address() {
+    fn replaces_at_the_same_peer_url() {
         let mut members = vec![
             member(1, "a", "u1", false),
             member(2, "b", "u2", false),
             member(3, "c", "u3", false),
         ];
-        assert_eq!(found(&members, "c", "u3"), (3, 3), "it has to be down");
+        assert_eq!(pair_ids(&members, "c", "u3"), (3, 3), "it has to be down");
         members.pop();
-        assert_eq!(found(&members, "c", "u3"), (0, 0));
-        assert!(may_be_gone(&members));
+        assert_eq!(pair_ids(&members, "c", "u3"), (0, 0));
+        assert!(may_be_removed(&members));
         members.push(member(4, "c", "u3", true));
-        assert_eq!(found(&members, "c", "u3"), (0, 4));
+        assert_eq!(pair_ids(&members, "c", "u3"), (0, 4));
     }
 }

@@ -11,7 +11,7 @@ use ::backup::{History, HistoryName, Target};
 use api::pb::raftpb::Entry;
 
 use super::download::{self, Unreadable};
-use super::{Until, list, time, unreachable};
+use super::{Until, list, target_error, time};
 use crate::Failure;
 
 /// At most this many segments of each history are compared to show that two record the same Raft log.
@@ -34,7 +34,7 @@ pub struct Selection {
 
 impl Catalog {
     pub fn open(target: Target) -> Result<Catalog, Failure> {
-        let all = History::list_all(&target.with_history(None)).map_err(unreachable)?;
+        let all = History::list_all(&target.with_history(None)).map_err(target_error)?;
         let catalog = Catalog { target, all };
         let histories = catalog.histories();
         if let Some(later) = histories.iter().find(|history| history.format > FORMAT) {
@@ -74,7 +74,7 @@ impl Catalog {
             Until::Revision(revision) => {
                 let begins = |history: &History| history.snapshots.first().is_some_and(|s| s.revision <= revision);
                 (
-                    self.only(&histories, until, |history| {
+                    self.unique_history(&histories, until, |history| {
                         begins(history) && revision <= history.highest_revision()
                     })?,
                     until,
@@ -83,7 +83,7 @@ impl Catalog {
             Until::Index(index) => {
                 let begins = |history: &History| history.snapshots.first().is_some_and(|s| s.index <= index);
                 (
-                    self.only(&histories, until, |history| begins(history) && index <= history.tip())?,
+                    self.unique_history(&histories, until, |history| begins(history) && index <= history.tip())?,
                     until,
                 )
             }
@@ -109,7 +109,7 @@ impl Catalog {
         }
     }
 
-    fn only<'h>(
+    fn unique_history<'h>(
         &self,
         histories: &[&'h History],
         until: Until,
@@ -130,15 +130,17 @@ impl Catalog {
         let mut found = Vec::new();
         for history in histories {
             let matches = match time::find(&self.target, history, time) {
-                Err(Unreadable::Missing(_)) => {
-                    time::find(&self.target, &History::list(&self.target, history.name).map_err(unreachable)?, time)
-                }
+                Err(Unreadable::Missing(_)) => time::find(
+                    &self.target,
+                    &History::list(&self.target, history.name).map_err(target_error)?,
+                    time,
+                ),
                 matches => matches,
             };
             found.push((history.name, matches?));
         }
         let matches = |history: &History| &found.iter().find(|(name, _)| *name == history.name).expect("searched").1;
-        let history = self.only(histories, Until::Time(time), |history| !matches(history).is_empty())?;
+        let history = self.unique_history(histories, Until::Time(time), |history| !matches(history).is_empty())?;
         let (shown, flag) = (format_millis(time), |mark: &Mark| match mark.revision {
             Some(revision) => format!("--to-index={} (revision {revision}, {})", mark.index, format_millis(mark.time)),
             None => format!("--to-index={} ({})", mark.index, format_millis(mark.time)),
@@ -240,12 +242,12 @@ impl Catalog {
         segment.is_some_and(|segment| segment.entries.contains(entry))
     }
 
-    fn ambiguous(&self, why: &str, candidates: &[&History]) -> Failure {
+    fn ambiguous(&self, reason: &str, candidates: &[&History]) -> Failure {
         let advice = format!(
             "Use the URL of the history that you want. Delete the directory of one that is no longer needed.\n{}",
             self.describe(candidates)
         );
-        Failure::new(format!("{}: {why}", self.target)).advise(advice)
+        Failure::new(format!("{}: {reason}", self.target)).advise(advice)
     }
 
     fn describe(&self, histories: &[&History]) -> String {

@@ -11,14 +11,14 @@ use backend::{Bucket, RevisionKey};
 use compat::table::{self, Style};
 use compat::zap::{Level, display, field};
 use compat::{fields, gojson};
-use member::bootstrap::at_rest::AtRest;
+use member::bootstrap::offline::OfflineApplier;
 use mvcc::kv::Kv;
 use world::DynDisk;
 
 use super::replay::Replay;
 use super::{Catalog, Until};
 use crate::Failure;
-use crate::log::Tell;
+use crate::log::Logger;
 use crate::print::{Format, printable};
 
 /// Which changes to show.
@@ -39,7 +39,7 @@ struct Row {
 }
 
 struct Collector<'c> {
-    wanted: &'c Changes<'c>,
+    filter: &'c Changes<'c>,
     rows: Vec<Row>,
     /// The last revision that was examined.
     revision: i64,
@@ -47,21 +47,21 @@ struct Collector<'c> {
 
 impl Collector<'_> {
     /// Records the revisions that the database has gained.
-    fn collect(&mut self, database: &AtRest, time: Option<u64>) -> Result<(), Failure> {
+    fn collect(&mut self, database: &OfflineApplier, time: Option<u64>) -> Result<(), Failure> {
         let from = Revision::new(self.revision + 1, 0).to_key();
         let is_new = database.revision() > self.revision;
         self.revision = self.revision.max(database.revision());
-        if !is_new || (self.wanted.since.is_some() && time < self.wanted.since) {
+        if !is_new || (self.filter.since.is_some() && time < self.filter.since) {
             return Ok(());
         }
         let scanned = database.store().backend().view().scan(Bucket::Key, &from, &[], &mut |at, value| {
             let key = Kv::parse(value).map(|kv| kv.key).unwrap_or_default();
-            let is_wanted = if self.wanted.is_prefix {
-                key.starts_with(self.wanted.key)
+            let is_match = if self.filter.is_prefix {
+                key.starts_with(self.filter.key)
             } else {
-                key == self.wanted.key
+                key == self.filter.key
             };
-            if let Some(at) = RevisionKey::parse(at).filter(|_| is_wanted && !key.is_empty()) {
+            if let Some(at) = RevisionKey::parse(at).filter(|_| is_match && !key.is_empty()) {
                 self.rows.push(Row {
                     revision: at.revision.main,
                     time: time.map(format_millis),
@@ -79,13 +79,19 @@ impl Collector<'_> {
 ///
 /// # Errors
 /// The backup cannot be read.
-pub fn changes(disk: &DynDisk, url: &str, wanted: &Changes<'_>, format: Format, tell: Tell) -> Result<String, Failure> {
-    let catalog = Catalog::open(super::open(url, tell)?)?;
+pub fn changes(
+    disk: &DynDisk,
+    url: &str,
+    filter: &Changes<'_>,
+    format: Format,
+    logger: Logger,
+) -> Result<String, Failure> {
+    let catalog = Catalog::open(super::open(url, logger)?)?;
     let selection = catalog.select(Until::Newest)?;
     let history = &selection.history;
     if catalog.histories().len() > 1 {
         let message = "showing the current history only: for an earlier one, use its URL from etcdutl backup list";
-        tell(Level::Info, message, &[display("history", &history.name)]);
+        logger(Level::Info, message, &[display("history", &history.name)]);
     }
     // The file is unlinked, so an interrupted command leaves no copy of the data.
     let file = tempfile::tempfile().map_err(|error| Failure::new(format!("a temporary file: {error}")))?;
@@ -93,35 +99,35 @@ pub fn changes(disk: &DynDisk, url: &str, wanted: &Changes<'_>, format: Format, 
         selection: &selection,
         disk,
         path: &PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd())),
-        tell,
+        logger,
     };
-    let first = wanted
+    let first = filter
         .since
         .and_then(|since| history.snapshots.iter().rposition(|s| s.taken.millis() < since));
     let (rows, revision, mut index) = (Vec::new(), 0, None);
-    let mut collector = Collector { wanted, rows, revision };
+    let mut collector = Collector { filter, rows, revision };
     // After a gap, the replay resumes at the next snapshot.
     for snapshot in &history.snapshots[first.unwrap_or(0)..] {
         if index >= Some(snapshot.index) {
             continue;
         }
         replay.download(snapshot)?;
-        let opened = AtRest::open(disk, replay.path).map_err(|error| Failure::new(error.to_string()));
+        let opened = OfflineApplier::open(disk, replay.path).map_err(|error| Failure::new(error.to_string()));
         collector.collect(&opened?, None)?;
         let end = replay.run(&mut snapshot.point(), history.tip(), &mut |database, mark| {
             collector.collect(database, mark.map(|mark| mark.time)).map(ControlFlow::Continue)
         })?;
         if end.index < history.tip() {
             let message = "the backup has a gap: changes after this revision may be missing or have no time";
-            tell(Level::Warn, message, &[field("revision", end.revision)]);
+            logger(Level::Warn, message, &[field("revision", end.revision)]);
         }
         index = Some(end.index);
     }
     if collector.rows.is_empty() {
-        tell(
+        logger(
             Level::Info,
             "the backup holds no such change",
-            &[field("key", printable(wanted.key))],
+            &[field("key", printable(filter.key))],
         );
     }
     Ok(print(&collector.rows, format))

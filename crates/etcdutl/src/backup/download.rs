@@ -6,12 +6,12 @@ use std::ops::ControlFlow;
 
 use ::backup::object::{SegmentObject, SnapshotObject};
 use ::backup::segment::Segment;
-use ::backup::{Fault, HistoryName, Target, snapshot};
+use ::backup::{HistoryName, SnapshotError, Target, snapshot};
 
 use crate::Failure;
 
 /// Segments that are read ahead hold about this many bytes of entries at most.
-const AHEAD_BYTES: usize = 128 << 20;
+const READ_AHEAD_BYTES: usize = 128 << 20;
 
 /// Why an object was not read.
 pub enum Unreadable {
@@ -56,13 +56,13 @@ pub fn snapshot(
     target: &Target,
     history: HistoryName,
     object: &SnapshotObject,
-    take: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+    consume: &mut dyn FnMut(&[u8]) -> io::Result<()>,
 ) -> Result<(), Unreadable> {
     let path = format!("{history}/{}", object.file);
-    match snapshot::read(&mut *target.open_object(&path)?, take) {
+    match snapshot::read(&mut *target.open_object(&path)?, consume) {
         Ok(_) => Ok(()),
-        Err(Fault::Damage(damage)) => Err(Unreadable::Corrupt(format!("{target}/{path} {damage}"))),
-        Err(Fault::Io(error)) => Err(error.into()),
+        Err(SnapshotError::Damage(damage)) => Err(Unreadable::Corrupt(format!("{target}/{path} {damage}"))),
+        Err(SnapshotError::Io(error)) => Err(error.into()),
     }
 }
 
@@ -71,11 +71,13 @@ pub fn segments<B>(
     target: &Target,
     history: HistoryName,
     objects: &[&SegmentObject],
-    mut take: impl FnMut(&SegmentObject, Result<Segment, Unreadable>) -> ControlFlow<B>,
+    mut consume: impl FnMut(&SegmentObject, Result<Segment, Unreadable>) -> ControlFlow<B>,
 ) -> ControlFlow<B> {
     let parallelism = target.store().parallelism();
     if parallelism == 1 {
-        return objects.iter().try_for_each(|object| take(object, segment(target, history, object)));
+        return objects
+            .iter()
+            .try_for_each(|object| consume(object, segment(target, history, object)));
     }
     std::thread::scope(|scope| {
         let (mut waiting, mut running, mut window) = (objects.iter(), VecDeque::new(), parallelism);
@@ -89,8 +91,8 @@ pub fn segments<B>(
             let segment = download.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             let entries = segment.iter().flat_map(|segment| &segment.entries);
             let bytes: usize = entries.map(prost::Message::encoded_len).sum();
-            window = (AHEAD_BYTES / bytes.max(1)).clamp(2, parallelism);
-            take(object, segment)?;
+            window = (READ_AHEAD_BYTES / bytes.max(1)).clamp(2, parallelism);
+            consume(object, segment)?;
         }
     })
 }

@@ -6,24 +6,24 @@ use ::backup::name::format_millis;
 use world::{DynDisk, OpenMode};
 
 use super::{Catalog, Reached, Selection, Until};
-use crate::log::Tell;
+use crate::log::Logger;
 use crate::{Failure, files, restore};
 
 /// Writes the file, and returns a line that names its restore point.
 ///
 /// # Errors
 /// The file exists, or the point cannot be restored. The partial file is removed.
-pub fn export(disk: &DynDisk, url: &str, until: Until, file: &Path, tell: Tell) -> Result<String, Failure> {
+pub fn export(disk: &DynDisk, url: &str, until: Until, file: &Path, logger: Logger) -> Result<String, Failure> {
     if disk.exists(file).unwrap_or(false) {
         return Err(
             Failure::new(format!("{} exists", file.display())).advise("Choose another file name, or remove this file")
         );
     }
-    let selection = Catalog::open(super::open(url, tell)?)?.select(until)?;
+    let selection = Catalog::open(super::open(url, logger)?)?.select(until)?;
     let mut part = file.as_os_str().to_owned();
     part.push(".part");
     let part = PathBuf::from(part);
-    let reached = write(disk, &selection, &part, file, tell).inspect_err(|_| drop(disk.remove_file(&part)))?;
+    let reached = write(disk, &selection, &part, file, logger).inspect_err(|_| drop(disk.remove_file(&part)))?;
     Ok(format!(
         "Exported revision {} of history {}, written at {}, to {}\n",
         reached.revision,
@@ -33,8 +33,8 @@ pub fn export(disk: &DynDisk, url: &str, until: Until, file: &Path, tell: Tell) 
     ))
 }
 
-fn write(disk: &DynDisk, selection: &Selection, part: &Path, file: &Path, tell: Tell) -> Result<Reached, Failure> {
-    let reached = selection.fetch(disk, part, tell)?;
+fn write(disk: &DynDisk, selection: &Selection, part: &Path, file: &Path, logger: Logger) -> Result<Reached, Failure> {
+    let reached = selection.fetch(disk, part, logger)?;
     // The file is preallocated beyond the end of the database, so it is truncated before the hash is appended.
     let size = files::open_to_read(disk, part)?.begin_read().size();
     let finish = || {

@@ -136,7 +136,7 @@ fn row(target: &Target, history: &History) -> Result<Row, Failure> {
         size: history.bytes,
         missing: history.gaps().iter().map(|gap| gap.last - gap.first + 1).sum(),
         to_revision: end.and_then(|(_, revision)| revision),
-        parent: history.parent().map(|link| format!("{} ({})", link.parent, link.relation.word())),
+        parent: history.parent().map(|link| format!("{} ({})", link.parent, link.relation.as_str())),
         format: history.format,
         encrypted: history.snapshots.iter().any(|snapshot| snapshot.file.ends_with(ENCRYPTED)),
     })
@@ -153,7 +153,7 @@ pub fn summary(history: &History) -> String {
     };
     let parent = history
         .parent()
-        .map(|link| format!(", parent {} ({})", link.parent, link.relation.word()));
+        .map(|link| format!(", parent {} ({})", link.parent, link.relation.as_str()));
     let (from, size) = (first.taken.rfc3339(), sizes::text(history.bytes));
     format!(
         "from revision {} at {from} to {to}, {size}{}",

@@ -24,7 +24,7 @@ use ::backup::{HistoryName, Target};
 use compat::zap::{Field, Level, display, field};
 
 use crate::Failure;
-use crate::log::Tell;
+use crate::log::Logger;
 pub(crate) use catalog::{Catalog, Selection};
 pub use changes::{Changes, changes};
 pub use export::export;
@@ -78,14 +78,14 @@ impl Reached {
 }
 
 /// Opens a backup's URL, and reports the parts that have no effect.
-pub(crate) fn open(url: &str, tell: Tell) -> Result<Target, Failure> {
-    let target = Target::open_patiently(url).map_err(Failure::arguments)?;
+pub(crate) fn open(url: &str, logger: Logger) -> Result<Target, Failure> {
+    let target = Target::open_with_long_retries(url).map_err(Failure::arguments)?;
     for warning in target.warnings() {
-        tell(Level::Warn, "part of the backup's URL has no effect", &[field("problem", warning)]);
+        logger(Level::Warn, "part of the backup's URL has no effect", &[field("problem", warning)]);
     }
     Ok(target)
 }
 
-fn unreachable(error: std::io::Error) -> Failure {
+fn target_error(error: std::io::Error) -> Failure {
     Failure::new(error.to_string())
 }

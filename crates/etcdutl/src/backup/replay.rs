@@ -8,32 +8,32 @@ use ::backup::marks::Mark;
 use ::backup::object::{Point, SegmentObject, SnapshotObject};
 use ::backup::segment::Segment;
 use compat::zap::{Level, field};
-use member::bootstrap::at_rest::AtRest;
+use member::bootstrap::offline::OfflineApplier;
 use world::{DynDisk, OpenMode};
 
 use super::download::{self, Unreadable};
-use super::{Reached, Selection, Until, time, unreachable};
+use super::{Reached, Selection, Until, target_error, time};
 use crate::Failure;
-use crate::log::Tell;
+use crate::log::Logger;
 use crate::progress::Progress;
 
 /// How often a history is listed again without progress, because members merge and expire objects meanwhile.
-const RELISTINGS: usize = 3;
+const MAX_RELISTINGS: usize = 3;
 
 /// Called after each entry with the database and the entry's mark. `Break` ends the replay without committing.
-pub type Visit<'v> = &'v mut dyn FnMut(&AtRest, Option<&Mark>) -> Result<ControlFlow<()>, Failure>;
+pub type Visit<'v> = &'v mut dyn FnMut(&OfflineApplier, Option<&Mark>) -> Result<ControlFlow<()>, Failure>;
 
 /// Replays the selected history into the database file at `path`.
 pub struct Replay<'r> {
     pub selection: &'r Selection,
     pub disk: &'r DynDisk,
     pub path: &'r Path,
-    pub tell: Tell,
+    pub logger: Logger,
 }
 
 /// The state of one pass over the segments.
 struct Pass<'p, 'v> {
-    database: AtRest,
+    database: OfflineApplier,
     /// The running hash at the last applied entry, and at the last committed one.
     point: Option<Point>,
     committed: &'p mut Option<Point>,
@@ -49,7 +49,7 @@ enum Stop {
 }
 
 /// Where a replay has ended.
-pub struct End {
+pub struct ReplayEnd {
     pub index: u64,
     pub revision: i64,
     pub is_interrupted: bool,
@@ -59,18 +59,18 @@ pub struct End {
 
 impl Selection {
     /// Creates the database of the selected restore point at `path`.
-    pub fn fetch(&self, disk: &DynDisk, path: &Path, tell: Tell) -> Result<Reached, Failure> {
+    pub fn fetch(&self, disk: &DynDisk, path: &Path, logger: Logger) -> Result<Reached, Failure> {
         let replay = Replay {
             selection: self,
             disk,
             path,
-            tell,
+            logger,
         };
         let snapshot = replay.download_newest()?;
         let (mut point, last) = (snapshot.point(), self.history.tip());
         let end = match self.until {
             Until::Index(index) => replay.run(&mut point, index, &mut |_, _| Ok(ControlFlow::Continue(())))?,
-            Until::Revision(wanted) => replay.run_to_revision(&mut point, wanted)?,
+            Until::Revision(target_revision) => replay.run_to_revision(&mut point, target_revision)?,
             Until::Newest | Until::Time(_) => {
                 replay.run(&mut point, last, &mut |_, _| Ok(ControlFlow::Continue(())))?
             }
@@ -110,21 +110,21 @@ impl Selection {
                 Err(unreadable) => return Err(unreadable.into()),
             },
         };
-        tell(Level::Info, "rebuilt the database at the restore point", &reached.fields());
+        logger(Level::Info, "rebuilt the database at the restore point", &reached.fields());
         Ok(reached)
     }
 
-    fn not_reached(&self, end: End) -> Failure {
-        let (name, here) = (self.history.name, format!("revision {} (Raft index {})", end.revision, end.index));
+    fn not_reached(&self, end: ReplayEnd) -> Failure {
+        let (name, position) = (self.history.name, format!("revision {} (Raft index {})", end.revision, end.index));
         let gap = self.history.gaps().into_iter().find(|gap| gap.last > end.index);
         let missing =
             gap.map(|gap| format!("{}/{name}: the entries {} to {} are missing", self.target, gap.first, gap.last));
         match end.obstacle.or(missing) {
             Some(text) => Failure::new(text).advise(format!(
-                "The last restore point before that is {here}: restore it with --to-index={}",
+                "The last restore point before that is {position}: restore it with --to-index={}",
                 end.index
             )),
-            None => Failure::new(format!("{} is not in the backup: {name} has {here} instead", self.until)),
+            None => Failure::new(format!("{} is not in the backup: {name} has {position} instead", self.until)),
         }
     }
 }
@@ -145,7 +145,7 @@ impl Replay<'_> {
                 Ok(()) => return Ok(snapshot),
                 Err(Unreadable::Fatal(text)) => return Err(Failure::new(text)),
                 Err(Unreadable::Corrupt(text) | Unreadable::Missing(text)) => {
-                    (self.tell)(Level::Warn, "a snapshot of the backup is unusable", &[field("problem", &text)]);
+                    (self.logger)(Level::Warn, "a snapshot of the backup is unusable", &[field("problem", &text)]);
                     problems.push(text);
                 }
             }
@@ -172,9 +172,9 @@ impl Replay<'_> {
     }
 
     /// Only applying an entry shows whether it creates a revision, so the first pass goes one entry too far.
-    fn run_to_revision(&self, point: &mut Option<Point>, wanted: i64) -> Result<End, Failure> {
-        let mut is_beyond = |database: &AtRest, _: Option<&Mark>| {
-            Ok(if database.revision() > wanted {
+    fn run_to_revision(&self, point: &mut Option<Point>, target_revision: i64) -> Result<ReplayEnd, Failure> {
+        let mut is_beyond = |database: &OfflineApplier, _: Option<&Mark>| {
+            Ok(if database.revision() > target_revision {
                 ControlFlow::Break(())
             } else {
                 ControlFlow::Continue(())
@@ -188,10 +188,10 @@ impl Replay<'_> {
 
     /// Applies the entries through `end`, or as far as the segments reach. `point` tracks the running hash of the
     /// file's last commit.
-    pub fn run(&self, point: &mut Option<Point>, end: u64, visit: Visit<'_>) -> Result<End, Failure> {
+    pub fn run(&self, point: &mut Option<Point>, end: u64, visit: Visit<'_>) -> Result<ReplayEnd, Failure> {
         let Selection { target, history, .. } = self.selection;
         let mut pass = Pass {
-            database: AtRest::open(self.disk, self.path).map_err(|error| failed(&error))?,
+            database: OfflineApplier::open(self.disk, self.path).map_err(|error| failed(&error))?,
             point: *point,
             committed: point,
             end,
@@ -216,17 +216,17 @@ impl Replay<'_> {
                 Some(Stop::Visitor(index)) => return Ok(pass.ended(index, true, None)),
                 // Overlapping segments may hold the same entries.
                 Some(Stop::Unreadable(file, Unreadable::Corrupt(text))) => {
-                    (self.tell)(Level::Warn, "a segment of the backup is unusable", &[field("problem", &text)]);
+                    (self.logger)(Level::Warn, "a segment of the backup is unusable", &[field("problem", &text)]);
                     corrupt.push(file);
                     obstacle = Some(text);
                 }
-                _ if pass.index() >= end || relistings == RELISTINGS => break,
+                _ if pass.index() >= end || relistings == MAX_RELISTINGS => break,
                 stop => {
                     if let Some(Stop::Unreadable(_, missing)) = stop {
                         obstacle = Some(missing.into_text());
                     }
                     relistings += 1;
-                    listing = History::list(target, history.name).map_err(unreachable)?;
+                    listing = History::list(target, history.name).map_err(target_error)?;
                 }
             }
             listing.remove(|file| corrupt.iter().any(|name| name == file));
@@ -245,8 +245,8 @@ impl Pass<'_, '_> {
         self.database.applied().0.0
     }
 
-    fn ended(&self, index: u64, is_interrupted: bool, obstacle: Option<String>) -> End {
-        End {
+    fn ended(&self, index: u64, is_interrupted: bool, obstacle: Option<String>) -> ReplayEnd {
+        ReplayEnd {
             index,
             revision: self.database.revision(),
             is_interrupted,
@@ -263,7 +263,7 @@ impl Pass<'_, '_> {
     fn apply(&mut self, object: &SegmentObject, segment: &Segment) -> Result<(), Stop> {
         let (known, new) = segment.entries.split_at((self.index() + 1 - object.first) as usize);
         let point = object.points().map(|[from, _]| known.iter().fold(from, Point::after));
-        if point.zip(self.point).is_some_and(|(its, ours)| its != ours) {
+        if point.zip(self.point).is_some_and(|(theirs, ours)| theirs != ours) {
             let text = format!("{} does not continue the entries before it: another cluster wrote it", object.file);
             return Err(Stop::Unreadable(object.file.clone(), Unreadable::Corrupt(text)));
         }

@@ -8,7 +8,7 @@ use ::backup::{History, Target};
 use compat::sizes;
 
 use super::download::{self, Unreadable};
-use super::{Catalog, unreachable};
+use super::{Catalog, target_error};
 use crate::progress::Progress;
 use crate::{Failure, log};
 
@@ -124,7 +124,7 @@ fn check(target: &Target, history: &History) -> Result<Vec<String>, Failure> {
     );
     // Members merge and expire objects meanwhile, so an object is missing only if a new listing has a gap too.
     let current = if has_changed {
-        &History::list(target, name).map_err(unreachable)?
+        &History::list(target, name).map_err(target_error)?
     } else {
         history
     };

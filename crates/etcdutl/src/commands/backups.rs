@@ -18,7 +18,7 @@ use crate::restore::{Restore, restore_backup};
 use crate::{Failure, log};
 
 /// The default of `--bump-revision` for a backup.
-const BUMP: u64 = 1_000_000_000;
+const DEFAULT_REVISION_BUMP: u64 = 1_000_000_000;
 /// A history with a write this recent may belong to a running cluster.
 const RECENT: Duration = Duration::from_secs(60);
 
@@ -121,25 +121,25 @@ pub fn until(flags: &Values) -> Result<Until, Failure> {
 fn url(argument: &std::ffi::OsStr, flags: &Values) -> String {
     let files = flags.list("identity");
     // The flag splits at commas, which a file name may contain.
-    let whole = [files.join(",")];
-    let files = if Path::new(&whole[0]).exists() { &whole } else { files };
+    let joined = [files.join(",")];
+    let files = if Path::new(&joined[0]).exists() { &joined } else { files };
     files
         .iter()
         .fold(argument.to_string_lossy().into_owned(), |url, file| with_identity(&url, file))
 }
 
-pub fn run_restore(mut what: Restore, flags: &Values) -> Result<(), Failure> {
+pub fn run_restore(mut request: Restore, flags: &Values) -> Result<(), Failure> {
     let start_revision = Some(flags.int("start-revision")).filter(|revision| *revision != 0);
     if start_revision.is_some() && flags.given("bump-revision") {
         return Err(Failure::arguments("--start-revision and --bump-revision: give one of them"));
     }
     if !flags.given("bump-revision") && (start_revision.is_some() || !flags.given("mark-compacted")) {
-        (what.bump_revision, what.mark_compacted) = (BUMP, true);
+        (request.bump_revision, request.mark_compacted) = (DEFAULT_REVISION_BUMP, true);
     }
-    let target = backup::open(&url(what.snapshot.as_os_str(), flags), log::line)?;
-    let (ready, reached) = restore_backup(&disk(), &what, &target, start_revision, log::line)?;
+    let target = backup::open(&url(request.snapshot.as_os_str(), flags), log::line)?;
+    let (ready, reached) = restore_backup(&disk(), &request, &target, start_revision, log::line)?;
     let fields = reached.fields().into_iter().chain([field("start-revision", ready.revision)]);
-    let message = match what.mark_compacted {
+    let message = match request.mark_compacted {
         true => {
             "restored the backup. The revision was bumped and earlier ones are marked compacted, so that clients \
              resync"
@@ -147,13 +147,13 @@ pub fn run_restore(mut what: Restore, flags: &Values) -> Result<(), Failure> {
         false => "restored the backup",
     };
     log::line(Level::Info, message, &fields.collect::<Vec<_>>());
-    if what.initial_cluster.contains(',') {
+    if request.initial_cluster.contains(',') {
         if Some(reached.time) > millis_ago(RECENT) {
             let message = "this history was written moments ago. If its cluster runs, this member cannot join it: \
                            use etcdctl member replace, or the flags that its first member's restore printed";
             log::line(Level::Warn, message, &[]);
         }
-        let start = match what.mark_compacted {
+        let start = match request.mark_compacted {
             true => format!("--start-revision={}", ready.revision),
             false => "--bump-revision=0".to_owned(),
         };
@@ -185,14 +185,14 @@ fn run_verify(arguments: &[OsString], flags: &Values) -> Result<String, Failure>
 
 fn run_history(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
     let format = Format::parse(flags.text("write-out"))?;
-    let wanted = Changes {
+    let filter = Changes {
         key: arguments[1].as_bytes(),
         is_prefix: flags.flag("prefix"),
         since: since(flags.text("since"))?,
     };
     // The database is temporary, so it needs no fsync.
     let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::without_sync());
-    backup::changes(&disk, &url(&arguments[0], flags), &wanted, format, log::line)
+    backup::changes(&disk, &url(&arguments[0], flags), &filter, format, log::line)
 }
 
 fn millis_ago(time: Duration) -> Option<u64> {

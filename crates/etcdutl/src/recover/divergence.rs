@@ -2,11 +2,12 @@
 //! one under the same IDs, and starting them all would let the empty one win.
 
 use super::choice::Choice;
-use super::found::{Found, Log};
+use super::survivor::{Survivor, WalSummary};
 
 /// Returns the evidence, if any, that these directories hold different histories.
-pub fn find(found: &[&Found], choice: &Choice<'_>) -> Option<String> {
-    let logs: Vec<(&Found, &Log)> = found.iter().filter_map(|found| Some((*found, found.log.as_ref().ok()?))).collect();
+pub fn find(found: &[&Survivor], choice: &Choice<'_>) -> Option<String> {
+    let logs: Vec<(&Survivor, &WalSummary)> =
+        found.iter().filter_map(|found| Some((*found, found.log.as_ref().ok()?))).collect();
     for (first, second) in logs.iter().flat_map(|first| logs.iter().map(move |second| (first, second))) {
         if let Some(index) = conflict(first.1, second.1) {
             let (first, second) = (first.0.dir.display(), second.0.dir.display());
@@ -36,9 +37,9 @@ pub fn find(found: &[&Found], choice: &Choice<'_>) -> Option<String> {
 }
 
 /// An index at which Raft does not allow these two logs to differ, but they do.
-fn conflict(first: &Log, second: &Log) -> Option<u64> {
-    (first.begins.max(second.begins) + 1..=first.last.index.min(second.last.index)).find(|index| {
-        let entry = |log: &Log| log.digests.get((index - log.begins - 1) as usize).copied();
+fn conflict(first: &WalSummary, second: &WalSummary) -> Option<u64> {
+    (first.start_index.max(second.start_index) + 1..=first.last.index.min(second.last.index)).find(|index| {
+        let entry = |log: &WalSummary| log.digests.get((index - log.start_index - 1) as usize).copied();
         let differs = entry(first).zip(entry(second)).filter(|(first, second)| first != second);
         // A term has one leader, and a later leader has every committed entry.
         differs.is_some_and(|((first_term, _), (second_term, _))| {

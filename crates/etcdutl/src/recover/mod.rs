@@ -4,27 +4,29 @@
 //! most up-to-date data. The old directories are not changed. As after a restore, the result is a new cluster, so it
 //! rejects any old member that returns.
 
-mod backed_up;
+mod backup_check;
 mod choice;
 mod divergence;
-mod found;
 mod steps;
+mod survivor;
 
 use std::path::{Path, PathBuf};
 
 use api::MemberId;
 use backup::Moment;
-use member::bootstrap::at_rest::AtRest;
+use member::bootstrap::offline::OfflineApplier;
 use member::cluster::{Member, State};
 use world::{DynDisk, OpenMode};
 
-use self::choice::{Choice, of_one_cluster};
-use self::found::{Found, entries, has_wal, wal_dir};
-use crate::log::Tell;
+use self::choice::{Choice, same_cluster};
+use self::survivor::{Survivor, has_wal, read_wal, wal_dir};
+use crate::log::Logger;
 use crate::print::shell_word;
 use crate::progress::Progress;
 use crate::restore::{Restore, Until, copy, restore_from};
 use crate::{Failure, files};
+
+pub use crate::deprecated::recover::*;
 
 /// The flags of `recover`, under the same names.
 #[derive(Clone, Debug)]
@@ -54,14 +56,14 @@ pub struct Options {
 }
 
 /// A stopped member's database, and the WAL to replay onto it.
-pub struct Remains {
+pub struct SurvivingData {
     database: PathBuf,
-    log: Option<PathBuf>,
+    wal_dir: Option<PathBuf>,
     /// Names the backup history that the old cluster wrote.
     pub(crate) origin: Option<backup::state::State>,
 }
 
-impl Remains {
+impl SurvivingData {
     /// Copies the database to the new file `path`, and applies the WAL's later entries to it.
     pub fn fetch(&self, disk: &DynDisk, path: &Path) -> Result<(), Failure> {
         let failed = |action, path: &Path, error| Failure::new(compat::errno::at_path(action, path, &error));
@@ -74,23 +76,26 @@ impl Remains {
         let len = files::stat(disk, &self.database)?;
         copy(&*from, &*to, len)?;
         drop(to);
-        let Some(log) = &self.log else { return Ok(()) };
-        let broken = |error: &dyn std::fmt::Display| Failure::new(format!("{}: {error}", log.display()));
-        let mut database = AtRest::open(disk, path).map_err(|error| broken(&error))?;
-        let held = database.applied().0.0;
-        let entries = entries(disk, log, Some(held)).map_err(|error| broken(&error))?.1.entries;
-        let (all, mut progress) = (entries.len() as u64, Progress::new("applying"));
+        let Some(wal_path) = &self.wal_dir else { return Ok(()) };
+        let replay_failed = |error: &dyn std::fmt::Display| Failure::new(format!("{}: {error}", wal_path.display()));
+        let mut database = OfflineApplier::open(disk, path).map_err(|error| replay_failed(&error))?;
+        let consistent_index = database.applied().0.0;
+        let entries = read_wal(disk, wal_path, Some(consistent_index))
+            .map_err(|error| replay_failed(&error))?
+            .1
+            .entries;
+        let (total, mut progress) = (entries.len() as u64, Progress::new("applying"));
         for (entry, at) in entries.iter().zip(0..) {
-            if entry.index.unwrap_or(0) <= held {
+            if entry.index.unwrap_or(0) <= consistent_index {
                 continue;
             }
-            database.apply(entry).map_err(|error| broken(&error))?;
+            database.apply(entry).map_err(|error| replay_failed(&error))?;
             if database.should_commit() {
-                database.commit().map_err(|error| broken(&error))?;
-                progress.show(at, all);
+                database.commit().map_err(|error| replay_failed(&error))?;
+                progress.show(at, total);
             }
         }
-        database.commit().map_err(|error| broken(&error))
+        database.commit().map_err(|error| replay_failed(&error))
     }
 }
 
@@ -99,41 +104,44 @@ impl Remains {
 /// # Errors
 /// Recovery is impossible, unnecessary or unsafe, or a disk operation failed. The old data directories are never
 /// changed.
-pub fn recover(disk: &DynDisk, what: &Recover, tell: Tell) -> Result<String, Failure> {
-    recover_with(disk, what, &Options::default(), tell)
+pub fn recover(disk: &DynDisk, request: &Recover, logger: Logger) -> Result<String, Failure> {
+    recover_with(disk, request, &Options::default(), logger)
 }
 
 /// As [`recover`], with further options.
 ///
 /// # Errors
 /// As [`recover`].
-pub fn recover_with(disk: &DynDisk, what: &Recover, options: &Options, tell: Tell) -> Result<String, Failure> {
-    let found = examine(disk, what, options)?;
-    let ours = of_one_cluster(&found);
-    let Some(choice) = Choice::make(&ours) else {
-        let report = report(&found, &ours, &State::default());
+pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger: Logger) -> Result<String, Failure> {
+    let survivors = examine(disk, request, options)?;
+    let ours = same_cluster(&survivors);
+    let Some(choice) = Choice::select(&ours) else {
+        let report = report(&survivors, &ours, &State::default());
         return Err(Failure::new("no intact database was found")
             .advise(format!("{report}Restore the last snapshot or backup: etcdutl snapshot restore")));
     };
-    let report = report(&found, &ours, &choice.state);
-    if let Some(why) = divergence::find(&ours, &choice) {
-        return Err(refuse_divergent(&why, &ours, &report));
+    let report = report(&survivors, &ours, &choice.state);
+    if let Some(reason) = divergence::find(&ours, &choice) {
+        return Err(refuse_divergent(&reason, &ours, &report));
     }
     if choice.has_quorum() {
         return Err(refuse_with_quorum(&choice, &ours, &report));
     }
     let own = match &options.name {
         Some(name) => choice.state.members.values().find(|member| member.name == *name),
-        None => own(&found[0], &choice),
+        None => recovered_member(&survivors[0], &choice),
     };
     let Some(own) = own else {
         let named = options.name.as_ref().map(|name| format!(" {name:?}")).unwrap_or_default();
         return Err(Failure::new(format!("the database names no member{named}")).advise(report));
     };
-    let output = what.output_dir.clone().unwrap_or_else(|| match steps::is_fixed(&what.data_dir) {
-        true => what.data_dir.join("recovered"),
-        false => steps::with_suffix(&what.data_dir, ".recovered"),
-    });
+    let output = request
+        .output_dir
+        .clone()
+        .unwrap_or_else(|| match steps::is_unmovable(&request.data_dir) {
+            true => request.data_dir.join("recovered"),
+            false => steps::with_suffix(&request.data_dir, ".recovered"),
+        });
     if disk.list(&output).is_ok_and(|entries| !entries.is_empty()) {
         return Err(Failure::new(format!(
             "data-dir {:?} not empty or could not be read",
@@ -141,27 +149,37 @@ pub fn recover_with(disk: &DynDisk, what: &Recover, options: &Options, tell: Tel
         ))
         .advise("It may be the result of an earlier recovery: use it, remove it, or give another --output-dir"));
     }
-    let backed_up::Comparison { text: backup, origin } = backed_up::compare(disk, &ours, &choice, options)?;
+    let backup_check::Comparison { text: backup, origin } = backup_check::compare(disk, &ours, &choice, options)?;
     let outcome = match options.is_dry_run {
-        true => format!("Dry run: {} would hold a new one-member cluster: {}", output.display(), called(own)),
-        false => build(disk, &choice, own, &output, what.bump_revision, origin, tell)?,
+        true => format!(
+            "Dry run: {} would hold a new one-member cluster: {}",
+            output.display(),
+            display_name(own)
+        ),
+        false => build(disk, &choice, own, &output, request.bump_revision, origin, logger)?,
     };
-    let (taken, lost, doubts) = (taken(&choice), lost(&choice), doubts(disk, &found, own, options));
-    let commands = steps::file_commands(&what.data_dir, separate_wal(&found[0]).as_deref(), &output);
+    let (choice_text, loss_text, warning_text) = (
+        describe_choice(&choice),
+        describe_loss(&choice),
+        warnings(disk, &survivors, own, options),
+    );
+    let commands = steps::file_commands(&request.data_dir, separate_wal(&survivors[0]).as_deref(), &output);
     let next = steps::describe(&commands, own, &choice.state);
-    Ok(format!("{report}\n{taken}\n{lost}\n{backup}{doubts}\n{outcome}. {next}"))
+    Ok(format!(
+        "{report}\n{choice_text}\n{loss_text}\n{backup}{warning_text}\n{outcome}. {next}"
+    ))
 }
 
 /// Inspects each directory. A missing one is an error, so that a mistyped path does not count as a lost member.
-fn examine(disk: &DynDisk, what: &Recover, options: &Options) -> Result<Vec<Found>, Failure> {
+fn examine(disk: &DynDisk, request: &Recover, options: &Options) -> Result<Vec<Survivor>, Failure> {
     let wal_dirs = &options.compare_wal_dirs;
-    if !wal_dirs.is_empty() && wal_dirs.len() != what.compare.len() {
+    if !wal_dirs.is_empty() && wal_dirs.len() != request.compare.len() {
         return Err(Failure::arguments(
             "give one --compare-wal-dir for each --compare, in the same order",
         ));
     }
     let exists = |path: &Path| disk.exists(path).unwrap_or(false);
-    if let Some(dir) = [&what.data_dir]
+    if let Some(dir) = [&request.data_dir]
         .into_iter()
         .chain(&options.wal_dir)
         .chain(wal_dirs)
@@ -170,18 +188,18 @@ fn examine(disk: &DynDisk, what: &Recover, options: &Options) -> Result<Vec<Foun
         return Err(Failure::new(format!("{} does not exist", dir.display()))
             .advise("Check the path. If its disk is lost, create the directory empty"));
     }
-    if let Some(dir) = what.compare.iter().find(|dir| !exists(&dir.join("member"))) {
+    if let Some(dir) = request.compare.iter().find(|dir| !exists(&dir.join("member"))) {
         let text = format!("--compare={}: not a data directory: it has no member subdirectory", dir.display());
         return Err(Failure::new(text).advise("Check the path. If that member's data is lost, leave it out"));
     }
-    let others = what.compare.iter().enumerate().map(|(at, dir)| (dir, wal_dirs.get(at)));
-    let dirs = [(&what.data_dir, options.wal_dir.as_ref())].into_iter().chain(others);
-    dirs.map(|(dir, wal_dir)| Found::look(disk, dir, wal_dir.map(PathBuf::as_path)))
+    let others = request.compare.iter().enumerate().map(|(at, dir)| (dir, wal_dirs.get(at)));
+    let dirs = [(&request.data_dir, options.wal_dir.as_ref())].into_iter().chain(others);
+    dirs.map(|(dir, wal_dir)| Survivor::inspect(disk, dir, wal_dir.map(PathBuf::as_path)))
         .collect()
 }
 
 /// The WAL directory, if it is given or linked outside `member`.
-fn separate_wal(found: &Found) -> Option<PathBuf> {
+fn separate_wal(found: &Survivor) -> Option<PathBuf> {
     let (real, member) = (found.wal_dir.canonicalize().ok()?, found.dir.join("member").canonicalize());
     let is_linked = found.wal_dir == wal_dir(&found.dir);
     let is_inside = member.is_ok_and(|member| real.starts_with(member));
@@ -196,7 +214,7 @@ fn build(
     output: &Path,
     bump_revision: u64,
     origin: Option<backup::state::State>,
-    tell: Tell,
+    logger: Logger,
 ) -> Result<String, Failure> {
     let name = if own.name.is_empty() { "default" } else { &own.name };
     let initial: Vec<String> = own.peer_urls.iter().map(|url| format!("{name}={url}")).collect();
@@ -208,18 +226,18 @@ fn build(
         wal_dir: None,
         initial_cluster: initial.join(","),
         // A new token gives a new cluster ID, so that no member of the old cluster mistakes this one for its own.
-        initial_cluster_token: format!("recovered-{}-{}-{}", own.id, choice.reach.term, choice.reach.index),
+        initial_cluster_token: format!("recovered-{}-{}-{}", own.id, choice.last_entry.term, choice.last_entry.index),
         initial_advertise_peer_urls: own.peer_urls.join(","),
         skip_hash_check: true,
         bump_revision,
         mark_compacted: bump_revision > 0,
     };
-    let remains = Remains {
+    let surviving_data = SurvivingData {
         database: restore.snapshot.clone(),
-        log: choice.log.map(|found| found.wal_dir.clone()),
+        wal_dir: choice.log.map(|found| found.wal_dir.clone()),
         origin,
     };
-    let ready = restore_from(disk, &restore, remains, tell)?;
+    let ready = restore_from(disk, &restore, surviving_data, logger)?;
     Ok(format!(
         "{} holds a new one-member cluster: {name}, at revision {}",
         output.display(),
@@ -228,11 +246,11 @@ fn build(
 }
 
 /// What the operator must rule out before using the result.
-fn doubts(disk: &DynDisk, found: &[Found], own: &Member, options: &Options) -> String {
+fn warnings(disk: &DynDisk, found: &[Survivor], own: &Member, options: &Options) -> String {
     let without_wal = found
         .iter()
         .filter(|found| found.database.is_ok() && !has_wal(disk, &found.wal_dir));
-    let warn = |found: &Found| {
+    let warn = |found: &Survivor| {
         format!(
             "Warning: {} has no WAL, so its newest writes are missing. If the member has a --wal-dir, do not use this \
              result: recover again with --wal-dir or --compare-wal-dir.\n",
@@ -241,7 +259,7 @@ fn doubts(disk: &DynDisk, found: &[Found], own: &Member, options: &Options) -> S
     };
     let mut text: String = without_wal.map(warn).collect();
     if found[0].member().is_none() && options.name.is_none() {
-        let (dir, name) = (found[0].dir.display(), called(own));
+        let (dir, name) = (found[0].dir.display(), display_name(own));
         text += &format!(
             "Warning: no WAL identifies the member of {dir}. If it is not {name}, recover again with --name.\n"
         );
@@ -249,8 +267,8 @@ fn doubts(disk: &DynDisk, found: &[Found], own: &Member, options: &Options) -> S
     text
 }
 
-fn refuse_divergent(why: &str, ours: &[&Found], report: &str) -> Failure {
-    let command = |found: &&Found| {
+fn refuse_divergent(reason: &str, ours: &[&Survivor], report: &str) -> Failure {
+    let command = |found: &&Survivor| {
         let wal_dir = separate_wal(found).map(|dir| format!(" --wal-dir={}", shell_word(dir.display())));
         format!(
             "\n  etcdutl recover --data-dir={}{}",
@@ -258,7 +276,7 @@ fn refuse_divergent(why: &str, ours: &[&Found], report: &str) -> Failure {
             wal_dir.unwrap_or_default()
         )
     };
-    Failure::new(format!("the directories hold different histories: {why}")).advise(format!(
+    Failure::new(format!("the directories hold different histories: {reason}")).advise(format!(
         "{report}Members were probably restarted on empty or rolled back disks. Do not start them together. Copy every \
          directory, then recover from the one whose revision shows the data that you want:{}",
         ours.iter().map(command).collect::<String>()
@@ -267,42 +285,42 @@ fn refuse_divergent(why: &str, ours: &[&Found], report: &str) -> Failure {
 
 /// The member that becomes the new cluster: the owner of `--data-dir` if that is known, else the owner of the chosen
 /// database, else the first member.
-fn own<'f>(first: &Found, choice: &'f Choice<'_>) -> Option<&'f Member> {
+fn recovered_member<'f>(first: &Survivor, choice: &'f Choice<'_>) -> Option<&'f Member> {
     let before = choice.database.database.as_ref().ok().map(|database| &database.members);
     // A member that the WAL removes is still listed in the database.
     let known = |id: MemberId| choice.state.members.get(&id.0).or_else(|| before?.members.get(&id.0));
-    let taken = || choice.database.member().and_then(known);
+    let database_owner = || choice.database.member().and_then(known);
     first
         .member()
         .and_then(known)
-        .or_else(taken)
+        .or_else(database_owner)
         .or_else(|| choice.state.members.values().next())
 }
 
-fn called(member: &Member) -> String {
+fn display_name(member: &Member) -> String {
     match member.name.as_str() {
         "" => member.id().to_string(),
         name => name.to_owned(),
     }
 }
 
-fn listed(members: &[&Member]) -> String {
-    let mut names: Vec<_> = members.iter().map(|member| called(member)).collect();
+fn sorted_names(members: &[&Member]) -> String {
+    let mut names: Vec<_> = members.iter().map(|member| display_name(member)).collect();
     names.sort_unstable();
     names.join(", ")
 }
 
 /// A paragraph for each directory.
-fn report(found: &[Found], ours: &[&Found], state: &State) -> String {
-    let describe = |found: &Found| {
-        let who = match found.member() {
+fn report(found: &[Survivor], ours: &[&Survivor], state: &State) -> String {
+    let describe = |found: &Survivor| {
+        let member_text = match found.member() {
             _ if !ours.iter().any(|ours| std::ptr::eq(*ours, found)) => {
                 "belongs to another cluster, ignored".to_owned()
             }
             None => "unknown member (no WAL identifies it)".to_owned(),
             Some(id) => match state.members.get(&id.0) {
-                Some(member) if member.is_learner => format!("{} ({id}), a learner", called(member)),
-                Some(member) => format!("{} ({id})", called(member)),
+                Some(member) if member.is_learner => format!("{} ({id}), a learner", display_name(member)),
+                Some(member) => format!("{} ({id})", display_name(member)),
                 None if state.removed.contains(&id.0) => format!("{id}, which was removed from the cluster"),
                 None => id.to_string(),
             },
@@ -315,24 +333,27 @@ fn report(found: &[Found], ours: &[&Found], state: &State) -> String {
             Ok(database) => format!("intact, up to Raft index {}, revision {}", database.last.index, database.revision),
             Err(problem) => format!("not usable: {problem}"),
         };
-        format!("{}: {who}\n  WAL       {log}\n  database  {database}\n", found.dir.display())
+        format!(
+            "{}: {member_text}\n  WAL       {log}\n  database  {database}\n",
+            found.dir.display()
+        )
     };
     found.iter().map(describe).collect()
 }
 
-fn refuse_with_quorum(choice: &Choice<'_>, ours: &[&Found], report: &str) -> Failure {
-    let (whole, voters) = (choice.whole.len(), choice.voters());
+fn refuse_with_quorum(choice: &Choice<'_>, ours: &[&Survivor], report: &str) -> Failure {
+    let (intact, voters) = (choice.intact.len(), choice.voters());
     let text = format!(
-        "nothing is lost: {whole} of {voters} voters are intact, and {} are a quorum",
+        "nothing is lost: {intact} of {voters} voters are intact, and {} are a quorum",
         choice.quorum()
     );
-    let is_whole = |found: &&&Found| found.member().is_some_and(|id| choice.whole.contains(&id));
-    let dirs: Vec<String> = ours.iter().filter(is_whole).map(|found| found.dir.display().to_string()).collect();
+    let is_intact = |found: &&&Survivor| found.member().is_some_and(|id| choice.intact.contains(&id));
+    let dirs: Vec<String> = ours.iter().filter(is_intact).map(|found| found.dir.display().to_string()).collect();
     let voters = choice.state.members.values().filter(|member| !member.is_learner);
-    let others = voters.filter(|member| !choice.whole.contains(&member.id()));
+    let others = voters.filter(|member| !choice.intact.contains(&member.id()));
     let replace = others.map(|member| {
         let urls = shell_word(member.peer_urls.join(","));
-        format!("\n  etcdctl member replace {} --peer-urls={urls}", shell_word(called(member)))
+        format!("\n  etcdctl member replace {} --peer-urls={urls}", shell_word(display_name(member)))
     });
     let replace: String = replace.collect();
     let then = if replace.is_empty() {
@@ -346,9 +367,9 @@ fn refuse_with_quorum(choice: &Choice<'_>, ours: &[&Found], report: &str) -> Fai
     ))
 }
 
-fn taken(choice: &Choice<'_>) -> String {
+fn describe_choice(choice: &Choice<'_>) -> String {
     let database = choice.database.dir.display();
-    let end = format!("Raft index {} (term {})", choice.reach.index, choice.reach.term);
+    let end = format!("Raft index {} (term {})", choice.last_entry.index, choice.last_entry.term);
     match choice.log {
         Some(log) if log.dir == choice.database.dir => format!("{database} is the most up to date: it reaches {end}."),
         Some(log) => format!(
@@ -359,17 +380,17 @@ fn taken(choice: &Choice<'_>) -> String {
     }
 }
 
-fn lost(choice: &Choice<'_>) -> String {
-    if !choice.may_lack() {
+fn describe_loss(choice: &Choice<'_>) -> String {
+    if !choice.may_have_lost_writes() {
         return "No acknowledged write is lost: each one is in at least one of these WALs.".to_owned();
     }
-    let written = choice.log.and_then(|found| found.log.as_ref().ok()?.written);
+    let written = choice.log.and_then(|found| found.log.as_ref().ok()?.modified_millis);
     let when = written.map_or_else(String::new, |millis| {
         format!(" (written at {})", Moment::from_millis(millis).rfc3339())
     });
     let lost: Vec<&Member> = choice.lost.iter().collect();
     format!(
         "Possible data loss: writes after that Raft index{when} that reached only {}.",
-        listed(&lost)
+        sorted_names(&lost)
     )
 }

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 
 use member::cluster::{Member, State};
 
-use super::called;
+use super::display_name;
 use crate::files;
 use crate::print::shell_word;
 
 /// Whether a directory cannot be renamed: a mount point (bind mounts too), a symbolic link, or `.`.
-pub fn is_fixed(dir: &Path) -> bool {
+pub fn is_unmovable(dir: &Path) -> bool {
     let Ok(real) = dir.canonicalize() else { return false };
     let device = |path: &Path| std::fs::metadata(path).map(|found| found.dev()).ok();
     // The kernel escapes spaces in this table.
@@ -30,16 +30,16 @@ pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 }
 
 /// Numbers the path if an earlier recovery has left it, because `mv` would move a directory into an existing one.
-fn unused(path: PathBuf) -> PathBuf {
+fn unused_path(path: PathBuf) -> PathBuf {
     let numbered = (2..).map(|number| with_suffix(&path, &format!(".{number}")));
     [path.clone()]
         .into_iter()
         .chain(numbered)
         .find(|path| !path.exists())
-        .expect("the numbers do not end")
+        .expect("the range is unbounded")
 }
 
-fn word(path: &Path) -> String {
+fn shell_path(path: &Path) -> String {
     // A leading dash would be an option.
     let is_option = path.as_os_str().as_encoded_bytes().starts_with(b"-");
     shell_word(if is_option { Path::new(".").join(path) } else { path.to_owned() }.display())
@@ -47,27 +47,31 @@ fn word(path: &Path) -> String {
 
 /// `wal_dir` is the member's separate WAL directory.
 pub fn file_commands(data_dir: &Path, wal_dir: Option<&Path>, output: &Path) -> Vec<String> {
-    let (old, new, mut commands) = (word(data_dir), word(output), Vec::new());
+    let (old, new, mut commands) = (shell_path(data_dir), shell_path(output), Vec::new());
     // Root may run the recovery for a service that has its own user.
     let creator = files::owner(output).or_else(|| files::owner(Path::new("/proc/self")));
     if files::owner(data_dir) != creator {
         commands.push(format!("chown -R --reference={old} {new}"));
     }
-    if wal_dir.is_none() && !is_fixed(data_dir) && !output.starts_with(data_dir) {
-        commands.push(format!("mv {old} {}", word(&unused(with_suffix(data_dir, ".lost")))));
+    if wal_dir.is_none() && !is_unmovable(data_dir) && !output.starts_with(data_dir) {
+        commands.push(format!("mv {old} {}", shell_path(&unused_path(with_suffix(data_dir, ".lost")))));
         commands.push(format!("mv {new} {old}"));
         return commands;
     }
     let (member, default_wal) = (data_dir.join("member"), data_dir.join("member/wal"));
     let link = std::fs::read_link(&default_wal).ok();
     if member.exists() {
-        commands.push(format!("mv {} {}", word(&member), word(&unused(data_dir.join("member.lost")))));
+        commands.push(format!(
+            "mv {} {}",
+            shell_path(&member),
+            shell_path(&unused_path(data_dir.join("member.lost")))
+        ));
     }
-    commands.push(format!("mv {} {}", word(&output.join("member")), word(&member)));
+    commands.push(format!("mv {} {}", shell_path(&output.join("member")), shell_path(&member)));
     commands.push(format!("rmdir {new}"));
     if let Some(wal_dir) = wal_dir {
         // Its files move, because the directory is usually a mount point.
-        let (wal, lost) = (word(wal_dir), word(&unused(wal_dir.join("lost"))));
+        let (wal, lost) = (shell_path(wal_dir), shell_path(&unused_path(wal_dir.join("lost"))));
         let files = std::fs::read_dir(wal_dir).into_iter().flatten().flatten();
         if files
             .into_iter()
@@ -75,9 +79,9 @@ pub fn file_commands(data_dir: &Path, wal_dir: Option<&Path>, output: &Path) -> 
         {
             commands.extend([format!("mkdir {lost}"), format!("mv {wal}/*.wal {lost}")]);
         }
-        commands.push(format!("mv {}/*.wal {wal}", word(&default_wal)));
-        commands.push(format!("rm -r {}", word(&default_wal)));
-        commands.extend(link.map(|link| format!("ln -s {} {}", word(&link), word(&default_wal))));
+        commands.push(format!("mv {}/*.wal {wal}", shell_path(&default_wal)));
+        commands.push(format!("rm -r {}", shell_path(&default_wal)));
+        commands.extend(link.map(|link| format!("ln -s {} {}", shell_path(&link), shell_path(&default_wal))));
     }
     commands
 }
@@ -86,12 +90,12 @@ pub fn file_commands(data_dir: &Path, wal_dir: Option<&Path>, output: &Path) -> 
 pub fn describe(file_commands: &[String], own: &Member, state: &State) -> String {
     let mut text = format!(
         "Next, replace the old data directory with it, and start {} with its usual flags:\n  {}",
-        called(own),
+        display_name(own),
         file_commands.join("\n  ")
     );
     let others = state.members.values().filter(|member| member.id != own.id && !member.is_learner);
     let add = others.map(|member| {
-        let (name, urls) = (shell_word(called(member)), shell_word(member.peer_urls.join(",")));
+        let (name, urls) = (shell_word(display_name(member)), shell_word(member.peer_urls.join(",")));
         format!("\n  etcdctl member add {name} --learner --peer-urls={urls}")
     });
     let add: String = add.collect();

@@ -11,8 +11,8 @@ use crate::Failure;
 use crate::progress::Progress;
 
 /// Writeback starts after each chunk, because a single sync at the end would take as long as the rest of the restore.
-const STRIDE: u64 = 8 << 20;
-const PIECE: usize = 256 << 10;
+const COPY_CHUNK_BYTES: u64 = 8 << 20;
+const HASH_CHUNK_BYTES: usize = 256 << 10;
 
 /// Copies the first `len` bytes, and returns the SHA-256 of the copy. Hashing has its own thread, because it takes as
 /// long as copying. The caller must sync the copy.
@@ -26,10 +26,10 @@ pub fn copy(from: &dyn DiskFile, to: &dyn DiskFile, len: u64) -> Result<[u8; 32]
         let mut progress = Progress::new("restoring");
         let mut at = 0;
         while at < len {
-            let stride = STRIDE.min(len - at);
-            to.copy_from(from, at, stride).map_err(|error| failed("write", to, error))?;
-            to.begin_sync(at, stride);
-            at += stride;
+            let chunk_len = COPY_CHUNK_BYTES.min(len - at);
+            to.copy_from(from, at, chunk_len).map_err(|error| failed("write", to, error))?;
+            to.begin_sync(at, chunk_len);
+            at += chunk_len;
             // The send fails only if the hashing thread has failed, which the join below reports.
             let _ = copied.send(at);
             progress.show(at, len);
@@ -41,13 +41,13 @@ pub fn copy(from: &dyn DiskFile, to: &dyn DiskFile, len: u64) -> Result<[u8; 32]
 
 /// Hashes a file from its start, up to each offset of `ends` in turn, so that it can follow a writer.
 pub fn hash(file: &dyn DiskFile, ends: impl Iterator<Item = u64>) -> io::Result<[u8; 32]> {
-    let (mut hash, mut piece, mut at) = (Sha256::new(), vec![0; PIECE], 0);
+    let (mut hash, mut chunk, mut at) = (Sha256::new(), vec![0; HASH_CHUNK_BYTES], 0);
     for end in ends {
         while at < end {
-            let piece = &mut piece[..(end - at).min(PIECE as u64) as usize];
-            file.read_exact_at(piece, at)?;
-            hash.update(&*piece);
-            at += piece.len() as u64;
+            let chunk = &mut chunk[..(end - at).min(HASH_CHUNK_BYTES as u64) as usize];
+            file.read_exact_at(chunk, at)?;
+            hash.update(&*chunk);
+            at += chunk.len() as u64;
         }
     }
     Ok(hash.finalize().into())

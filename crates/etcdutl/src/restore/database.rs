@@ -6,7 +6,7 @@ use std::path::Path;
 use api::{MemberId, Revision};
 use backend::{Bucket, RevisionKey, schema};
 use bolt::{Db, Options, PageError, ReadTx, TxError, Verify, WriteTx};
-use member::bootstrap::restore::Beginning;
+use member::bootstrap::restore::RestoredCluster;
 use world::DynDisk;
 
 use super::Restore;
@@ -23,29 +23,29 @@ pub struct Ready {
 
 /// Changes the database in place, durably. All pages are checked first: a snapshot's checksum proves only that these are
 /// the bytes that a member sent, and its disk may have corrupted them before.
-pub fn make_ready(disk: &DynDisk, path: &Path, beginning: &Beginning, restore: &Restore) -> Result<Ready, Failure> {
+pub fn prepare(disk: &DynDisk, path: &Path, cluster: &RestoredCluster, restore: &Restore) -> Result<Ready, Failure> {
     let options = Options {
         verify: Verify::Always,
         ..Options::default()
     };
     let db = Db::open(disk, path, options).map_err(|error| {
-        let failure = files::refused(&error, path);
+        let failure = files::open_failure(&error, path);
         failure.advise(format!(
             "{} is corrupt, is not a snapshot, or was copied while a member wrote to it: restore another copy",
             backup::target::redact(&restore.snapshot.to_string_lossy())
         ))
     })?;
-    let damaged = |error: PageError| Failure::new(error.to_string());
+    let corrupt = |error: PageError| Failure::new(error.to_string());
     // A store without keys is at revision 1. etcd's tool counts a snapshot file of one as revision 0.
     let base = i64::from(restore.snapshot.to_str().is_some_and(backup::Target::is_url));
-    let found = Found::read(&db.begin_read(), base).map_err(damaged)?;
-    let Some(found) = found else {
+    let old = OldCluster::read(&db.begin_read(), base).map_err(corrupt)?;
+    let Some(old) = old else {
         let text = format!("{} is a bbolt database, but not an etcd database", restore.snapshot.display());
         return Err(Failure::new(text));
     };
     let revision = match i64::try_from(restore.bump_revision)
         .ok()
-        .and_then(|bump| found.revision.checked_add(bump))
+        .and_then(|bump| old.revision.checked_add(bump))
     {
         // The limit leaves room for future revisions.
         Some(revision) if revision < i64::MAX / 2 => revision,
@@ -58,25 +58,25 @@ pub fn make_ready(disk: &DynDisk, path: &Path, beginning: &Beginning, restore: &
     };
     let mut tx = db.begin_write();
     let bumped = restore.mark_compacted.then(|| Revision::new(revision, 0));
-    change(&mut tx, beginning, bumped).map_err(|error| Failure::new(error.to_string()))?;
+    write_new_cluster(&mut tx, cluster, bumped).map_err(|error| Failure::new(error.to_string()))?;
     tx.commit()
         .and_then(|_| db.confirm())
         .map_err(|error| Failure::new(error.to_string()))?;
     Ok(Ready {
         revision,
-        old_members: found.members,
+        old_members: old.members,
     })
 }
 
 /// The latest revision and the members in the snapshot.
-struct Found {
+struct OldCluster {
     revision: i64,
     members: Vec<MemberId>,
 }
 
-impl Found {
+impl OldCluster {
     /// `None` if it is not an etcd database. `base` is the revision of an empty store.
-    fn read(tx: &ReadTx, base: i64) -> Result<Option<Found>, PageError> {
+    fn read(tx: &ReadTx, base: i64) -> Result<Option<OldCluster>, PageError> {
         let (Some(keys), Some(meta)) = (tx.bucket(Bucket::Key.name())?, tx.bucket(Bucket::Meta.name())?) else {
             return Ok(None);
         };
@@ -91,11 +91,11 @@ impl Found {
                 members.extend(schema::decode_member_id(Bucket::Members, key).ok());
             }
         }
-        Ok(Some(Found { revision, members }))
+        Ok(Some(OldCluster { revision, members }))
     }
 }
 
-fn change(tx: &mut WriteTx<'_>, beginning: &Beginning, bumped: Option<Revision>) -> Result<(), TxError> {
+fn write_new_cluster(tx: &mut WriteTx<'_>, cluster: &RestoredCluster, bumped: Option<Revision>) -> Result<(), TxError> {
     for name in [Bucket::Members.name(), Bucket::MembersRemoved.name()] {
         if tx.bucket(&[name])?.is_some() {
             tx.delete_bucket(&[name])?;
@@ -103,11 +103,11 @@ fn change(tx: &mut WriteTx<'_>, beginning: &Beginning, bumped: Option<Revision>)
         tx.create_bucket(&[name])?;
     }
     let members = tx.create_bucket_if_missing(&[Bucket::Members.name()])?;
-    for member in &beginning.members {
+    for member in &cluster.members {
         tx.put(members, &schema::member_key(member.id()), &member.to_json())?;
     }
     let meta = tx.create_bucket_if_missing(&[Bucket::Meta.name()])?;
-    let (index, term) = beginning.applied();
+    let (index, term) = cluster.applied();
     tx.put(meta, schema::CONSISTENT_INDEX, &schema::encode_u64(index.0))?;
     tx.put(meta, schema::TERM, &schema::encode_u64(term.0))?;
     if let Some(bumped) = bumped {

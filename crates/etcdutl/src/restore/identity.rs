@@ -7,15 +7,15 @@ use ::backup::History;
 use ::backup::segment::short_hash;
 use api::ClusterId;
 use compat::zap::{Level, field};
-use member::bootstrap::restore::Beginning;
+use member::bootstrap::restore::RestoredCluster;
 use sha2::{Digest, Sha256};
 
 use crate::Failure;
 use crate::backup::Reached;
-use crate::log::Tell;
+use crate::log::Logger;
 
 pub struct Identity<'i> {
-    pub beginning: &'i Beginning,
+    pub cluster: &'i RestoredCluster,
     pub reached: &'i Reached,
     /// Every history of the target.
     pub histories: &'i [History],
@@ -24,7 +24,7 @@ pub struct Identity<'i> {
 impl Identity<'_> {
     pub fn cluster_id(&self, start_revision: i64) -> ClusterId {
         let Reached { history, index, .. } = self.reached;
-        let text = format!("{} {history} {index} {start_revision}", self.beginning.cluster_id);
+        let text = format!("{} {history} {index} {start_revision}", self.cluster.cluster_id);
         ClusterId(short_hash(Sha256::new().chain_update(text)))
     }
 
@@ -39,7 +39,7 @@ impl Identity<'_> {
 
     /// Raises the revision by a multiple of `bump`, so that members restored one after another agree although the old
     /// cluster still writes. Half a bump stays free for revisions that clients saw and the backup lacks.
-    pub fn start_revision(&self, bump: u64, given: Option<i64>, tell: Tell) -> Result<i64, Failure> {
+    pub fn start_revision(&self, bump: u64, given: Option<i64>, logger: Logger) -> Result<i64, Failure> {
         let (revision, highest) = (self.reached.revision, self.highest_besides(None));
         if let Some(start) = given {
             let highest = self.highest_besides(Some(self.cluster_id(start)));
@@ -53,7 +53,7 @@ impl Identity<'_> {
         if bump == 0 {
             if highest > revision {
                 let message = "with --bump-revision=0 the new cluster reissues revisions that the backup records";
-                tell(
+                logger(
                     Level::Warn,
                     message,
                     &[field("revision", revision), field("highest-revision", highest)],
@@ -61,13 +61,13 @@ impl Identity<'_> {
             }
             return Ok(revision);
         }
-        let too_much = || Failure::arguments(format!("--bump-revision={bump} is too large"));
-        let bump = i64::try_from(bump).map_err(|_| too_much())?;
+        let too_large = || Failure::arguments(format!("--bump-revision={bump} is too large"));
+        let bump = i64::try_from(bump).map_err(|_| too_large())?;
         let multiple = (highest - revision).saturating_add(bump / 2) / bump + 1;
         let start = multiple
             .checked_mul(bump)
             .and_then(|raise| revision.checked_add(raise))
-            .ok_or_else(too_much)?;
+            .ok_or_else(too_large)?;
         self.check_not_running(bump, start)?;
         Ok(start)
     }
@@ -75,7 +75,7 @@ impl Identity<'_> {
     /// Fails if these members were restored to this point before. Only the operator knows whether this member is to
     /// join that cluster or to replace it.
     fn check_not_running(&self, bump: i64, start: i64) -> Result<(), Failure> {
-        for history in self.histories.iter().rev().filter(|_| self.beginning.members.len() > 1) {
+        for history in self.histories.iter().rev().filter(|_| self.cluster.members.len() > 1) {
             let raise = history.snapshots.first().map_or(0, |first| first.revision) - self.reached.revision;
             let earlier = self.reached.revision + raise / bump * bump;
             if history.cluster() == Some(self.cluster_id(earlier).0) {

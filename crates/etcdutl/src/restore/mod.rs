@@ -16,13 +16,13 @@ use backup::target::redact;
 use compat::initial_cluster::InitialCluster;
 use compat::url;
 use compat::zap::{Field, Level, display, field};
-use member::bootstrap::restore::{Beginning, unfinished_log};
+use member::bootstrap::restore::{RestoredCluster, unfinished_log};
 use member::bootstrap::{Config, OpenError};
 use world::{DiskFile, DynDisk, OpenMode};
 
 use crate::backup::{Catalog, Reached, Selection};
-use crate::log::Tell;
-use crate::recover::Remains;
+use crate::log::Logger;
+use crate::recover::SurvivingData;
 use crate::{Failure, files};
 
 pub use crate::backup::Until;
@@ -35,7 +35,7 @@ pub(crate) const HASH_BYTES: u64 = 32;
 /// A database's size is a multiple of this, so a remainder of `HASH_BYTES` is the hash.
 pub(crate) const SECTOR: u64 = 512;
 /// The database's name until it is complete. A member deletes `db.tmp*` files at startup.
-const UNFINISHED: &str = "db.tmp.restore";
+const TEMP_DB_NAME: &str = "db.tmp.restore";
 
 /// The flags of `snapshot restore`, under the same names.
 #[derive(Clone, Debug)]
@@ -61,10 +61,10 @@ pub struct Restore {
 /// # Errors
 /// The settings or the source are invalid, or a disk operation failed. New files are removed; existing ones are
 /// unchanged.
-pub fn restore(disk: &DynDisk, restore: &Restore, tell: Tell) -> Result<Ready, Failure> {
+pub fn restore(disk: &DynDisk, restore: &Restore, logger: Logger) -> Result<Ready, Failure> {
     match restore.snapshot.to_str().filter(|text| Target::is_url(text)) {
-        Some(url) => Ok(restore_backup(disk, restore, &crate::backup::open(url, tell)?, None, tell)?.0),
-        None => restore_source(disk, restore, || Source::file(disk, restore), tell).map(|(ready, _)| ready),
+        Some(url) => Ok(restore_backup(disk, restore, &crate::backup::open(url, logger)?, None, logger)?.0),
+        None => restore_source(disk, restore, || Source::file(disk, restore), logger).map(|(ready, _)| ready),
     }
 }
 
@@ -77,7 +77,7 @@ pub fn restore_backup(
     restore: &Restore,
     target: &Target,
     start_revision: Option<i64>,
-    tell: Tell,
+    logger: Logger,
 ) -> Result<(Ready, Reached), Failure> {
     let source = || {
         let catalog = Catalog::open(target.clone())?;
@@ -87,56 +87,61 @@ pub fn restore_backup(
             start_revision,
         })))
     };
-    let (ready, reached) = restore_source(disk, restore, source, tell)?;
-    Ok((ready, reached.expect("a backup has a moment")))
+    let (ready, reached) = restore_source(disk, restore, source, logger)?;
+    Ok((ready, reached.expect("a backup has a restore point")))
 }
 
 /// Restores from the surviving data that `recover` has selected.
 ///
 /// # Errors
 /// As [`restore`].
-pub fn restore_from(disk: &DynDisk, restore: &Restore, remains: Remains, tell: Tell) -> Result<Ready, Failure> {
-    restore_source(disk, restore, || Ok(Source::Remains(remains)), tell).map(|(ready, _)| ready)
+pub fn restore_from(
+    disk: &DynDisk,
+    restore: &Restore,
+    surviving_data: SurvivingData,
+    logger: Logger,
+) -> Result<Ready, Failure> {
+    restore_source(disk, restore, || Ok(Source::SurvivingData(surviving_data)), logger).map(|(ready, _)| ready)
 }
 
 fn restore_source(
     disk: &DynDisk,
     restore: &Restore,
     source: impl FnOnce() -> Result<Source, Failure>,
-    tell: Tell,
+    logger: Logger,
 ) -> Result<(Ready, Option<Reached>), Failure> {
     if (restore.bump_revision > 0) != restore.mark_compacted {
         return Err(Failure::arguments("--mark-compacted required if --revision-bump > 0"));
     }
-    let config = config(restore, tell)?;
-    let mut beginning = Beginning::of(&config).map_err(refused)?;
-    let made_folder = check_target(disk, &config, restore)?;
-    let places = places(&restore.snapshot, &config);
-    tell(Level::Info, "restoring snapshot", &places);
+    let config = config(restore, logger)?;
+    let mut new_cluster = RestoredCluster::of(&config).map_err(bootstrap_failure)?;
+    let created_dir = check_target(disk, &config, restore)?;
+    let paths = path_fields(&restore.snapshot, &config);
+    logger(Level::Info, "restoring snapshot", &paths);
     let source = source()?;
-    let filled = fill(disk, &config, &mut beginning, &source, restore, tell);
-    if filled.is_err() {
-        clean(disk, &config, made_folder);
+    let result = write_data_dir(disk, &config, &mut new_cluster, &source, restore, logger);
+    if result.is_err() {
+        clean_up(disk, &config, created_dir);
     }
-    let (ready, reached) = filled?;
-    for member in &beginning.members {
+    let (ready, reached) = result?;
+    for member in &new_cluster.members {
         let fields = [
-            display("cluster-id", &beginning.cluster_id),
+            display("cluster-id", &new_cluster.cluster_id),
             display("added-peer-id", &member.id()),
             field("added-peer-peer-urls", member.peer_urls.as_slice()),
         ];
-        tell(Level::Info, "added member", &fields);
+        logger(Level::Info, "added member", &fields);
     }
-    tell(Level::Info, "restored snapshot", &places);
-    warn(restore, &beginning, &ready, reached.is_some(), tell);
-    warn_of_owner(&config, tell);
+    logger(Level::Info, "restored snapshot", &paths);
+    warn_of_reuse(restore, &new_cluster, &ready, reached.is_some(), logger);
+    warn_of_owner(&config, logger);
     Ok((ready, reached))
 }
 
-fn config(restore: &Restore, tell: Tell) -> Result<Config, Failure> {
+fn config(restore: &Restore, logger: Logger) -> Result<Config, Failure> {
     let own = url::parse_list(&restore.initial_advertise_peer_urls).map_err(|error| Failure::new(error.to_string()))?;
     let cluster = InitialCluster::parse(&restore.initial_cluster).map_err(|error| Failure::new(error.to_string()))?;
-    cluster.check(&restore.name, Some(&own), tell).map_err(Failure::new)?;
+    cluster.check(&restore.name, Some(&own), logger).map_err(Failure::new)?;
     let data_dir = restore.data_dir.clone().unwrap_or_else(|| format!("{}.etcd", restore.name).into());
     let members = cluster.members().iter();
     Ok(Config {
@@ -152,10 +157,10 @@ fn config(restore: &Restore, tell: Tell) -> Result<Config, Failure> {
 /// Refuses to overwrite anything. Returns whether the data directory has to be created.
 fn check_target(disk: &DynDisk, config: &Config, restore: &Restore) -> Result<bool, Failure> {
     let dir = &config.data_dir;
-    let is_there = disk.exists(dir).unwrap_or(true);
-    if is_there && !disk.list(dir).is_ok_and(|entries| entries.is_empty()) {
+    let exists = disk.exists(dir).unwrap_or(true);
+    if exists && !disk.list(dir).is_ok_and(|entries| entries.is_empty()) {
         let text = format!("data-dir {:?} not empty or could not be read", dir.display().to_string());
-        let killed = disk.exists(&config.snap_dir().join(UNFINISHED)).unwrap_or(false);
+        let killed = disk.exists(&config.snap_dir().join(TEMP_DB_NAME)).unwrap_or(false);
         return Err(Failure::new(text).advise(if killed {
             format!(
                 "An earlier restore into {} did not finish: empty the directory, and restore again",
@@ -168,10 +173,10 @@ fn check_target(disk: &DynDisk, config: &Config, restore: &Restore) -> Result<bo
     if let Some(wal_dir) = restore.wal_dir.as_ref().filter(|dir| disk.exists(dir).unwrap_or(true)) {
         return Err(Failure::new(format!("wal-dir {:?} exists", wal_dir.display().to_string())));
     }
-    Ok(!is_there)
+    Ok(!exists)
 }
 
-fn places(snapshot: &Path, config: &Config) -> [Field<'static>; 4] {
+fn path_fields(snapshot: &Path, config: &Config) -> [Field<'static>; 4] {
     [
         display("path", &redact(&snapshot.to_string_lossy())),
         display("wal-dir", &config.wal_dir().display()),
@@ -184,7 +189,7 @@ fn places(snapshot: &Path, config: &Config) -> [Field<'static>; 4] {
 enum Source {
     File(Snapshot),
     Backup(Box<FromBackup>),
-    Remains(Remains),
+    SurvivingData(SurvivingData),
 }
 
 struct FromBackup {
@@ -212,20 +217,20 @@ impl Source {
 
 impl FromBackup {
     /// Derives the cluster ID from the restore point, and returns the revision bump.
-    fn settle(
+    fn assign_identity(
         &self,
-        beginning: &mut Beginning,
+        new_cluster: &mut RestoredCluster,
         reached: &Reached,
         restore: &Restore,
-        tell: Tell,
+        logger: Logger,
     ) -> Result<u64, Failure> {
         let identity = Identity {
-            beginning,
+            cluster: new_cluster,
             reached,
             histories: &self.catalog.all,
         };
-        let start = identity.start_revision(restore.bump_revision, self.start_revision, tell)?;
-        beginning.cluster_id = identity.cluster_id(start);
+        let start = identity.start_revision(restore.bump_revision, self.start_revision, logger)?;
+        new_cluster.cluster_id = identity.cluster_id(start);
         Ok(start.abs_diff(reached.revision))
     }
 }
@@ -234,7 +239,7 @@ impl FromBackup {
 struct Snapshot {
     file: Box<dyn DiskFile>,
     /// The size of the database without the trailing hash, in bytes.
-    database: u64,
+    database_len: u64,
     /// The expected hash; `None` skips the check.
     hash: Option<[u8; HASH_BYTES as usize]>,
 }
@@ -254,10 +259,10 @@ impl Snapshot {
         };
         if len % SECTOR != HASH_BYTES {
             if restore.skip_hash_check {
-                let database = len;
+                let database_len = len;
                 return Ok(Snapshot {
                     file,
-                    database,
+                    database_len,
                     hash: None,
                 });
             }
@@ -272,7 +277,7 @@ impl Snapshot {
         file.read_exact_at(&mut hash, before_hash).map_err(failed("read"))?;
         Ok(Snapshot {
             file,
-            database: before_hash,
+            database_len: before_hash,
             hash: Some(hash).filter(|_| !restore.skip_hash_check),
         })
     }
@@ -280,7 +285,7 @@ impl Snapshot {
     fn copy(&self, disk: &DynDisk, path: &Path, restore: &Restore) -> Result<(), Failure> {
         let created = disk.open(path, OpenMode::CreateNew(0o600));
         let file = created.map_err(|error| Failure::new(compat::errno::at_path("create", path, &error)))?;
-        let found = copy::copy(&*self.file, &*file, self.database)?;
+        let found = copy::copy(&*self.file, &*file, self.database_len)?;
         match self.hash {
             Some(expected) if expected != found => Err(Failure::new(format!(
                 "expected sha256 {}, got {}",
@@ -298,29 +303,31 @@ impl Snapshot {
 }
 
 /// Writes all files that a member needs, the database last.
-fn fill(
+fn write_data_dir(
     disk: &DynDisk,
     config: &Config,
-    beginning: &mut Beginning,
+    new_cluster: &mut RestoredCluster,
     source: &Source,
     restore: &Restore,
-    tell: Tell,
+    logger: Logger,
 ) -> Result<(Ready, Option<Reached>), Failure> {
-    beginning.write(disk, config).map_err(refused)?;
-    let unfinished = config.snap_dir().join(UNFINISHED);
+    new_cluster.write(disk, config).map_err(bootstrap_failure)?;
+    let temp_db = config.snap_dir().join(TEMP_DB_NAME);
     let failed = |action| {
-        let path = unfinished.clone();
+        let path = temp_db.clone();
         move |error| Failure::new(compat::errno::at_path(action, &path, &error))
     };
     let (mut restore, mut reached) = (restore.clone(), None);
     let origin = match source {
-        Source::File(snapshot) => snapshot.copy(disk, &unfinished, &restore).map(|()| None)?,
-        Source::Remains(remains) => remains.fetch(disk, &unfinished).map(|()| remains.origin.clone())?,
+        Source::File(snapshot) => snapshot.copy(disk, &temp_db, &restore).map(|()| None)?,
+        Source::SurvivingData(surviving_data) => {
+            surviving_data.fetch(disk, &temp_db).map(|()| surviving_data.origin.clone())?
+        }
         Source::Backup(backup) => {
-            let reached = reached.insert(backup.selection.fetch(disk, &unfinished, tell)?);
-            restore.bump_revision = backup.settle(beginning, reached, &restore, tell)?;
+            let reached = reached.insert(backup.selection.fetch(disk, &temp_db, logger)?);
+            restore.bump_revision = backup.assign_identity(new_cluster, reached, &restore, logger)?;
             restore.mark_compacted = restore.bump_revision > 0;
-            beginning.rewrite_log(disk, config).map_err(refused)?;
+            new_cluster.rewrite_log(disk, config).map_err(bootstrap_failure)?;
             Some(State::restored_from(Bookmark::new(reached.history, reached.index)))
         }
     };
@@ -328,55 +335,55 @@ fn fill(
         let saved = origin.save(disk, &config.member_dir());
         saved.map_err(|error| Failure::new(compat::errno::at_path("write", &config.member_dir(), &error)))?;
     }
-    let ready = database::make_ready(disk, &unfinished, beginning, &restore)?;
+    let ready = database::prepare(disk, &temp_db, new_cluster, &restore)?;
     // After this rename, a member can start on the directory.
-    disk.rename(&unfinished, &config.db_path()).map_err(failed("rename"))?;
+    disk.rename(&temp_db, &config.db_path()).map_err(failed("rename"))?;
     disk.sync_dir(&config.snap_dir()).map_err(failed("sync"))?;
     Ok((ready, reached))
 }
 
 /// Removes the files of a failed restore, and ignores errors. The database goes first, because a member can start once
 /// it exists.
-fn clean(disk: &DynDisk, config: &Config, made_folder: bool) {
+fn clean_up(disk: &DynDisk, config: &Config, created_dir: bool) {
     let _ = disk.remove_file(&config.db_path());
     let _ = disk.remove_dir_all(&config.member_dir());
     if let Some(wal_dir) = &config.wal_dir {
         let _ = disk.remove_dir_all(wal_dir);
         let _ = disk.remove_dir_all(&unfinished_log(wal_dir));
     }
-    if made_folder {
+    if created_dir {
         let _ = disk.remove_dir_all(&config.data_dir);
     }
 }
 
 /// Warns if the new cluster reuses revisions or IDs of the old one.
-fn warn(restore: &Restore, beginning: &Beginning, ready: &Ready, has_own_id: bool, tell: Tell) {
+fn warn_of_reuse(restore: &Restore, new_cluster: &RestoredCluster, ready: &Ready, has_own_id: bool, logger: Logger) {
     if restore.bump_revision == 0 {
         let advice = "revisions continue from the snapshot's revision: clients that saw newer ones (watches, caches, \
                       Kubernetes) would miss changes. Recommended for a cluster that was in use: restore with \
                       --bump-revision=1000000000 --mark-compacted";
-        tell(Level::Warn, advice, &[field("revision", ready.revision)]);
+        logger(Level::Warn, advice, &[field("revision", ready.revision)]);
     }
-    if !has_own_id && beginning.members.iter().any(|member| ready.old_members.contains(&member.id())) {
+    if !has_own_id && new_cluster.members.iter().any(|member| ready.old_members.contains(&member.id())) {
         let advice = "the new cluster has the same IDs as the old one, so it would accept an old member that is still \
                       running. Stop all old members, or restore with another --initial-cluster-token";
-        tell(Level::Warn, advice, &[display("cluster-id", &beginning.cluster_id)]);
+        logger(Level::Warn, advice, &[display("cluster-id", &new_cluster.cluster_id)]);
     }
 }
 
 /// Warns if, for example, root has restored into the directory of etcd's user, who then cannot open the files.
-fn warn_of_owner(config: &Config, tell: Tell) {
+fn warn_of_owner(config: &Config, logger: Logger) {
     if files::owner(&config.data_dir) != files::owner(&config.member_dir()) {
         let dir = config.data_dir.display();
         let advice = format!(
             "the data directory and the restored files have different owners; run: chown -R --reference={dir} \
              {dir}/member"
         );
-        tell(Level::Warn, &advice, &[]);
+        logger(Level::Warn, &advice, &[]);
     }
 }
 
-fn refused(error: OpenError) -> Failure {
+fn bootstrap_failure(error: OpenError) -> Failure {
     match error {
         OpenError::Disk { path, error } => Failure::new(compat::errno::at_path("create", &path, &error)),
         error => Failure::new(error.to_string()),

@@ -12,35 +12,35 @@ use etcdutl::{hashkv::hashkv, log};
 use flate2::read::GzDecoder;
 use serde_json::Value;
 
-use crate::fixtures::{asked, data, disk};
+use crate::fixtures::{data, disk, restore_request};
 
 struct Fixture {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     url: String,
     expected: Value,
 }
 
 impl Fixture {
     fn unpack(kind: &str) -> Fixture {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let packed = File::open(data(&format!("fixtures/backup-format-1/{kind}.tar.gz"))).unwrap();
-        tar::Archive::new(GzDecoder::new(packed)).unpack(folder.path()).unwrap();
-        let path = |name| folder.path().join(name).display().to_string();
+        tar::Archive::new(GzDecoder::new(packed)).unpack(dir.path()).unwrap();
+        let path = |name| dir.path().join(name).display().to_string();
         let url = with_identity(&format!("file://{}", path("target")), &path("key.txt"));
         let expected = serde_json::from_reader(File::open(path("expected.json")).unwrap()).unwrap();
-        Fixture { folder, url, expected }
+        Fixture { dir, url, expected }
     }
 
-    fn order(&self, name: &str, until: Until) -> Restore {
+    fn restore_request(&self, name: &str, until: Until) -> Restore {
         Restore {
             until,
-            ..asked(Path::new(&self.url), &self.folder.path().join(name))
+            ..restore_request(Path::new(&self.url), &self.dir.path().join(name))
         }
     }
 
-    fn assert_holds(&self, file: &str, moment: &str) {
-        let found = hashkv(&disk(), &self.folder.path().join(file), 0).unwrap();
-        let expected = ["hash", "revision"].map(|name| self.expected[moment][name].as_i64().unwrap());
+    fn assert_holds(&self, file: &str, point: &str) {
+        let found = hashkv(&disk(), &self.dir.path().join(file), 0).unwrap();
+        let expected = ["hash", "revision"].map(|name| self.expected[point][name].as_i64().unwrap());
         assert_eq!([i64::from(found.hash), found.revision], expected, "{file}");
     }
 }
@@ -52,29 +52,29 @@ fn format_1_lists_verifies_restores_and_exports() {
         assert!(verify(&fixture.url).unwrap().contains("is intact"));
         let listed: Value = serde_json::from_str(&list(&fixture.url, Format::Json).unwrap()).unwrap();
         let time = |text: &Value| Until::Time(Moment::read_millis(text.as_str().unwrap()).unwrap());
-        for (name, until, moment) in [
+        for (name, until, point) in [
             ("newest", Until::Newest, "end"),
             ("listed", time(&listed[0]["to"]), "end"),
             ("revision", Until::Revision(12), "middle"),
             ("time", time(&fixture.expected["middle"]["time"]), "middle"),
         ] {
-            restore(&disk(), &fixture.order(name, until), log::nowhere).unwrap();
-            fixture.assert_holds(&format!("{name}/member/snap/db"), moment);
+            restore(&disk(), &fixture.restore_request(name, until), log::nowhere).unwrap();
+            fixture.assert_holds(&format!("{name}/member/snap/db"), point);
         }
 
-        let file = fixture.folder.path().join("exported.db");
+        let file = fixture.dir.path().join("exported.db");
         export(&disk(), &fixture.url, Until::Revision(12), &file, log::nowhere).unwrap();
         assert!(
             export(&disk(), &fixture.url, Until::Newest, &file, log::nowhere).is_err(),
-            "it exists"
+            "an existing file must not be overwritten"
         );
-        restore(&disk(), &asked(&file, &fixture.folder.path().join("file")), log::nowhere).unwrap();
+        restore(&disk(), &restore_request(&file, &fixture.dir.path().join("file")), log::nowhere).unwrap();
         fixture.assert_holds("file/member/snap/db", "middle");
     }
 }
 
 #[test]
-fn moments_outside_the_backup_are_refused() {
+fn points_outside_the_backup_are_refused() {
     let fixture = Fixture::unpack("plain");
     let middle = Moment::read_millis(fixture.expected["middle"]["time"].as_str().unwrap()).unwrap();
     let outside = [
@@ -84,18 +84,18 @@ fn moments_outside_the_backup_are_refused() {
         Until::Index(99),
     ];
     for until in outside {
-        let failure = restore(&disk(), &fixture.order("new", until), log::nowhere).unwrap_err();
+        let failure = restore(&disk(), &fixture.restore_request("new", until), log::nowhere).unwrap_err();
         assert!(failure.text.contains("is not in the backup"), "{failure:?}");
-        assert!(!fixture.folder.path().join("new").exists());
+        assert!(!fixture.dir.path().join("new").exists());
     }
 }
 
 #[test]
-fn the_cluster_id_depends_on_the_moment() {
+fn the_cluster_id_depends_on_the_restore_point() {
     let fixture = Fixture::unpack("plain");
     let identity = |name: &str, revision| {
-        restore(&disk(), &fixture.order(name, Until::Revision(revision)), log::nowhere).unwrap();
-        let wal = fixture.folder.path().join(name).join("member/wal");
+        restore(&disk(), &fixture.restore_request(name, Until::Revision(revision)), log::nowhere).unwrap();
+        let wal = fixture.dir.path().join(name).join("member/wal");
         wal::read(&disk(), &wal, &Default::default()).unwrap().metadata
     };
     assert_eq!(identity("a", 5), identity("b", 5));

@@ -27,12 +27,12 @@ fn flag_row(command: &str, flag: &Flag) -> [String; 6] {
     [command, flag.name, &letter, flag.kind.name(), default, required].map(str::to_owned)
 }
 
-fn collect(command: &Command<Run>, above: &str, usages: &mut BTreeSet<String>, flags: &mut BTreeSet<[String; 6]>) {
-    let path = format!("{above}{}", command.name());
-    usages.insert(format!("{above}{}", command.usage));
+fn collect(command: &Command<Run>, parent: &str, usages: &mut BTreeSet<String>, flags: &mut BTreeSet<[String; 6]>) {
+    let path = format!("{parent}{}", command.name());
+    usages.insert(format!("{parent}{}", command.usage));
     flags.extend(command.flags.iter().map(|flag| flag_row(&path, flag)));
-    for below in command.commands {
-        collect(below, &format!("{path} "), usages, flags);
+    for subcommand in command.commands {
+        collect(subcommand, &format!("{path} "), usages, flags);
     }
 }
 
@@ -41,7 +41,7 @@ const OWN_COMMANDS: &[&str] = &["etcdutl backup", "etcdutl recover", "etcdutl sn
 const OWN_FLAGS: &[&str] = &["identity", "start-revision", "to-index", "to-revision", "to-time"];
 
 #[test]
-fn commands_and_flags() {
+fn commands_and_flags_match_etcd() {
     let (mut usages, mut flags) = (BTreeSet::new(), BTreeSet::new());
     collect(&ETCDUTL, "", &mut usages, &mut flags);
     flags.extend(ETCDUTL.persistent.iter().map(|flag| flag_row("(global)", flag)));

@@ -36,7 +36,7 @@ pub fn disk() -> DynDisk {
 }
 
 /// The flags with which etcd's etcdutl restored the fixtures.
-pub fn asked(snapshot: &Path, data_dir: &Path) -> Restore {
+pub fn restore_request(snapshot: &Path, data_dir: &Path) -> Restore {
     Restore {
         snapshot: snapshot.to_owned(),
         until: Until::Newest,

@@ -2,9 +2,9 @@
 
 mod backup;
 mod contract;
-mod cuts;
-mod damage;
+mod crashes;
+mod failures;
 mod fixtures;
+mod golden;
 mod recover;
-mod replay;
-mod restored;
+mod restore_compat;

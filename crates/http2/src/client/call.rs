@@ -17,10 +17,10 @@ use crate::frame::{self, ErrorCode};
 use crate::grpc::{self, Assembler};
 use crate::hpack::{Encoder, Indexing};
 use crate::ready::{COMMANDS, Ready};
-use crate::wire::{Event, Fault, Limits, Payload, Sent, Side, Target, Wire};
+use crate::wire::{Event, H2Error, Limits, Payload, Sent, Side, Target, Wire};
 use crate::{Code, Encoded, Metadata, Status};
 
-const OUT_OF_NUMBERS: &str = "the connection has run out of stream IDs";
+const STREAM_IDS_EXHAUSTED: &str = "the connection has run out of stream IDs";
 const MAX_HEADER_LIST: u32 = 16 * 1024 * 1024;
 
 /// The client's per-stream state.
@@ -28,7 +28,7 @@ pub(super) struct Call {
     kind: Kind,
     payload: Option<Payload>,
     /// The client has sent `END_STREAM`.
-    ended: bool,
+    local_closed: bool,
     got_headers: bool,
     assembler: Assembler,
     deadline: Option<Instant>,
@@ -43,7 +43,7 @@ enum Kind {
 }
 
 /// The client's role on a connection.
-pub(super) struct Caller {
+pub(super) struct ClientConnection {
     wire: Wire<Call>,
     ready: Arc<Ready>,
     options: Options,
@@ -55,8 +55,8 @@ pub(super) struct Caller {
     draining: bool,
 }
 
-impl Caller {
-    pub(super) fn new(options: Options, queue: Arc<Queue>, ready: Arc<Ready>) -> Caller {
+impl ClientConnection {
+    pub(super) fn new(options: Options, queue: Arc<Queue>, ready: Arc<Ready>) -> ClientConnection {
         let limits = Limits {
             stream_window: options.initial_stream_window,
             connection_window: options.initial_connection_window,
@@ -64,7 +64,7 @@ impl Caller {
             max_header_list: MAX_HEADER_LIST,
             max_streams: 0,
         };
-        Caller {
+        ClientConnection {
             wire: Wire::new(Side::Client, limits),
             ready,
             options,
@@ -79,7 +79,7 @@ impl Caller {
         self.queue.connection.rearm();
         let mut state = self.queue.state.lock();
         let commands = std::mem::take(&mut state.commands);
-        let abandoned = state.abandoned;
+        let abandoned = state.handles_dropped;
         if abandoned && state.closed.is_none() {
             state.closed = Some(connection_lost("the client released the connection"));
         }
@@ -110,15 +110,15 @@ impl Caller {
             deadline,
             kind,
             payload,
-            ended: false,
+            local_closed: false,
             got_headers: false,
             assembler: Assembler::default(),
         };
-        let slot = match self.wire.open_own(call) {
+        let slot = match self.wire.open_local(call) {
             Ok(slot) => slot,
             Err(call) => {
-                call.end(Err(connection_lost(OUT_OF_NUMBERS)), true);
-                return self.close_queue(OUT_OF_NUMBERS);
+                call.end(Err(connection_lost(STREAM_IDS_EXHAUSTED)), true);
+                return self.close_queue(STREAM_IDS_EXHAUSTED);
             }
         };
         let waker = self.wire.streams.waker(slot, &self.ready);
@@ -147,7 +147,7 @@ impl Caller {
     fn send(&mut self, slot: u32) {
         loop {
             let Some(stream) = self.wire.streams.get(slot) else { return };
-            if stream.call.ended {
+            if stream.call.local_closed {
                 return;
             }
             let is_unary = matches!(stream.call.kind, Kind::Unary { .. });
@@ -156,8 +156,8 @@ impl Caller {
                 let Some(stream) = self.wire.streams.get(slot) else { return };
                 match sent {
                     // Requests are never produced lazily, so `NotMaterialized` does not occur.
-                    Sent::Blocked | Sent::Unmade => return stream.call.payload = Some(payload),
-                    Sent::All => stream.call.ended = is_unary,
+                    Sent::Blocked | Sent::NotMaterialized => return stream.call.payload = Some(payload),
+                    Sent::All => stream.call.local_closed = is_unary,
                 }
                 continue;
             }
@@ -165,33 +165,33 @@ impl Caller {
             match shared.pop() {
                 Outgoing::Empty => return,
                 Outgoing::Message(message) => {
-                    if let Err(status) = grpc::check_sent(message.len(), self.options.max_send_message_bytes, "") {
+                    if let Err(status) = grpc::check_send_size(message.len(), self.options.max_send_message_bytes, "") {
                         return self.cancel(slot, status);
                     }
                     stream.call.payload = Some(Payload::message(message));
                 }
                 Outgoing::End => {
-                    stream.call.ended = true;
+                    stream.call.local_closed = true;
                     self.wire.data(slot, &mut Payload::raw(Encoded::empty()), true);
                 }
             }
         }
     }
 
-    fn on_headers(&mut self, id: u32, target: Target, end_stream: bool, block: &[u8]) -> Result<(), Fault> {
+    fn on_headers(&mut self, id: u32, target: Target, end_stream: bool, block: &[u8]) -> Result<(), H2Error> {
         let mut head = ResponseHead::default();
         self.wire
             .decoder
             .decode(block, MAX_HEADER_LIST as usize, &mut head)
-            .map_err(|_| Fault::Connection(ErrorCode::COMPRESSION_ERROR, "bad header block"))?;
+            .map_err(|_| H2Error::Connection(ErrorCode::COMPRESSION_ERROR, "bad header block"))?;
         let slot = match target {
             Target::Open(slot) => slot,
-            Target::Malformed => return Err(Fault::Stream(id, ErrorCode::PROTOCOL_ERROR)),
+            Target::Malformed => return Err(H2Error::Stream(id, ErrorCode::PROTOCOL_ERROR)),
             _ => return Ok(()),
         };
         let Some(stream) = self.wire.streams.get(slot) else { return Ok(()) };
         if head.malformed || head.http_status.is_some() == stream.call.got_headers {
-            return Err(Fault::Stream(id, ErrorCode::PROTOCOL_ERROR));
+            return Err(H2Error::Stream(id, ErrorCode::PROTOCOL_ERROR));
         }
         if end_stream {
             let status = if stream.call.assembler.is_between_messages() {
@@ -203,13 +203,13 @@ impl Caller {
             return Ok(());
         }
         if stream.call.got_headers {
-            return Err(Fault::Stream(id, ErrorCode::PROTOCOL_ERROR));
+            return Err(H2Error::Stream(id, ErrorCode::PROTOCOL_ERROR));
         }
         if head.http_status.is_some_and(|status| (100..200).contains(&status)) {
             return Ok(());
         }
         stream.call.got_headers = true;
-        if let Some(status) = head.refusal() {
+        if let Some(status) = head.non_grpc_error() {
             self.cancel(slot, status);
         }
         Ok(())
@@ -218,7 +218,7 @@ impl Caller {
     fn on_data(&mut self, slot: u32, data: &[u8], end_stream: bool) {
         let limit = self.options.max_receive_message_bytes;
         let Some(stream) = self.wire.streams.get(slot) else { return };
-        let mut open = true;
+        let mut has_capacity = true;
         let mut rest = data;
         loop {
             let received = match stream.call.assembler.next(&mut rest, limit) {
@@ -228,7 +228,7 @@ impl Caller {
             };
             match &mut stream.call.kind {
                 Kind::Unary { message, .. } => *message = Some(received),
-                Kind::Stream(shared) => open = shared.push(received),
+                Kind::Stream(shared) => has_capacity = shared.push(received),
             }
         }
         if end_stream {
@@ -238,17 +238,17 @@ impl Caller {
             );
         }
         if let Kind::Stream(shared) = &stream.call.kind {
-            open = open && shared.accepts();
+            has_capacity = has_capacity && shared.has_receive_capacity();
         }
-        if open {
-            self.wire.credit(slot);
+        if has_capacity {
+            self.wire.release_capacity(slot);
         }
     }
 
     /// Completes a call that the server has ended.
     fn finish(&mut self, slot: u32, status: Result<(), Status>) {
         let Some(stream) = self.wire.streams.remove(slot) else { return };
-        if !stream.call.ended {
+        if !stream.call.local_closed {
             self.wire.reset(stream.id, ErrorCode::NO_ERROR);
         }
         stream.call.end(status, false);
@@ -264,55 +264,55 @@ impl Caller {
     }
 
     /// Fails a call without sending a frame.
-    fn lose(&mut self, slot: u32, status: Status, unprocessed: bool) {
+    fn abort(&mut self, slot: u32, status: Status, unprocessed: bool) {
         if let Some(stream) = self.wire.streams.remove(slot) {
             stream.call.end(Err(status), unprocessed);
             self.start_waiting();
         }
     }
 
-    fn run(&mut self, slot: u32) {
+    fn poll_call(&mut self, slot: u32) {
         let Some(stream) = self.wire.streams.get(slot) else { return };
         let readable = match &mut stream.call.kind {
             Kind::Unary { reply, .. } if reply.is_closed() => return self.cancel(slot, Status::canceled()),
             Kind::Unary { .. } => true,
-            Kind::Stream(shared) if shared.receiver_gone() => return self.cancel(slot, Status::canceled()),
-            Kind::Stream(shared) => shared.accepts(),
+            Kind::Stream(shared) if shared.receiver_dropped() => return self.cancel(slot, Status::canceled()),
+            Kind::Stream(shared) => shared.has_receive_capacity(),
         };
         if readable {
-            self.wire.credit(slot);
+            self.wire.release_capacity(slot);
         }
         self.send(slot);
     }
 
     fn on_goaway(&mut self, last: u32, code: ErrorCode, debug: &[u8]) {
-        let why = if debug.is_empty() {
+        let reason = if debug.is_empty() {
             String::from("the server sent GOAWAY")
         } else {
             format!("the server sent GOAWAY: {} (code {})", String::from_utf8_lossy(debug), code.0)
         };
-        let calm = code == ErrorCode::ENHANCE_YOUR_CALM && debug == b"too_many_pings";
-        self.queue.state.lock().pinged_too_often |= calm;
-        self.close_queue(&why);
+        let too_many_pings = code == ErrorCode::ENHANCE_YOUR_CALM && debug == b"too_many_pings";
+        self.queue.state.lock().pinged_too_often |= too_many_pings;
+        self.close_queue(&reason);
         for slot in self.wire.streams.occupied() {
             if self.wire.streams.get(slot).is_some_and(|stream| stream.id > last) {
-                self.lose(slot, connection_lost(&why), true);
+                self.abort(slot, connection_lost(&reason), true);
             }
         }
     }
 
     /// Rejects new calls, and fails those that have no stream yet.
-    fn close_queue(&mut self, why: &str) {
+    fn close_queue(&mut self, reason: &str) {
         self.draining = true;
         let mut state = self.queue.state.lock();
-        state.closed.get_or_insert_with(|| connection_lost(why));
+        state.closed.get_or_insert_with(|| connection_lost(reason));
         let commands = std::mem::take(&mut state.commands);
         drop(state);
-        self.queue.settled.notify_waiters();
+        self.queue.state_changed.notify_waiters();
         for command in self.waiting.drain(..).chain(commands) {
             match command {
-                Command::Unary { reply, .. } => drop(reply.send(Err(CallError::unprocessed(connection_lost(why))))),
-                Command::Stream { shared, .. } => shared.close(Err(connection_lost(why))),
+                Command::Unary { reply, .. } => drop(reply.send(Err(CallError::unprocessed(connection_lost(reason))))),
+                Command::Stream { shared, .. } => shared.close(Err(connection_lost(reason))),
             }
         }
     }
@@ -322,8 +322,8 @@ impl Call {
     fn end(self, status: Result<(), Status>, unprocessed: bool) {
         // The server enforces the same deadline, so its reset or its own timeout error can beat the local timer. Report
         // the same status whichever comes first.
-        let is_late = || self.deadline.is_some_and(|deadline| deadline <= Instant::now());
-        let status = status.map_err(|status| if is_late() { Status::deadline_exceeded() } else { status });
+        let is_expired = || self.deadline.is_some_and(|deadline| deadline <= Instant::now());
+        let status = status.map_err(|status| if is_expired() { Status::deadline_exceeded() } else { status });
         match self.kind {
             Kind::Unary { reply, message } => {
                 let no_message = || {
@@ -332,23 +332,23 @@ impl Call {
                         "cardinality violation: received no response message from non-server-streaming RPC",
                     )
                 };
-                let answer = status.and_then(|()| message.ok_or_else(no_message));
+                let response = status.and_then(|()| message.ok_or_else(no_message));
                 // Fails only if the caller has dropped its future.
-                let _ = reply.send(answer.map_err(|status| CallError { status, unprocessed }));
+                let _ = reply.send(response.map_err(|status| CallError { status, unprocessed }));
             }
             Kind::Stream(shared) => shared.close(status),
         }
     }
 }
 
-impl Role for Caller {
+impl Role for ClientConnection {
     type Call = Call;
 
     fn wire(&mut self) -> &mut Wire<Call> {
         &mut self.wire
     }
 
-    fn event(&mut self, event: Event<'_>) -> Result<(), Fault> {
+    fn on_event(&mut self, event: Event<'_>) -> Result<(), H2Error> {
         match event {
             Event::Headers {
                 id,
@@ -357,11 +357,11 @@ impl Role for Caller {
                 block,
             } => self.on_headers(id, target, end_stream, &block)?,
             Event::Data { slot, data, end_stream } => self.on_data(slot, data, end_stream),
-            Event::Reset { slot, code } => self.lose(slot, reset_status(code), code == ErrorCode::REFUSED_STREAM),
+            Event::Reset { slot, code } => self.abort(slot, reset_status(code), code == ErrorCode::REFUSED_STREAM),
             Event::GoAway { last, code, debug } => self.on_goaway(last, code, debug),
             Event::Settings => {
-                if !std::mem::replace(&mut self.queue.state.lock().greeted, true) {
-                    self.queue.settled.notify_waiters();
+                if !std::mem::replace(&mut self.queue.state.lock().preface_received, true) {
+                    self.queue.state_changed.notify_waiters();
                 }
                 self.start_waiting();
             }
@@ -370,28 +370,28 @@ impl Role for Caller {
         Ok(())
     }
 
-    fn stream_fault(&mut self, id: u32, _code: ErrorCode) {
+    fn on_stream_error(&mut self, id: u32, _code: ErrorCode) {
         if let Some(slot) = self.wire.streams.find(id) {
-            self.lose(slot, Status::new(Code::INTERNAL, "the server violated the HTTP/2 protocol"), false);
+            self.abort(slot, Status::new(Code::INTERNAL, "the server violated the HTTP/2 protocol"), false);
         }
     }
 
-    fn woken(&mut self, slot: u32) {
+    fn on_wake(&mut self, slot: u32) {
         match slot {
             COMMANDS => self.take_commands(),
-            slot => self.run(slot),
+            slot => self.poll_call(slot),
         }
     }
 
-    fn pump(&mut self, slot: u32) {
+    fn on_writable(&mut self, slot: u32) {
         self.send(slot);
     }
 
-    fn next_time(&self) -> Option<Instant> {
+    fn next_deadline(&self) -> Option<Instant> {
         self.deadlines.next()
     }
 
-    fn on_time(&mut self, now: Instant) {
+    fn on_timer(&mut self, now: Instant) {
         while let Some((slot, id)) = self.deadlines.pop(now) {
             if self.wire.streams.get(slot).is_some_and(|stream| stream.id == id) {
                 self.cancel(slot, Status::deadline_exceeded());
@@ -407,11 +407,11 @@ impl Role for Caller {
         self.draining && self.wire.streams.len() == 0
     }
 
-    fn end(&mut self, why: &str) {
-        let why = if why.is_empty() { "closed" } else { why };
-        self.close_queue(why);
+    fn end(&mut self, reason: &str) {
+        let reason = if reason.is_empty() { "closed" } else { reason };
+        self.close_queue(reason);
         for slot in self.wire.streams.occupied() {
-            self.lose(slot, connection_lost(why), false);
+            self.abort(slot, connection_lost(reason), false);
         }
     }
 }

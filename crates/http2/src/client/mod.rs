@@ -20,7 +20,7 @@ use crate::driver::{Driver, KeepAlive};
 use crate::grpc;
 use crate::ready::{COMMANDS, Ready, SlotWaker};
 use crate::{Code, Encoded, MessageReceiver, MessageSender, Metadata, Status};
-use call::Caller;
+use call::ClientConnection;
 
 /// Settings of a client connection.
 #[derive(Clone, Debug)]
@@ -108,7 +108,7 @@ struct NewCall {
 struct Queue {
     state: Mutex<QueueState>,
     /// Notified when `preface_received` or `closed` changes.
-    settled: Notify,
+    state_changed: Notify,
     connection: Arc<SlotWaker>,
     stream_window: usize,
     stream_queue: usize,
@@ -118,13 +118,13 @@ struct Queue {
 #[derive(Default)]
 struct QueueState {
     commands: Vec<Command>,
-    greeted: bool,
+    preface_received: bool,
     /// Once set, new calls fail with this status.
     closed: Option<Status>,
     /// The server sent GOAWAY with `too_many_pings`.
     pinged_too_often: bool,
     /// The last [`Client`] was dropped.
-    abandoned: bool,
+    handles_dropped: bool,
 }
 
 impl Queue {
@@ -147,7 +147,7 @@ struct Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.queue.state.lock().abandoned = true;
+        self.queue.state.lock().handles_dropped = true;
         self.queue.connection.notify();
     }
 }
@@ -168,7 +168,7 @@ where
     let ready = Arc::new(Ready::default());
     let queue = Arc::new(Queue {
         state: Mutex::default(),
-        settled: Notify::new(),
+        state_changed: Notify::new(),
         connection: SlotWaker::new(&ready, COMMANDS),
         stream_window: options.initial_stream_window as usize,
         stream_queue: options.stream_queue_bytes,
@@ -179,8 +179,8 @@ where
         timeout: options.keepalive_timeout,
         without_streams: options.keepalive_without_streams,
     };
-    let caller = Caller::new(options, queue.clone(), ready.clone());
-    let driver = Driver::new(io, caller, ready, keepalive, None::<std::future::Pending<()>>);
+    let connection = ClientConnection::new(options, queue.clone(), ready.clone());
+    let driver = Driver::new(io, connection, ready, keepalive, None::<std::future::Pending<()>>);
     let client = Client {
         handle: Arc::new(Handle { queue }),
     };
@@ -193,17 +193,19 @@ impl Client {
     ///
     /// # Errors
     /// `UNAVAILABLE` if the connection is lost first.
-    pub async fn greeted(&self) -> Result<(), Status> {
+    pub async fn wait_for_preface(&self) -> Result<(), Status> {
         let queue = &self.handle.queue;
         loop {
-            let mut settled = std::pin::pin!(queue.settled.notified());
-            settled.as_mut().enable();
+            let mut state_changed = std::pin::pin!(queue.state_changed.notified());
+            state_changed.as_mut().enable();
             match &*queue.state.lock() {
                 QueueState { closed: Some(status), .. } => return Err(status.clone()),
-                QueueState { greeted: true, .. } => return Ok(()),
+                QueueState {
+                    preface_received: true, ..
+                } => return Ok(()),
                 _ => {}
             }
-            settled.await;
+            state_changed.await;
         }
     }
 
@@ -219,8 +221,8 @@ impl Client {
         message: Encoded,
     ) -> Result<Bytes, CallError> {
         let queue = &self.handle.queue;
-        grpc::check_sent(message.len(), queue.max_send, "").map_err(CallError::unprocessed)?;
-        let (reply, answer) = oneshot::channel();
+        grpc::check_send_size(message.len(), queue.max_send, "").map_err(CallError::unprocessed)?;
+        let (reply, response) = oneshot::channel();
         let call = NewCall {
             path,
             metadata: metadata.clone(),
@@ -229,7 +231,7 @@ impl Client {
         queue
             .push(Command::Unary { call, message, reply })
             .map_err(CallError::unprocessed)?;
-        answer.await.unwrap_or_else(|_| {
+        response.await.unwrap_or_else(|_| {
             Err(CallError {
                 status: connection_lost("the connection was dropped"),
                 unprocessed: false,
@@ -270,6 +272,6 @@ impl Client {
     }
 }
 
-fn connection_lost(why: &str) -> Status {
-    Status::new(Code::UNAVAILABLE, format!("connection lost: {why}"))
+fn connection_lost(reason: &str) -> Status {
+    Status::new(Code::UNAVAILABLE, format!("connection lost: {reason}"))
 }

@@ -22,13 +22,13 @@ impl ResponseHead {
             Some(0) => Ok(()),
             Some(code) => Err(Status::new(Code(code), self.message.clone())),
             None => Err(self
-                .refusal()
+                .non_grpc_error()
                 .unwrap_or_else(|| Status::new(Code::INTERNAL, "server closed the stream without sending trailers"))),
         }
     }
 
     /// The error for a response that is not gRPC, by its HTTP status or content type.
-    pub(super) fn refusal(&self) -> Option<Status> {
+    pub(super) fn non_grpc_error(&self) -> Option<Status> {
         match self.http_status {
             Some(200) if self.is_grpc => None,
             Some(200) => Some(Status::new(Code::UNKNOWN, "unexpected content-type of the response")),

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::huffman;
-use super::table::{Dynamic, Entry, Known, STATIC};
+use super::table::{DynamicTable, Entry, Known, STATIC};
 
 /// A malformed header block. It closes the connection with `COMPRESSION_ERROR`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -57,7 +57,7 @@ pub(crate) trait HeaderSink {
 
 /// The HPACK state for a connection's incoming headers.
 pub(crate) struct Decoder {
-    table: Dynamic,
+    table: DynamicTable,
     /// The largest table that the peer may use.
     table_limit: usize,
     name: Vec<u8>,
@@ -67,7 +67,7 @@ pub(crate) struct Decoder {
 impl Decoder {
     pub(crate) fn new(table_limit: usize) -> Decoder {
         Decoder {
-            table: Dynamic::new(table_limit),
+            table: DynamicTable::new(table_limit),
             table_limit,
             name: Vec::new(),
             value: Vec::new(),
@@ -85,14 +85,14 @@ impl Decoder {
         list_limit: usize,
         sink: &mut impl HeaderSink,
     ) -> Result<bool, HpackError> {
-        let mut left = list_limit;
-        let mut within = true;
+        let mut remaining = list_limit;
+        let mut within_limit = true;
         let mut at_start = true;
         while let Some(&first) = block.first() {
             let size = if first & 0x80 != 0 {
                 let index = integer(&mut block, 7)?;
                 let entry = self.entry(index)?;
-                if within && entry.size() <= left {
+                if within_limit && entry.size() <= remaining {
                     sink.field(entry.known, Text::shared(&entry.name), Text::shared(&entry.value));
                 }
                 entry.size()
@@ -105,13 +105,13 @@ impl Decoder {
                 continue;
             } else {
                 let indexed = first & 0x40 != 0;
-                self.literal(&mut block, indexed, left, within, sink)?
+                self.literal(&mut block, indexed, remaining, within_limit, sink)?
             };
             at_start = false;
-            within &= size <= left;
-            left = left.saturating_sub(size);
+            within_limit &= size <= remaining;
+            remaining = remaining.saturating_sub(size);
         }
-        Ok(within)
+        Ok(within_limit)
     }
 
     /// Decodes a literal field, and returns its size.
@@ -119,8 +119,8 @@ impl Decoder {
         &mut self,
         block: &mut &[u8],
         indexed: bool,
-        left: usize,
-        within: bool,
+        remaining: usize,
+        within_limit: bool,
         sink: &mut impl HeaderSink,
     ) -> Result<usize, HpackError> {
         let index = integer(block, if indexed { 6 } else { 4 })?;
@@ -136,9 +136,9 @@ impl Decoder {
         let name = from_table.as_ref().map_or(Text::plain(&self.name), Text::shared);
         let known = Known::of(name.as_slice(), &self.value);
         let size = name.as_slice().len() + self.value.len() + 32;
-        let wanted = within && size <= left;
+        let emit = within_limit && size <= remaining;
         if !indexed {
-            if wanted {
+            if emit {
                 sink.field(known, name, Text::plain(&self.value));
             }
             return Ok(size);
@@ -148,7 +148,7 @@ impl Decoder {
             name: name.to_bytes(),
             value: Bytes::copy_from_slice(&self.value),
         };
-        if wanted {
+        if emit {
             sink.field(known, Text::shared(&entry.name), Text::shared(&entry.value));
         }
         self.table.insert(entry);

@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::DEFAULT_TABLE_BYTES;
 use super::huffman;
-use super::table::{Dynamic, Entry, Known, STATIC};
+use super::table::{DynamicTable, Entry, Known, STATIC};
 
 /// Whether a field is added to the dynamic table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub(crate) enum Indexing {
 
 /// The HPACK state for a connection's outgoing headers.
 pub(crate) struct Encoder {
-    table: Dynamic,
+    table: DynamicTable,
     /// The table size updates to signal in the next block: the smallest size since the last block, and the final size.
     resize: Option<(usize, usize)>,
 }
@@ -28,7 +28,7 @@ pub(crate) struct Encoder {
 impl Encoder {
     pub(crate) fn new() -> Encoder {
         Encoder {
-            table: Dynamic::new(DEFAULT_TABLE_BYTES),
+            table: DynamicTable::new(DEFAULT_TABLE_BYTES),
             resize: None,
         }
     }
@@ -135,9 +135,9 @@ fn integer(out: &mut Vec<u8>, pattern: u8, prefix: u32, value: usize) {
 }
 
 fn string(out: &mut Vec<u8>, text: &[u8]) {
-    let coded = huffman::coded_len(text);
-    if coded < text.len() {
-        integer(out, 0x80, 7, coded);
+    let huffman_len = huffman::encoded_len(text);
+    if huffman_len < text.len() {
+        integer(out, 0x80, 7, huffman_len);
         huffman::encode(text, out);
     } else {
         integer(out, 0x00, 7, text.len());

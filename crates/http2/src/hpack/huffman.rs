@@ -29,7 +29,7 @@ const LENGTHS: [u8; 257] = [
 ];
 
 const EOS: u16 = 256;
-const LONGEST: usize = 30;
+const MAX_CODE_BITS: usize = 30;
 const FAST_BITS: usize = 10;
 
 struct Tables {
@@ -37,9 +37,9 @@ struct Tables {
     symbols: [u16; 257],
     /// Indexed by code length: the position of the first symbol in `symbols`, the first code, and the exclusive upper
     /// bound of the codes, left-aligned in 32 bits.
-    offset: [u16; LONGEST + 1],
-    first: [u32; LONGEST + 1],
-    limit: [u64; LONGEST + 1],
+    offset: [u16; MAX_CODE_BITS + 1],
+    first: [u32; MAX_CODE_BITS + 1],
+    limit: [u64; MAX_CODE_BITS + 1],
     /// Indexed by the next ten bits: the symbol and length of a short code. Length 0 means a longer code.
     fast: [(u8, u8); 1 << FAST_BITS],
     /// Each symbol's code.
@@ -51,16 +51,16 @@ static TABLES: Tables = build();
 const fn build() -> Tables {
     let mut t = Tables {
         symbols: [0; 257],
-        offset: [0; LONGEST + 1],
-        first: [0; LONGEST + 1],
-        limit: [0; LONGEST + 1],
+        offset: [0; MAX_CODE_BITS + 1],
+        first: [0; MAX_CODE_BITS + 1],
+        limit: [0; MAX_CODE_BITS + 1],
         fast: [(0, 0); 1 << FAST_BITS],
         codes: [0; 257],
     };
     let mut code: u32 = 0;
     let mut placed = 0;
     let mut len = 1;
-    while len <= LONGEST {
+    while len <= MAX_CODE_BITS {
         code <<= 1;
         t.offset[len] = placed as u16;
         t.first[len] = code;
@@ -92,9 +92,9 @@ const fn build() -> Tables {
 ///
 /// # Errors
 /// On EOS inside the text, and on padding that is longer than 7 bits or not all ones.
-pub(super) fn decode(coded: &[u8], out: &mut Vec<u8>) -> Result<(), HpackError> {
-    out.reserve(coded.len() * 8 / 5 + 1);
-    let mut rest = coded;
+pub(super) fn decode(encoded: &[u8], out: &mut Vec<u8>) -> Result<(), HpackError> {
+    out.reserve(encoded.len() * 8 / 5 + 1);
+    let mut rest = encoded;
     // The next `bits` bits of the input, left-aligned. The lower bits are ones, like padding.
     let mut window: u64 = u64::MAX;
     let mut bits: u32 = 0;
@@ -110,7 +110,7 @@ pub(super) fn decode(coded: &[u8], out: &mut Vec<u8>) -> Result<(), HpackError> 
         if bits == 0 {
             return Ok(());
         }
-        let (symbol, len) = next(window);
+        let (symbol, len) = next_symbol(window);
         if u32::from(len) > bits {
             return if bits < 8 && window == u64::MAX {
                 Ok(())
@@ -128,27 +128,27 @@ pub(super) fn decode(coded: &[u8], out: &mut Vec<u8>) -> Result<(), HpackError> 
 }
 
 /// The symbol that the window starts with, and its length.
-fn next(window: u64) -> (u16, u8) {
+fn next_symbol(window: u64) -> (u16, u8) {
     let (symbol, len) = TABLES.fast[(window >> (64 - FAST_BITS)) as usize];
     if len != 0 {
         return (u16::from(symbol), len);
     }
     let high = window >> 32;
-    for len in FAST_BITS + 1..LONGEST {
+    for len in FAST_BITS + 1..MAX_CODE_BITS {
         if high < TABLES.limit[len] {
-            return at(high, len);
+            return symbol_at(high, len);
         }
     }
-    at(high, LONGEST)
+    symbol_at(high, MAX_CODE_BITS)
 }
 
-fn at(high: u64, len: usize) -> (u16, u8) {
+fn symbol_at(high: u64, len: usize) -> (u16, u8) {
     let index = (high >> (32 - len)) as u32 - TABLES.first[len];
     (TABLES.symbols[usize::from(TABLES.offset[len]) + index as usize], len as u8)
 }
 
 /// The Huffman-encoded length of `text`, in bytes.
-pub(super) fn coded_len(text: &[u8]) -> usize {
+pub(super) fn encoded_len(text: &[u8]) -> usize {
     text.iter()
         .map(|&byte| usize::from(LENGTHS[usize::from(byte)]))
         .sum::<usize>()

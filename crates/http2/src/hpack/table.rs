@@ -88,15 +88,15 @@ impl Entry {
 }
 
 /// The dynamic table: newest entry first.
-pub(super) struct Dynamic {
+pub(super) struct DynamicTable {
     entries: VecDeque<Entry>,
     size: usize,
     max_size: usize,
 }
 
-impl Dynamic {
-    pub(super) fn new(max_size: usize) -> Dynamic {
-        Dynamic {
+impl DynamicTable {
+    pub(super) fn new(max_size: usize) -> DynamicTable {
+        DynamicTable {
             entries: VecDeque::new(),
             size: 0,
             max_size,
@@ -131,8 +131,8 @@ impl Dynamic {
         }
     }
 
-    fn evict(&mut self, wanted: usize) {
-        while self.size + wanted > self.max_size {
+    fn evict(&mut self, needed: usize) {
+        while self.size + needed > self.max_size {
             let Some(oldest) = self.entries.pop_back() else { break };
             self.size -= oldest.size();
         }

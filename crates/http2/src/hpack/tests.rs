@@ -48,7 +48,7 @@ fn literals_c2() {
     assert_eq!(decode(&mut decoder, "82"), pairs(&[(":method", "GET")]));
 }
 
-fn requests(blocks: [&str; 3]) {
+fn check_requests(blocks: [&str; 3]) {
     let mut decoder = Decoder::new(4096);
     let first = [
         (":method", "GET"),
@@ -75,7 +75,7 @@ fn requests(blocks: [&str; 3]) {
 
 #[test]
 fn requests_c3() {
-    requests([
+    check_requests([
         "8286 8441 0f77 7777 2e65 7861 6d70 6c65 2e63 6f6d",
         "8286 84be 5808 6e6f 2d63 6163 6865",
         "8287 85bf 400a 6375 7374 6f6d 2d6b 6579 0c63 7573 746f 6d2d 7661 6c75 65",
@@ -84,14 +84,14 @@ fn requests_c3() {
 
 #[test]
 fn requests_with_huffman_c4() {
-    requests([
+    check_requests([
         "8286 8441 8cf1 e3c2 e5f2 3a6b a0ab 90f4 ff",
         "8286 84be 5886 a8eb 1064 9cbf",
         "8287 85bf 4088 25a8 49e9 5ba9 7d7f 8925 a849 e95b b8e8 b4bf",
     ]);
 }
 
-fn responses(blocks: [&str; 3]) {
+fn check_responses(blocks: [&str; 3]) {
     const COOKIE: &str = "foo=ASDJKHQKBZXOQWEOPIUAXQWEOIU; max-age=3600; version=1";
     let mut decoder = Decoder::new(256);
     let mut fields = vec![
@@ -115,7 +115,7 @@ fn responses(blocks: [&str; 3]) {
 
 #[test]
 fn responses_with_eviction_c5() {
-    responses([
+    check_responses([
         "4803 3330 3258 0770 7269 7661 7465 611d 4d6f 6e2c 2032 3120 4f63 7420 3230 3133 2032 303a 3133 3a32 3120 \
          474d 546e 1768 7474 7073 3a2f 2f77 7777 2e65 7861 6d70 6c65 2e63 6f6d",
         "4803 3330 37c1 c0bf",
@@ -127,7 +127,7 @@ fn responses_with_eviction_c5() {
 
 #[test]
 fn responses_with_eviction_and_huffman_c6() {
-    responses([
+    check_responses([
         "4882 6402 5885 aec3 771a 4b61 96d0 7abe 9410 54d4 44a8 2005 9504 0b81 66e0 82a6 2d1b ff6e 919d 29ad 1718 \
          63c7 8f0b 97c8 e9ae 82ae 43d3",
         "4883 640e ffc1 c0bf",
@@ -137,7 +137,7 @@ fn responses_with_eviction_and_huffman_c6() {
 }
 
 #[test]
-fn refuses_what_is_malformed() {
+fn rejects_malformed_blocks() {
     let cases: [(&str, HpackError); 12] = [
         ("80", HpackError::Index),
         ("be", HpackError::Index),
@@ -160,7 +160,7 @@ fn refuses_what_is_malformed() {
 }
 
 #[test]
-fn marks_what_no_field_may_be() {
+fn classifies_malformed_and_forbidden_fields() {
     struct Kinds(Vec<Known>);
     impl HeaderSink for Kinds {
         fn field(&mut self, known: Known, _: Text<'_>, _: Text<'_>) {
@@ -188,7 +188,7 @@ fn marks_what_no_field_may_be() {
 }
 
 #[test]
-fn a_long_list_leaves_the_tables_in_step() {
+fn oversized_list_keeps_tables_in_sync() {
     let mut encoder = Encoder::new();
     let mut decoder = Decoder::new(4096);
     let mut block = Vec::new();
@@ -234,15 +234,15 @@ proptest! {
             }
             let mut block = Vec::new();
             encoder.begin(&mut block);
-            let mut wanted = Vec::new();
+            let mut expected = Vec::new();
             for (name, value, how) in list {
                 let bytes: Vec<u8> = value.chars().map(|c| c as u32 as u8).collect();
                 encoder.field(&mut block, name.as_bytes(), &bytes, how);
-                wanted.push((name, value));
+                expected.push((name, value));
             }
             let mut fields = Fields::default();
             prop_assert_eq!(decoder.decode(&block, 1 << 20, &mut fields), Ok(true));
-            prop_assert_eq!(fields.0, wanted);
+            prop_assert_eq!(fields.0, expected);
         }
     }
 
@@ -250,15 +250,15 @@ proptest! {
     fn huffman_round_trip(text in proptest::collection::vec(any::<u8>(), 0..200)) {
         let mut coded = Vec::new();
         huffman::encode(&text, &mut coded);
-        prop_assert_eq!(coded.len(), huffman::coded_len(&text));
-        let mut back = Vec::new();
-        prop_assert_eq!(huffman::decode(&coded, &mut back), Ok(()));
-        prop_assert_eq!(back, text);
+        prop_assert_eq!(coded.len(), huffman::encoded_len(&text));
+        let mut decoded = Vec::new();
+        prop_assert_eq!(huffman::decode(&coded, &mut decoded), Ok(()));
+        prop_assert_eq!(decoded, text);
     }
 
     /// No input makes the decoder panic or its table exceed the limit.
     #[test]
-    fn any_bytes(blocks in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..100), 1..20)) {
+    fn arbitrary_input_respects_the_table_limit(blocks in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..100), 1..20)) {
         let mut decoder = Decoder::new(200);
         for block in blocks {
             let _ = decoder.decode(&block, 1000, &mut Fields::default());

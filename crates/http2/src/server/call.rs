@@ -8,14 +8,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::request::Head;
+use super::request::RequestHead;
 use super::{Drain, Server};
 use crate::channel::Shared;
 use crate::frame::ErrorCode;
 use crate::grpc::Assembler;
-use crate::shelf::Waiting;
+use crate::response_budget::ParkedMessage;
 use crate::streams::Stream;
-use crate::wire::{Fault, Payload, Target};
+use crate::wire::{H2Error, Payload, Target};
 use crate::{
     Body, BoxFuture, CallEvent, Code, Context, Encoded, HttpHandler, Metadata, MethodId, Reply, Route, Service, Status,
 };
@@ -29,7 +29,7 @@ pub(super) struct Call {
     /// The message or body chunk being sent.
     pub payload: Option<Payload>,
     /// The unsent part of `payload`, while the response budget holds it or its next bytes are still to be produced.
-    pub waiting: Option<Waiting>,
+    pub parked: Option<ParkedMessage>,
     /// The final status, once known. It is sent after all messages.
     pub status: Option<Result<(), Status>>,
     /// Request bytes that `content-length` announced and that have not arrived yet.
@@ -59,9 +59,9 @@ pub(super) enum Kind {
     /// A non-gRPC request whose response body is being sent.
     HttpBody { upload: Option<Arc<Shared>>, body: Body },
     /// The response is determined, and further request data is discarded.
-    Answered,
+    Responding,
     /// The response is complete. The stream is reset unless the client half-closes it by `until`.
-    Over { until: Instant },
+    Lingering { until: Instant },
 }
 
 impl Call {
@@ -71,7 +71,7 @@ impl Call {
             method,
             headers_sent: false,
             payload: None,
-            waiting: None,
+            parked: None,
             status: None,
             body_left,
         }
@@ -88,28 +88,35 @@ impl Call {
 }
 
 impl<S: Service, H: HttpHandler> Server<S, H> {
-    pub(super) fn on_headers(&mut self, id: u32, target: Target, end_stream: bool, block: &[u8]) -> Result<(), Fault> {
+    pub(super) fn on_headers(
+        &mut self,
+        id: u32,
+        target: Target,
+        end_stream: bool,
+        block: &[u8],
+    ) -> Result<(), H2Error> {
         self.head.clear();
         let list_limit = self.config.max_header_list_bytes as usize;
-        let within = self
+        let within_limit = self
             .wire
             .decoder
             .decode(block, list_limit, &mut self.head)
-            .map_err(|_| Fault::Connection(ErrorCode::COMPRESSION_ERROR, "bad header block"))?;
+            .map_err(|_| H2Error::Connection(ErrorCode::COMPRESSION_ERROR, "bad header block"))?;
         match target {
-            Target::Stale => self.wire.nuisance(1).and(Err(Fault::Stream(id, ErrorCode::STREAM_CLOSED))),
-            Target::Dropped => Ok(()),
-            Target::Malformed => Err(Fault::Stream(id, ErrorCode::PROTOCOL_ERROR)),
+            Target::HalfClosed => self.wire.charge_overhead(1).and(Err(H2Error::Stream(id, ErrorCode::STREAM_CLOSED))),
+            Target::Ignored => Ok(()),
+            Target::Malformed => Err(H2Error::Stream(id, ErrorCode::PROTOCOL_ERROR)),
             Target::Open(_) if !end_stream || self.head.is_malformed_as_trailers() => {
-                Err(Fault::Stream(id, ErrorCode::PROTOCOL_ERROR))
+                Err(H2Error::Stream(id, ErrorCode::PROTOCOL_ERROR))
             }
             Target::Open(slot) => self.on_remote_end(slot),
-            Target::New if self.drain == Drain::Told => Err(Fault::Stream(id, ErrorCode::REFUSED_STREAM)),
-            Target::New if self.open_calls() >= self.wire.limits().max_streams as usize => {
-                self.wire.nuisance(1).and(Err(Fault::Stream(id, ErrorCode::REFUSED_STREAM)))
-            }
-            Target::New if !within => Err(Fault::Stream(id, ErrorCode::FRAME_SIZE_ERROR)),
-            Target::New if self.head.is_malformed(end_stream) => Err(Fault::Stream(id, ErrorCode::PROTOCOL_ERROR)),
+            Target::New if self.drain == Drain::FinalGoAwaySent => Err(H2Error::Stream(id, ErrorCode::REFUSED_STREAM)),
+            Target::New if self.open_calls() >= self.wire.limits().max_streams as usize => self
+                .wire
+                .charge_overhead(1)
+                .and(Err(H2Error::Stream(id, ErrorCode::REFUSED_STREAM))),
+            Target::New if !within_limit => Err(H2Error::Stream(id, ErrorCode::FRAME_SIZE_ERROR)),
+            Target::New if self.head.is_malformed(end_stream) => Err(H2Error::Stream(id, ErrorCode::PROTOCOL_ERROR)),
             Target::New if self.head.is_grpc && self.config.grpc => {
                 self.start_grpc(id, end_stream);
                 Ok(())
@@ -122,23 +129,23 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
 
     fn start_grpc(&mut self, id: u32, end_stream: bool) {
         let head = std::mem::take(&mut self.head);
-        let (route, refusal) = match self.route(&head) {
+        let (route, rejection) = match self.route(&head) {
             Ok(route) => (Some(route), None),
-            Err(refusal) => (None, Some(refusal)),
+            Err(rejection) => (None, Some(rejection)),
         };
         let method = match route {
             Some(Route::Unary(method) | Route::Stream(method)) => Some(method),
             _ => None,
         };
-        let slot = self.wire.open(id, Call::new(Kind::Answered, method, head.content_length));
+        let slot = self.wire.open(id, Call::new(Kind::Responding, method, head.content_length));
         if let Some(stream) = self.wire.streams.get(slot) {
             stream.remote_closed = end_stream;
         }
         if let Some(method) = method {
             self.service.observe(method, CallEvent::Started);
         }
-        if let Some((http_status, status)) = refusal {
-            return self.refuse(slot, http_status, status);
+        if let Some((http_status, status)) = rejection {
+            return self.reject(slot, http_status, status);
         }
         let is_gzip = head.encoding.is_some();
         let deadline = head.timeout.and_then(|timeout| self.wire.now.checked_add(timeout));
@@ -153,7 +160,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         }
         match route {
             Some(Route::Stream(method)) => self.start_stream(slot, method, cx, Assembler::new(is_gzip), end_stream),
-            Some(Route::Unary(_)) if end_stream => self.answer(slot, Err(Status::new(Code::UNKNOWN, "EOF"))),
+            Some(Route::Unary(_)) if end_stream => self.respond_unary(slot, Err(Status::new(Code::UNKNOWN, "EOF"))),
             _ => {
                 if let Some(stream) = self.wire.streams.get(slot) {
                     stream.call.kind = Kind::Collect {
@@ -166,9 +173,9 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
     }
 
     /// Returns the route, or the rejection with the HTTP status that grpc-go uses for it.
-    fn route(&self, head: &Head) -> Result<Route, (u16, Status)> {
-        if let Some(refusal) = &head.refusal {
-            return Err(refusal.clone());
+    fn route(&self, head: &RequestHead) -> Result<Route, (u16, Status)> {
+        if let Some(rejection) = &head.rejection {
+            return Err(rejection.clone());
         }
         if head.method.as_deref() != Some(b"POST") {
             let method = String::from_utf8_lossy(head.method.as_deref().unwrap_or_default()).into_owned();
@@ -199,7 +206,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
     }
 
     fn start_stream(&mut self, slot: u32, method: MethodId, cx: Context, assembler: Assembler, end_stream: bool) {
-        let shared = self.shared(slot);
+        let shared = self.new_channel(slot);
         let future = self.service.stream(method, cx, shared.receiver(), shared.sender());
         if end_stream {
             shared.finish(Ok(()));
@@ -211,31 +218,31 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
                 assembler: Some(assembler),
             };
         }
-        self.run(slot);
+        self.poll_call(slot);
     }
 
-    fn shared(&mut self, slot: u32) -> Arc<Shared> {
+    fn new_channel(&mut self, slot: u32) -> Arc<Shared> {
         let shared = Shared::new(self.config.initial_stream_window as usize / 2, self.config.stream_queue_bytes);
         shared.attach(self.wire.streams.waker(slot, &self.ready));
         shared
     }
 
-    pub(super) fn on_data(&mut self, slot: u32, data: &[u8], end_stream: bool) -> Result<(), Fault> {
+    pub(super) fn on_data(&mut self, slot: u32, data: &[u8], end_stream: bool) -> Result<(), H2Error> {
         let limit = self.config.max_receive_message_bytes;
         let Some(stream) = self.wire.streams.get(slot) else { return Ok(()) };
         if let Some(left) = &mut stream.call.body_left {
             match left.checked_sub(data.len() as u64) {
                 Some(rest) if rest == 0 || !end_stream => *left = rest,
-                _ => return Err(Fault::Stream(stream.id, ErrorCode::PROTOCOL_ERROR)),
+                _ => return Err(H2Error::Stream(stream.id, ErrorCode::PROTOCOL_ERROR)),
             }
         }
-        let mut open = true;
+        let mut has_capacity = true;
         let mut rest = data;
         match &mut stream.call.kind {
             Kind::Collect { assembler, .. } => match assembler.next(&mut rest, limit) {
                 Ok(Some(message)) => self.start_unary(slot, message),
                 Ok(None) => {}
-                Err(status) => self.answer(slot, Err(status)),
+                Err(status) => self.respond_unary(slot, Err(status)),
             },
             Kind::Stream { shared, assembler, .. } => {
                 while let Some(messages) = assembler {
@@ -243,7 +250,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
                         Ok(None) => break,
                         Ok(Some(message)) => {
                             let bytes = message.len();
-                            open = shared.push(message);
+                            has_capacity = shared.push(message);
                             if let Some(method) = stream.call.method {
                                 self.service.observe(method, CallEvent::Received { bytes });
                             }
@@ -254,31 +261,31 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
                         }
                     }
                 }
-                open = open && shared.accepts();
+                has_capacity = has_capacity && shared.has_receive_capacity();
             }
             Kind::Http { upload: Some(upload), .. } | Kind::HttpBody { upload: Some(upload), .. }
                 if !data.is_empty() =>
             {
-                open = upload.push(Bytes::copy_from_slice(data));
+                has_capacity = upload.push(Bytes::copy_from_slice(data));
             }
             _ => {}
         }
-        if open {
-            self.wire.credit(slot);
+        if has_capacity {
+            self.wire.release_capacity(slot);
         }
         if end_stream { self.on_remote_end(slot) } else { Ok(()) }
     }
 
     /// Handles the client's `END_STREAM`.
-    fn on_remote_end(&mut self, slot: u32) -> Result<(), Fault> {
+    fn on_remote_end(&mut self, slot: u32) -> Result<(), H2Error> {
         let Some(stream) = self.wire.streams.get(slot) else { return Ok(()) };
         if stream.call.body_left.is_some_and(|left| left > 0) {
-            return Err(Fault::Stream(stream.id, ErrorCode::PROTOCOL_ERROR));
+            return Err(H2Error::Stream(stream.id, ErrorCode::PROTOCOL_ERROR));
         }
         match &stream.call.kind {
             Kind::Collect { assembler, .. } => {
                 let text = if assembler.is_between_messages() { "EOF" } else { "unexpected EOF" };
-                self.answer(slot, Err(Status::new(Code::UNKNOWN, text)));
+                self.respond_unary(slot, Err(Status::new(Code::UNKNOWN, text)));
             }
             Kind::Stream {
                 shared,
@@ -292,8 +299,8 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
             Kind::Http { upload: Some(upload), .. } | Kind::HttpBody { upload: Some(upload), .. } => {
                 upload.finish(Ok(()))
             }
-            Kind::Over { .. } => {
-                self.forget(slot);
+            Kind::Lingering { .. } => {
+                self.remove_stream(slot);
             }
             _ => {}
         }
@@ -303,47 +310,47 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
     fn start_unary(&mut self, slot: u32, message: Bytes) {
         let Some(stream) = self.wire.streams.get(slot) else { return };
         let (Kind::Collect { cx, .. }, Some(method)) =
-            (std::mem::replace(&mut stream.call.kind, Kind::Answered), stream.call.method)
+            (std::mem::replace(&mut stream.call.kind, Kind::Responding), stream.call.method)
         else {
             return;
         };
         self.service.observe(method, CallEvent::Received { bytes: message.len() });
         match self.service.unary(method, cx, message) {
-            Reply::Ready(answer) => self.answer(slot, answer),
+            Reply::Ready(result) => self.respond_unary(slot, result),
             Reply::Later(future) => {
                 stream.call.kind = Kind::Unary(future);
-                self.run(slot);
+                self.poll_call(slot);
             }
         }
     }
 
     // ---- non-gRPC requests ----
 
-    fn start_http(&mut self, id: u32, end_stream: bool) -> Result<(), Fault> {
+    fn start_http(&mut self, id: u32, end_stream: bool) -> Result<(), H2Error> {
         let head = std::mem::take(&mut self.head);
         let body_left = head.content_length;
         let Some(request) = http_request(head) else {
-            return Err(Fault::Stream(id, ErrorCode::PROTOCOL_ERROR));
+            return Err(H2Error::Stream(id, ErrorCode::PROTOCOL_ERROR));
         };
-        let slot = self.wire.open(id, Call::new(Kind::Answered, None, body_left));
+        let slot = self.wire.open(id, Call::new(Kind::Responding, None, body_left));
         if let Some(stream) = self.wire.streams.get(slot) {
             stream.remote_closed = end_stream;
         }
-        let upload = (!end_stream).then(|| self.shared(slot));
+        let upload = (!end_stream).then(|| self.new_channel(slot));
         let body = upload.as_ref().map_or_else(Body::empty, |upload| Body::stream(upload.receiver()));
         let is_head = request.method() == http::Method::HEAD;
         let future = self.http.call(&self.connection, request.map(|()| body));
         if let Some(stream) = self.wire.streams.get(slot) {
             stream.call.kind = Kind::Http { upload, future, is_head };
         }
-        self.run(slot);
+        self.poll_call(slot);
         Ok(())
     }
 
     // ---- polling and completion ----
 
     /// Polls the call's handler, replenishes its receive window, and sends any output.
-    pub(super) fn run(&mut self, slot: u32) {
+    pub(super) fn poll_call(&mut self, slot: u32) {
         let waker = self
             .wire
             .streams
@@ -356,9 +363,9 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         let mut readable = true;
         match &mut stream.call.kind {
             Kind::Unary(future) => {
-                if let Poll::Ready(answer) = future.as_mut().poll(cx) {
-                    stream.call.kind = Kind::Answered;
-                    return self.answer(slot, answer);
+                if let Poll::Ready(result) = future.as_mut().poll(cx) {
+                    stream.call.kind = Kind::Responding;
+                    return self.respond_unary(slot, result);
                 }
             }
             Kind::Stream { shared, future, .. } => {
@@ -368,20 +375,22 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
                     *future = None;
                     stream.call.status.get_or_insert(status);
                 }
-                readable = shared.accepts();
+                readable = shared.has_receive_capacity();
             }
             Kind::Http { upload, future, is_head } => {
-                readable = upload.as_ref().is_none_or(|upload| upload.accepts());
+                readable = upload.as_ref().is_none_or(|upload| upload.has_receive_capacity());
                 if let Poll::Ready(response) = future.as_mut().poll(cx) {
                     let (upload, is_head) = (upload.take(), *is_head);
                     self.start_http_response(slot, response, upload, is_head);
                 }
             }
-            Kind::HttpBody { upload, .. } => readable = upload.as_ref().is_none_or(|upload| upload.accepts()),
-            Kind::Collect { .. } | Kind::Answered | Kind::Over { .. } => {}
+            Kind::HttpBody { upload, .. } => {
+                readable = upload.as_ref().is_none_or(|upload| upload.has_receive_capacity())
+            }
+            Kind::Collect { .. } | Kind::Responding | Kind::Lingering { .. } => {}
         }
         if readable {
-            self.wire.credit(slot);
+            self.wire.release_capacity(slot);
         }
         self.respond(slot);
     }
@@ -397,42 +406,42 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
                 *future = None;
                 shared.close(Err(status.clone()));
                 stream.call.payload = None;
-                stream.call.waiting = None;
+                stream.call.parked = None;
                 stream.call.status = Some(Err(status));
                 self.respond(slot);
             }
             Kind::Collect { .. } | Kind::Unary(_) => {
-                stream.call.kind = Kind::Answered;
-                self.answer(slot, Err(status));
+                stream.call.kind = Kind::Responding;
+                self.respond_unary(slot, Err(status));
             }
-            Kind::Over { until } if *until <= now => {
+            Kind::Lingering { until } if *until <= now => {
                 self.wire.reset(id, ErrorCode::NO_ERROR);
-                self.forget(slot);
+                self.remove_stream(slot);
             }
             _ => {}
         }
     }
 
     /// Drops a call without sending trailers, because its stream was reset or the connection is closing.
-    pub(super) fn give_up(&mut self, slot: u32, status: Status) {
-        let Some(stream) = self.forget(slot) else { return };
+    pub(super) fn abort(&mut self, slot: u32, status: Status) {
+        let Some(stream) = self.remove_stream(slot) else { return };
         let code = match &stream.call.status {
             Some(Ok(())) => Code::OK,
             Some(Err(status)) => status.code,
             None => status.code,
         };
-        self.conclude(&stream.call, stream.opened, status, code);
+        self.complete_call(&stream.call, stream.opened, status, code);
     }
 
     /// Frees the slot of a closed stream, and keeps `lingering` accurate.
-    pub(super) fn forget(&mut self, slot: u32) -> Option<Stream<Call>> {
+    pub(super) fn remove_stream(&mut self, slot: u32) -> Option<Stream<Call>> {
         let stream = self.wire.streams.remove(slot)?;
-        self.lingering -= usize::from(matches!(stream.call.kind, Kind::Over { .. }));
+        self.lingering -= usize::from(matches!(stream.call.kind, Kind::Lingering { .. }));
         Some(stream)
     }
 
     /// Closes the call's queues with `end`, and reports `CallEvent::Handled` to the service.
-    pub(super) fn conclude(&self, call: &Call, started: Instant, end: Status, code: Code) {
+    pub(super) fn complete_call(&self, call: &Call, started: Instant, end: Status, code: Code) {
         call.close(Err(end));
         if let Some(method) = call.method {
             let took = started.elapsed();
@@ -442,7 +451,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
 }
 
 /// Converts the headers to an `http::Request` without a body. Returns `None` if the `http` crate rejects them.
-fn http_request(head: Head) -> Option<http::Request<()>> {
+fn http_request(head: RequestHead) -> Option<http::Request<()>> {
     let host = head.authority.or_else(|| {
         let host = head.protocol_fields.get("host");
         host.map(Bytes::copy_from_slice)

@@ -17,10 +17,10 @@ use crate::deadlines::Deadlines;
 use crate::driver::{Driver, KeepAlive, Role};
 use crate::frame::{self, ErrorCode, MAX_STREAM_ID};
 use crate::ready::Ready;
-use crate::wire::{Event, Fault, Limits, Side, Wire};
+use crate::wire::{Event, H2Error, Limits, Side, Wire};
 use crate::{Config, Connection, HttpHandler, Service, Status};
 use call::Call;
-use request::Head;
+use request::RequestHead;
 
 /// One more strike than this closes the connection, as in grpc-go.
 const MAX_PING_STRIKES: u32 = 2;
@@ -30,9 +30,9 @@ const IDLE_PING_INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);
 const DRAIN_PING: [u8; 8] = *b"goawaypi";
 const DRAIN_PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a client may keep sending a request whose response is complete.
-const LINGER: Duration = Duration::from_secs(1);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of such streams per connection. Further ones are reset immediately.
-const MOST_LINGERING: usize = 1000;
+const MAX_LINGERING: usize = 1000;
 
 /// Serves one connection in the calling task until it closes. Each call receives `connection`. When `shutdown`
 /// completes, the server sends GOAWAY, finishes the open calls, and closes the connection. Dropping the future drops
@@ -65,11 +65,11 @@ pub async fn serve_connection<IO, S, H>(
 /// The progress of a graceful shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Drain {
-    No,
+    NotStarted,
     /// New streams are still accepted, because they may have been in flight. Lasts until the ping is acknowledged or
     /// this deadline passes.
-    Asked(Instant),
-    Told,
+    FirstGoAwaySent(Instant),
+    FinalGoAwaySent,
 }
 
 struct Pings {
@@ -84,7 +84,7 @@ struct Server<S, H> {
     connection: Connection,
     service: Arc<S>,
     http: Arc<H>,
-    head: Head,
+    head: RequestHead,
     deadlines: Deadlines,
     /// The number of streams whose response is complete, but which the client has not half-closed.
     lingering: usize,
@@ -114,11 +114,11 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
             connection,
             service,
             http,
-            head: Head::default(),
+            head: RequestHead::default(),
             deadlines: Deadlines::default(),
             lingering: 0,
             pings: Pings { last: None, strikes: 0 },
-            drain: Drain::No,
+            drain: Drain::NotStarted,
         }
     }
 
@@ -127,15 +127,15 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
     }
 
     /// Applies grpc-go's keepalive enforcement policy to a client ping.
-    fn on_ping(&mut self) -> Result<(), Fault> {
+    fn on_ping(&mut self) -> Result<(), H2Error> {
         let now = self.wire.now;
         let last = self.pings.last.replace(now);
         if std::mem::take(&mut self.wire.sent_since_ping) {
             self.pings.strikes = 0;
             return Ok(());
         }
-        let judged_idle = self.open_calls() == 0 && !self.config.keepalive_without_streams;
-        let interval = if judged_idle {
+        let use_idle_interval = self.open_calls() == 0 && !self.config.keepalive_without_streams;
+        let interval = if use_idle_interval {
             IDLE_PING_INTERVAL
         } else {
             self.config.keepalive_min_interval
@@ -144,14 +144,14 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
             self.pings.strikes += 1;
         }
         if self.pings.strikes > MAX_PING_STRIKES {
-            return Err(Fault::Connection(ErrorCode::ENHANCE_YOUR_CALM, "too_many_pings"));
+            return Err(H2Error::Connection(ErrorCode::ENHANCE_YOUR_CALM, "too_many_pings"));
         }
         Ok(())
     }
 
     /// Announces the last stream that will be served. Later streams are refused.
-    fn tell_last_stream(&mut self) {
-        self.drain = Drain::Told;
+    fn send_final_goaway(&mut self) {
+        self.drain = Drain::FinalGoAwaySent;
         let last = self.wire.last_peer_stream;
         frame::put_goaway(self.wire.out.buffer(), last, ErrorCode::NO_ERROR, b"");
     }
@@ -164,7 +164,7 @@ impl<S: Service, H: HttpHandler> Role for Server<S, H> {
         &mut self.wire
     }
 
-    fn event(&mut self, event: Event<'_>) -> Result<(), Fault> {
+    fn on_event(&mut self, event: Event<'_>) -> Result<(), H2Error> {
         match event {
             Event::Headers {
                 id,
@@ -174,72 +174,72 @@ impl<S: Service, H: HttpHandler> Role for Server<S, H> {
             } => self.on_headers(id, target, end_stream, &block),
             Event::Data { slot, data, end_stream } => self.on_data(slot, data, end_stream),
             Event::Reset { slot, .. } => {
-                self.give_up(slot, Status::canceled());
+                self.abort(slot, Status::canceled());
                 Ok(())
             }
             Event::Ping => self.on_ping(),
-            Event::PingAck(DRAIN_PING) if matches!(self.drain, Drain::Asked(_)) => {
-                self.tell_last_stream();
+            Event::PingAck(DRAIN_PING) if matches!(self.drain, Drain::FirstGoAwaySent(_)) => {
+                self.send_final_goaway();
                 Ok(())
             }
             Event::PingAck(_) | Event::Settings | Event::GoAway { .. } | Event::Nothing => Ok(()),
         }
     }
 
-    fn stream_fault(&mut self, id: u32, _code: ErrorCode) {
+    fn on_stream_error(&mut self, id: u32, _code: ErrorCode) {
         if let Some(slot) = self.wire.streams.find(id) {
-            self.give_up(slot, Status::canceled());
+            self.abort(slot, Status::canceled());
         }
     }
 
-    fn woken(&mut self, slot: u32) {
-        self.run(slot);
+    fn on_wake(&mut self, slot: u32) {
+        self.poll_call(slot);
     }
 
-    fn pump(&mut self, slot: u32) {
+    fn on_writable(&mut self, slot: u32) {
         self.respond(slot);
     }
 
-    fn next_time(&self) -> Option<Instant> {
+    fn next_deadline(&self) -> Option<Instant> {
         let drain = match self.drain {
-            Drain::Asked(until) => Some(until),
+            Drain::FirstGoAwaySent(until) => Some(until),
             _ => None,
         };
-        [self.deadlines.next(), drain, self.wire.probe.next_time()]
+        [self.deadlines.next(), drain, self.wire.bdp_ack.next_deadline()]
             .into_iter()
             .flatten()
             .min()
     }
 
-    fn on_time(&mut self, now: Instant) {
-        self.wire.probe.on_time(now, &mut self.wire.out);
+    fn on_timer(&mut self, now: Instant) {
+        self.wire.bdp_ack.on_timer(now, &mut self.wire.out);
         while let Some((slot, id)) = self.deadlines.pop(now) {
             self.on_deadline(slot, id, now);
         }
-        if let Drain::Asked(until) = self.drain
+        if let Drain::FirstGoAwaySent(until) = self.drain
             && until <= now
         {
-            self.tell_last_stream();
+            self.send_final_goaway();
         }
     }
 
     fn shutdown(&mut self) {
-        if self.drain != Drain::No {
+        if self.drain != Drain::NotStarted {
             return;
         }
         let out = self.wire.out.buffer();
         frame::put_goaway(out, MAX_STREAM_ID, ErrorCode::NO_ERROR, b"");
         frame::put_ping(out, false, &DRAIN_PING);
-        self.drain = Drain::Asked(Instant::now() + DRAIN_PING_TIMEOUT);
+        self.drain = Drain::FirstGoAwaySent(Instant::now() + DRAIN_PING_TIMEOUT);
     }
 
     fn is_done(&mut self) -> bool {
-        self.drain == Drain::Told && self.open_calls() == 0
+        self.drain == Drain::FinalGoAwaySent && self.open_calls() == 0
     }
 
-    fn end(&mut self, _why: &str) {
+    fn end(&mut self, _reason: &str) {
         for slot in self.wire.streams.occupied() {
-            self.give_up(slot, Status::canceled());
+            self.abort(slot, Status::canceled());
         }
     }
 }

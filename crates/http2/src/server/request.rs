@@ -10,7 +10,7 @@ use crate::{Code, Metadata, Status};
 
 /// The parsed headers or trailers of a request. A connection has one, and refills it for each header block.
 #[derive(Default)]
-pub(super) struct Head {
+pub(super) struct RequestHead {
     pub method: Option<Bytes>,
     pub scheme: Option<Bytes>,
     pub path: Option<Bytes>,
@@ -18,7 +18,7 @@ pub(super) struct Head {
     pub is_grpc: bool,
     pub timeout: Option<Duration>,
     /// The error for an invalid gRPC header, with the HTTP status that grpc-go uses for it.
-    pub refusal: Option<(u16, Status)>,
+    pub rejection: Option<(u16, Status)>,
     /// `grpc-encoding`, unless it is empty or `identity`.
     pub encoding: Option<Bytes>,
     pub content_length: Option<u64>,
@@ -30,9 +30,9 @@ pub(super) struct Head {
     malformed: bool,
 }
 
-impl Head {
+impl RequestHead {
     pub(super) fn clear(&mut self) {
-        *self = Head::default();
+        *self = RequestHead::default();
     }
 
     /// Whether the fields are invalid as request headers. With `end_stream`, they must not announce a body.
@@ -49,9 +49,9 @@ impl Head {
         self.malformed || self.has_pseudo
     }
 
-    fn refuse(&mut self, why: Result<(), String>) {
-        if let Err(why) = why {
-            self.refusal = Some((400, Status::new(Code::INTERNAL, why)));
+    fn reject_on_error(&mut self, error: Result<(), String>) {
+        if let Err(error) = error {
+            self.rejection = Some((400, Status::new(Code::INTERNAL, error)));
         }
     }
 
@@ -61,16 +61,16 @@ impl Head {
         if grpc::is_grpc(text) {
             self.is_grpc = true;
         } else if !self.is_grpc && text.windows(grpc::CONTENT_TYPE.len()).any(|part| part == grpc::CONTENT_TYPE) {
-            let why = format!("invalid gRPC request content-type {}", grpc::quoted(text));
+            let message = format!("invalid gRPC request content-type {}", grpc::quoted(text));
             self.is_grpc = true;
-            self.refusal = Some((415, Status::new(Code::INVALID_ARGUMENT, why)));
+            self.rejection = Some((415, Status::new(Code::INVALID_ARGUMENT, message)));
         }
     }
 
     fn pseudo(&mut self, known: Known, value: Text<'_>) {
         self.malformed |= self.has_fields;
         self.has_pseudo = true;
-        let place = match known {
+        let slot = match known {
             Known::Method => &mut self.method,
             Known::Scheme => &mut self.scheme,
             Known::Path => &mut self.path,
@@ -80,11 +80,11 @@ impl Head {
                 return;
             }
         };
-        self.malformed |= place.replace(value.to_bytes()).is_some();
+        self.malformed |= slot.replace(value.to_bytes()).is_some();
     }
 }
 
-impl HeaderSink for Head {
+impl HeaderSink for RequestHead {
     fn field(&mut self, known: Known, name: Text<'_>, value: Text<'_>) {
         if known.is_pseudo() {
             return self.pseudo(known, value);
@@ -94,7 +94,7 @@ impl HeaderSink for Head {
         match known {
             Known::Other => return self.metadata.push(name.to_bytes(), value.to_bytes()),
             Known::Binary => {
-                self.refuse(grpc::check_binary(name.as_slice(), text));
+                self.reject_on_error(grpc::check_binary(name.as_slice(), text));
                 return self.metadata.push(name.to_bytes(), value.to_bytes());
             }
             Known::ContentType => self.content_type(text),
@@ -103,7 +103,7 @@ impl HeaderSink for Head {
             Known::GrpcTimeout => {
                 let timeout = grpc::parse_timeout(text);
                 self.timeout = timeout.as_ref().ok().copied().or(self.timeout);
-                self.refuse(timeout.map(drop));
+                self.reject_on_error(timeout.map(drop));
             }
             Known::GrpcEncoding => self.encoding = (!matches!(text, b"" | b"identity")).then(|| value.to_bytes()),
             Known::ContentLength => {

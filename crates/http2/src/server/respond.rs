@@ -6,26 +6,26 @@ use std::task::{Context as TaskContext, Poll, Waker};
 use tokio::time::Instant;
 
 use super::call::{Call, Kind};
-use super::{Drain, LINGER, MOST_LINGERING, Server};
+use super::{Drain, LINGER_TIMEOUT, MAX_LINGERING, Server};
 use crate::channel::{Outgoing, Shared};
 use crate::driver::Role;
 use crate::frame::ErrorCode;
 use crate::grpc;
 use crate::hpack::{Encoder, Indexing};
-use crate::shelf::{SHELVED_FROM, Waiting};
+use crate::response_budget::{MIN_PARKED_BYTES, ParkedMessage};
 use crate::wire::{Payload, Sent};
 use crate::{Body, CallEvent, Code, Encoded, HttpHandler, Service, Status};
 
 impl<S: Service, H: HttpHandler> Server<S, H> {
     /// Sends the response or error status of a unary call.
-    pub(super) fn answer(&mut self, slot: u32, answer: Result<Encoded, Status>) {
+    pub(super) fn respond_unary(&mut self, slot: u32, result: Result<Encoded, Status>) {
         let Some(stream) = self.wire.streams.get(slot) else { return };
-        stream.call.kind = Kind::Answered;
-        let answer = answer.and_then(|message| {
-            grpc::check_sent(message.len(), self.config.max_send_message_bytes, "grpc: ")?;
+        stream.call.kind = Kind::Responding;
+        let result = result.and_then(|message| {
+            grpc::check_send_size(message.len(), self.config.max_send_message_bytes, "grpc: ")?;
             Ok(message)
         });
-        match answer {
+        match result {
             Ok(message) => {
                 if let Some(method) = stream.call.method {
                     self.service.observe(method, CallEvent::Sent { bytes: message.len() });
@@ -40,7 +40,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
 
     /// Rejects an invalid call as grpc-go does: with a trailers-only response that may have an HTTP status other than
     /// 200.
-    pub(super) fn refuse(&mut self, slot: u32, http_status: u16, status: Status) {
+    pub(super) fn reject(&mut self, slot: u32, http_status: u16, status: Status) {
         let Some(stream) = self.wire.streams.get(slot) else { return };
         stream.call.headers_sent = true;
         let id = stream.id;
@@ -57,7 +57,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         loop {
             let Some(stream) = self.wire.streams.get(slot) else { return };
             let id = stream.id;
-            if stream.call.waiting.is_some() && !self.resume(slot) {
+            if stream.call.parked.is_some() && !self.unpark(slot) {
                 return;
             }
             let Some(stream) = self.wire.streams.get(slot) else { return };
@@ -67,8 +67,8 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
                 }
                 match self.wire.data(slot, &mut payload, false) {
                     Sent::All => {}
-                    Sent::Unmade => self.lay_aside(slot, payload),
-                    Sent::Blocked => return self.lay_aside(slot, payload),
+                    Sent::NotMaterialized => self.park(slot, payload),
+                    Sent::Blocked => return self.park(slot, payload),
                 }
                 continue;
             }
@@ -84,33 +84,33 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
     }
 
     /// Keeps a payload that cannot be sent yet. A large or partly produced remainder moves to the response budget.
-    fn lay_aside(&mut self, slot: u32, mut payload: Payload) {
+    fn park(&mut self, slot: u32, mut payload: Payload) {
         let Some(stream) = self.wire.streams.get(slot) else { return };
         if let Kind::Stream { shared, .. } = &stream.call.kind {
             shared.block();
         }
-        if payload.body().len() >= SHELVED_FROM || !payload.body().is_made() {
+        if payload.body().len() >= MIN_PARKED_BYTES || !payload.body().is_materialized() {
             let rest = std::mem::replace(payload.body(), Encoded::empty());
-            stream.call.waiting = Some(Waiting::new(rest));
+            stream.call.parked = Some(ParkedMessage::new(rest));
         }
         stream.call.payload = Some(payload);
     }
 
     /// Restores the parked remainder if the stream can send. Returns `false` if the call must wait or was reset.
-    fn resume(&mut self, slot: u32) -> bool {
-        if !self.wire.is_open(slot) {
+    fn unpark(&mut self, slot: u32) -> bool {
+        if !self.wire.can_send(slot) {
             return false;
         }
         let waker = Waker::from(self.wire.streams.waker(slot, &self.ready));
         let Some(stream) = self.wire.streams.get(slot) else { return false };
-        let (Some(waiting), Some(payload)) = (&mut stream.call.waiting, &mut stream.call.payload) else {
+        let (Some(parked), Some(payload)) = (&mut stream.call.parked, &mut stream.call.payload) else {
             return true;
         };
-        match waiting.poll(&mut TaskContext::from_waker(&waker)) {
+        match parked.poll(&mut TaskContext::from_waker(&waker)) {
             Poll::Pending => false,
             Poll::Ready(Ok(rest)) => {
                 *payload.body() = rest;
-                stream.call.waiting = None;
+                stream.call.parked = None;
                 true
             }
             // A status cannot follow a partly sent message, so reset the stream.
@@ -121,7 +121,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
                     false => ErrorCode::ENHANCE_YOUR_CALM,
                 };
                 self.wire.reset(id, code);
-                self.give_up(slot, status);
+                self.abort(slot, status);
                 false
             }
         }
@@ -134,7 +134,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
             return false;
         };
         let Outgoing::Message(message) = shared.pop() else { return false };
-        if let Err(status) = grpc::check_sent(message.len(), self.config.max_send_message_bytes, "") {
+        if let Err(status) = grpc::check_send_size(message.len(), self.config.max_send_message_bytes, "") {
             *future = None;
             shared.close(Err(status.clone()));
             stream.call.status = Some(Err(status));
@@ -152,14 +152,14 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         let Some(stream) = self.wire.streams.get(slot) else { return };
         let Some(status) = stream.call.status.take() else { return };
         let id = stream.id;
-        let only = !std::mem::replace(&mut stream.call.headers_sent, true);
+        let trailers_only = !std::mem::replace(&mut stream.call.headers_sent, true);
         let status = match status {
-            Err(status) if only && status.unprocessed => return self.send_elsewhere(slot, id, status),
+            Err(status) if trailers_only && status.unprocessed => return self.refuse_and_drain(slot, id, status),
             status => status,
         };
         let code = status.as_ref().map_or_else(|status| status.code, |()| Code::OK);
         self.wire.headers(id, true, |encoder, out| {
-            if only {
+            if trailers_only {
                 response_fields(encoder, out, 200);
             }
             status_fields(encoder, out, &status);
@@ -169,24 +169,24 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
 
     /// gRPC clients retry a refused stream transparently, but only once. GOAWAY goes first, so that the retry uses
     /// another connection.
-    fn send_elsewhere(&mut self, slot: u32, id: u32, status: Status) {
+    fn refuse_and_drain(&mut self, slot: u32, id: u32, status: Status) {
         self.shutdown();
         self.wire.reset(id, ErrorCode::REFUSED_STREAM);
-        self.give_up(slot, status);
+        self.abort(slot, status);
     }
 
     /// Completes a call after the server has sent `END_STREAM`.
     fn finish(&mut self, slot: u32, code: Code) {
         let Some(stream) = self.wire.streams.get(slot) else { return };
         if !stream.remote_closed {
-            if self.drain == Drain::No && self.lingering < MOST_LINGERING {
+            if self.drain == Drain::NotStarted && self.lingering < MAX_LINGERING {
                 return self.linger(slot, code);
             }
             let id = stream.id;
             self.wire.reset(id, ErrorCode::NO_ERROR);
         }
-        let Some(stream) = self.forget(slot) else { return };
-        self.conclude(&stream.call, stream.opened, Status::canceled(), code);
+        let Some(stream) = self.remove_stream(slot) else { return };
+        self.complete_call(&stream.call, stream.opened, Status::canceled(), code);
     }
 
     /// Completes a call that the client has not half-closed. A reset that crosses request data in flight can make the
@@ -194,13 +194,13 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
     fn linger(&mut self, slot: u32, code: Code) {
         let Some(stream) = self.wire.streams.get(slot) else { return };
         let (id, opened) = (stream.id, stream.opened);
-        let until = Instant::now() + LINGER;
-        let over = Call::new(Kind::Over { until }, None, stream.call.body_left);
-        let call = std::mem::replace(&mut stream.call, over);
+        let until = Instant::now() + LINGER_TIMEOUT;
+        let lingering = Call::new(Kind::Lingering { until }, None, stream.call.body_left);
+        let call = std::mem::replace(&mut stream.call, lingering);
         self.lingering += 1;
         let streams = &self.wire.streams;
         self.deadlines.add(until, slot, id, |id| streams.find(id).is_some());
-        self.conclude(&call, opened, Status::canceled(), code);
+        self.complete_call(&call, opened, Status::canceled(), code);
     }
 
     // ---- non-gRPC responses ----
@@ -254,7 +254,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
             }
             Poll::Ready(Some(Err(_))) => {
                 self.wire.reset(id, ErrorCode::INTERNAL_ERROR);
-                self.give_up(slot, Status::canceled());
+                self.abort(slot, Status::canceled());
             }
             Poll::Ready(None) => {
                 self.wire.data(slot, &mut Payload::raw(Encoded::empty()), true);

@@ -65,11 +65,11 @@ impl<T> Wire<T> {
                 stream.recv_window += i64::from(window - before);
             }
         }
-        let more = (2 * window).saturating_sub(self.limits.connection_window);
-        if more > 0 {
-            self.limits.connection_window += more;
-            self.recv_window += i64::from(more);
-            frame::put_window_update(self.out.buffer(), 0, more);
+        let increment = (2 * window).saturating_sub(self.limits.connection_window);
+        if increment > 0 {
+            self.limits.connection_window += increment;
+            self.recv_window += i64::from(increment);
+            frame::put_window_update(self.out.buffer(), 0, increment);
         }
     }
 }

@@ -5,7 +5,7 @@
 //! left to the roles.
 
 mod autotune;
-mod probe;
+mod bdp_ping;
 mod receive;
 mod send;
 
@@ -25,24 +25,24 @@ pub(crate) use send::{Payload, Sent};
 /// The maximum number of frames in one header block, against CONTINUATION floods.
 const MAX_BLOCK_FRAMES: u32 = 128;
 /// DATA framing pauses while more output than this is pending.
-pub(crate) const OUTPUT_MARK: usize = 512 * 1024;
+pub(crate) const OUTPUT_HIGH_WATERMARK: usize = 512 * 1024;
 /// The burst size and rate allowed for overhead frames, which are cheap to send but cause work without progress.
-const NUISANCE_BURST: u32 = 10_000;
-const NUISANCE_PER_SECOND: u32 = 1_000;
+const OVERHEAD_BURST: u32 = 10_000;
+const OVERHEAD_PER_SECOND: u32 = 1_000;
 /// A reset this soon after the stream was opened counts as an overhead frame (the rapid reset attack).
-const RAPID_RESET: Duration = Duration::from_millis(50);
+const RAPID_RESET_THRESHOLD: Duration = Duration::from_millis(50);
 /// The number of locally reset streams that are tracked, so that their late frames are ignored.
-const REMEMBERED_RESETS: usize = 64;
+const MAX_RECENT_RESETS: usize = 64;
 
 /// A connection error with its GOAWAY debug data, or a stream error with its stream ID (RFC 9113 5.4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub(crate) enum H2Error {
     Connection(ErrorCode, &'static str),
     Stream(u32, ErrorCode),
 }
 
-fn fatal<T>(code: ErrorCode, why: &'static str) -> Result<T, Fault> {
-    Err(Fault::Connection(code, why))
+fn fatal<T>(code: ErrorCode, reason: &'static str) -> Result<T, H2Error> {
+    Err(H2Error::Connection(code, reason))
 }
 
 /// The stream that a header block belongs to. Every block must be decoded, to keep the HPACK table in sync.
@@ -51,9 +51,9 @@ pub(crate) enum Target {
     New,
     Open(u32),
     /// The peer has already sent `END_STREAM` on this stream.
-    Stale,
+    HalfClosed,
     /// The stream was closed locally, and the peer may not have known that yet.
-    Dropped,
+    Ignored,
     /// The HEADERS frame is invalid: its stream depends on itself.
     Malformed,
 }
@@ -106,7 +106,7 @@ pub(crate) struct Limits {
 }
 
 /// A header block that awaits CONTINUATION frames.
-struct Block {
+struct PartialHeaderBlock {
     id: u32,
     end_stream: bool,
     is_malformed: bool,
@@ -115,22 +115,22 @@ struct Block {
 }
 
 /// A token bucket for overhead frames. Exhausting it closes the connection with `ENHANCE_YOUR_CALM`.
-struct Calm {
-    left: u32,
-    filled: Instant,
+struct OverheadLimiter {
+    tokens: u32,
+    refilled_at: Instant,
 }
 
-impl Calm {
-    fn spend(&mut self, cost: u32) -> Result<(), Fault> {
-        if self.left < cost {
+impl OverheadLimiter {
+    fn spend(&mut self, cost: u32) -> Result<(), H2Error> {
+        if self.tokens < cost {
             let now = Instant::now();
-            let since = now.duration_since(self.filled).as_millis();
-            let earned = since.saturating_mul(u128::from(NUISANCE_PER_SECOND)) / 1000;
-            self.left = NUISANCE_BURST.min(self.left.saturating_add(u32::try_from(earned).unwrap_or(u32::MAX)));
-            self.filled = now;
+            let elapsed_ms = now.duration_since(self.refilled_at).as_millis();
+            let earned = elapsed_ms.saturating_mul(u128::from(OVERHEAD_PER_SECOND)) / 1000;
+            self.tokens = OVERHEAD_BURST.min(self.tokens.saturating_add(u32::try_from(earned).unwrap_or(u32::MAX)));
+            self.refilled_at = now;
         }
-        match self.left.checked_sub(cost) {
-            Some(left) => self.left = left,
+        match self.tokens.checked_sub(cost) {
+            Some(tokens) => self.tokens = tokens,
             None => return fatal(ErrorCode::ENHANCE_YOUR_CALM, "too many frames that make no progress"),
         }
         Ok(())
@@ -149,27 +149,27 @@ pub(crate) struct Wire<T> {
     pub last_peer_stream: u32,
     /// Headers or data were sent since the peer's last ping. As in grpc-go, the next ping then resets the strikes.
     pub sent_since_ping: bool,
-    pub probe: probe::Probe,
+    pub bdp_ack: bdp_ping::BdpAck,
     pub peer_max_streams: u32,
     /// When the input being processed was read. Cached, to avoid a clock read per frame.
     pub now: Instant,
     side: Side,
     limits: Limits,
-    block: Option<Block>,
+    block: Option<PartialHeaderBlock>,
     window_blocked: Vec<u32>,
-    our_resets: VecDeque<u32>,
+    recent_resets: VecDeque<u32>,
     /// The highest stream ID that was evicted from `recent_resets`.
-    forgotten_reset: u32,
+    max_expired_reset: u32,
     /// The most recent range of stream IDs that the peer skipped.
-    left_out: Range<u32>,
+    skipped_ids: Range<u32>,
     send_window: i64,
     recv_window: i64,
     recv_unacked: u32,
     peer_window: i64,
     peer_max_frame: usize,
     settings_seen: bool,
-    next_own_stream: u32,
-    calm: Calm,
+    next_local_stream: u32,
+    overhead_limiter: OverheadLimiter,
     autotune: autotune::Autotune,
 }
 
@@ -194,8 +194,12 @@ impl<T> Wire<T> {
             Side::Server => {}
         }
         frame::put_settings(buffer, &settings);
-        if let Some(more) = limits.connection_window.checked_sub(frame::DEFAULT_WINDOW).filter(|&more| more > 0) {
-            frame::put_window_update(buffer, 0, more);
+        if let Some(increment) = limits
+            .connection_window
+            .checked_sub(frame::DEFAULT_WINDOW)
+            .filter(|&increment| increment > 0)
+        {
+            frame::put_window_update(buffer, 0, increment);
         }
         Wire {
             out,
@@ -205,27 +209,27 @@ impl<T> Wire<T> {
             send_queue: VecDeque::new(),
             last_peer_stream: 0,
             sent_since_ping: false,
-            probe: probe::Probe::default(),
+            bdp_ack: bdp_ping::BdpAck::default(),
             peer_max_streams: u32::MAX,
             now: Instant::now(),
             side,
             limits,
             block: None,
             window_blocked: Vec::new(),
-            our_resets: VecDeque::new(),
-            forgotten_reset: 0,
-            left_out: 0..0,
+            recent_resets: VecDeque::new(),
+            max_expired_reset: 0,
+            skipped_ids: 0..0,
             send_window: i64::from(frame::DEFAULT_WINDOW),
             recv_window: i64::from(limits.connection_window.max(frame::DEFAULT_WINDOW)),
             recv_unacked: 0,
             peer_window: i64::from(frame::DEFAULT_WINDOW),
             peer_max_frame: frame::DEFAULT_MAX_FRAME,
             settings_seen: false,
-            next_own_stream: 1,
+            next_local_stream: 1,
             autotune: autotune::Autotune::new(),
-            calm: Calm {
-                left: NUISANCE_BURST,
-                filled: Instant::now(),
+            overhead_limiter: OverheadLimiter {
+                tokens: OVERHEAD_BURST,
+                refilled_at: Instant::now(),
             },
         }
     }
@@ -235,17 +239,17 @@ impl<T> Wire<T> {
     }
 
     /// Charges an overhead frame to the rate limit.
-    pub(crate) fn nuisance(&mut self, cost: u32) -> Result<(), Fault> {
-        self.calm.spend(cost)
+    pub(crate) fn charge_overhead(&mut self, cost: u32) -> Result<(), H2Error> {
+        self.overhead_limiter.spend(cost)
     }
 
     /// Opens a client stream with the next ID, and returns its slot. Returns `call` if the IDs are exhausted.
-    pub(crate) fn open_own(&mut self, call: T) -> Result<u32, T> {
-        let id = self.next_own_stream;
+    pub(crate) fn open_local(&mut self, call: T) -> Result<u32, T> {
+        let id = self.next_local_stream;
         if id > frame::MAX_STREAM_ID {
             return Err(call);
         }
-        self.next_own_stream += 2;
+        self.next_local_stream += 2;
         Ok(self.open(id, call))
     }
 
@@ -287,10 +291,10 @@ impl<T> Wire<T> {
     /// Queues `RST_STREAM`. The stream need not be open, and the caller frees its slot.
     pub(crate) fn reset(&mut self, id: u32, code: ErrorCode) {
         frame::put_reset(self.out.buffer(), id, code);
-        if self.our_resets.len() == REMEMBERED_RESETS {
-            let oldest = self.our_resets.pop_front();
-            self.forgotten_reset = self.forgotten_reset.max(oldest.unwrap_or(0));
+        if self.recent_resets.len() == MAX_RECENT_RESETS {
+            let oldest = self.recent_resets.pop_front();
+            self.max_expired_reset = self.max_expired_reset.max(oldest.unwrap_or(0));
         }
-        self.our_resets.push_back(id);
+        self.recent_resets.push_back(id);
     }
 }

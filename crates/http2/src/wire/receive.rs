@@ -2,13 +2,13 @@
 
 use std::borrow::Cow;
 
-use super::probe::PROBE;
-use super::{Block, Event, Fault, MAX_BLOCK_FRAMES, RAPID_RESET, Side, Target, Wire, fatal};
+use super::bdp_ping::BDP_PING;
+use super::{Event, H2Error, MAX_BLOCK_FRAMES, PartialHeaderBlock, RAPID_RESET_THRESHOLD, Side, Target, Wire, fatal};
 use crate::frame::{self, ErrorCode, FrameHeader, MAX_STREAM_ID, MAX_WINDOW, flag, kind, setting};
 
 impl<T> Wire<T> {
     /// Validates a frame header, before the payload is buffered.
-    pub(crate) fn check(&self, header: FrameHeader) -> Result<(), Fault> {
+    pub(crate) fn check(&self, header: FrameHeader) -> Result<(), H2Error> {
         if header.len > self.limits.max_frame as usize {
             return fatal(ErrorCode::FRAME_SIZE_ERROR, "frame too large");
         }
@@ -24,8 +24,8 @@ impl<T> Wire<T> {
     }
 
     /// Processes a complete frame whose header has passed `check`.
-    pub(crate) fn receive<'a>(&mut self, header: FrameHeader, payload: &'a [u8]) -> Result<Event<'a>, Fault> {
-        assert_eq!(header.len, payload.len(), "a frame cut in two");
+    pub(crate) fn receive<'a>(&mut self, header: FrameHeader, payload: &'a [u8]) -> Result<Event<'a>, H2Error> {
+        assert_eq!(header.len, payload.len(), "the payload length differs from the frame header");
         match header.kind {
             kind::DATA => self.on_data(header, payload),
             kind::HEADERS => self.on_headers(header, payload),
@@ -37,7 +37,7 @@ impl<T> Wire<T> {
             kind::GOAWAY => on_goaway(header, payload),
             kind::PRIORITY => self.on_priority(header, payload),
             kind::PUSH_PROMISE => fatal(ErrorCode::PROTOCOL_ERROR, "PUSH_PROMISE"),
-            _ => self.nuisance(1).map(|()| Event::Nothing),
+            _ => self.charge_overhead(1).map(|()| Event::Nothing),
         }
     }
 
@@ -45,13 +45,13 @@ impl<T> Wire<T> {
     fn is_idle(&self, id: u32) -> bool {
         match (self.side, id % 2 == 1) {
             (Side::Server, true) => id > self.last_peer_stream,
-            (Side::Client, true) => id >= self.next_own_stream,
+            (Side::Client, true) => id >= self.next_local_stream,
             // Even IDs are for server push, which is not used.
             (_, false) => true,
         }
     }
 
-    fn on_data<'a>(&mut self, header: FrameHeader, payload: &'a [u8]) -> Result<Event<'a>, Fault> {
+    fn on_data<'a>(&mut self, header: FrameHeader, payload: &'a [u8]) -> Result<Event<'a>, H2Error> {
         if self.is_idle(header.stream) {
             return fatal(ErrorCode::PROTOCOL_ERROR, "DATA on an idle stream");
         }
@@ -73,28 +73,30 @@ impl<T> Wire<T> {
         self.tune_windows(header.len);
         let end_stream = header.has(flag::END_STREAM);
         if data.is_empty() && !end_stream {
-            self.nuisance(1)?;
+            self.charge_overhead(1)?;
         }
         let open = self.streams.find(header.stream);
         let Some((slot, stream)) = open.and_then(|slot| self.streams.get(slot).map(|stream| (slot, stream))) else {
-            if self.side == Side::Client || self.our_resets.contains(&header.stream) {
+            if self.side == Side::Client || self.recent_resets.contains(&header.stream) {
                 return Ok(Event::Nothing);
             }
-            return self.nuisance(1).and(Err(Fault::Stream(header.stream, ErrorCode::STREAM_CLOSED)));
+            return self
+                .charge_overhead(1)
+                .and(Err(H2Error::Stream(header.stream, ErrorCode::STREAM_CLOSED)));
         };
         if stream.remote_closed {
-            return Err(Fault::Stream(header.stream, ErrorCode::STREAM_CLOSED));
+            return Err(H2Error::Stream(header.stream, ErrorCode::STREAM_CLOSED));
         }
         stream.recv_window -= header.len as i64;
         if stream.recv_window < 0 {
-            return Err(Fault::Stream(header.stream, ErrorCode::FLOW_CONTROL_ERROR));
+            return Err(H2Error::Stream(header.stream, ErrorCode::FLOW_CONTROL_ERROR));
         }
         stream.recv_unacked += header.len as u32;
         stream.remote_closed = end_stream;
         Ok(Event::Data { slot, data, end_stream })
     }
 
-    fn on_headers<'a>(&mut self, header: FrameHeader, payload: &'a [u8]) -> Result<Event<'a>, Fault> {
+    fn on_headers<'a>(&mut self, header: FrameHeader, payload: &'a [u8]) -> Result<Event<'a>, H2Error> {
         let Some(mut block) = frame::unpadded(header, payload) else {
             return fatal(ErrorCode::PROTOCOL_ERROR, "padding longer than its frame");
         };
@@ -113,7 +115,7 @@ impl<T> Wire<T> {
         if header.has(flag::END_HEADERS) {
             return self.block_done(header.stream, end_stream, is_malformed, Cow::Borrowed(block));
         }
-        self.block = Some(Block {
+        self.block = Some(PartialHeaderBlock {
             id: header.stream,
             end_stream,
             is_malformed,
@@ -123,7 +125,7 @@ impl<T> Wire<T> {
         Ok(Event::Nothing)
     }
 
-    fn on_continuation<'a>(&mut self, header: FrameHeader, payload: &[u8]) -> Result<Event<'a>, Fault> {
+    fn on_continuation<'a>(&mut self, header: FrameHeader, payload: &[u8]) -> Result<Event<'a>, H2Error> {
         let Some(mut block) = self.block.take() else {
             return fatal(ErrorCode::PROTOCOL_ERROR, "CONTINUATION without HEADERS");
         };
@@ -145,27 +147,27 @@ impl<T> Wire<T> {
         end_stream: bool,
         is_malformed: bool,
         block: Cow<'a, [u8]>,
-    ) -> Result<Event<'a>, Fault> {
+    ) -> Result<Event<'a>, H2Error> {
         let target = match self.streams.find(id) {
             Some(slot) => match self.streams.get(slot) {
                 Some(stream) if !stream.remote_closed => {
                     stream.remote_closed = end_stream;
                     Target::Open(slot)
                 }
-                _ => Target::Stale,
+                _ => Target::HalfClosed,
             },
             None if self.side == Side::Server && id > self.last_peer_stream => {
                 let next = self.last_peer_stream + 2;
                 if id > next {
-                    self.left_out = next..id;
+                    self.skipped_ids = next..id;
                 }
                 self.last_peer_stream = id;
                 Target::New
             }
-            None if self.side == Side::Client || id <= self.forgotten_reset || self.our_resets.contains(&id) => {
-                Target::Dropped
+            None if self.side == Side::Client || id <= self.max_expired_reset || self.recent_resets.contains(&id) => {
+                Target::Ignored
             }
-            None if self.left_out.contains(&id) => {
+            None if self.skipped_ids.contains(&id) => {
                 return fatal(ErrorCode::PROTOCOL_ERROR, "HEADERS on a skipped stream ID");
             }
             None => return fatal(ErrorCode::STREAM_CLOSED, "HEADERS on a closed stream"),
@@ -178,16 +180,16 @@ impl<T> Wire<T> {
         })
     }
 
-    fn on_window_update<'a>(&mut self, header: FrameHeader, payload: &[u8]) -> Result<Event<'a>, Fault> {
+    fn on_window_update<'a>(&mut self, header: FrameHeader, payload: &[u8]) -> Result<Event<'a>, H2Error> {
         if payload.len() != 4 {
             return fatal(ErrorCode::FRAME_SIZE_ERROR, "WINDOW_UPDATE of a wrong length");
         }
-        let more = i64::from(frame::number(payload) & 0x7fff_ffff);
+        let increment = i64::from(frame::read_u32(payload) & 0x7fff_ffff);
         if header.stream == 0 {
-            if more == 0 {
+            if increment == 0 {
                 return fatal(ErrorCode::PROTOCOL_ERROR, "WINDOW_UPDATE with a zero increment");
             }
-            self.send_window += more;
+            self.send_window += increment;
             if self.send_window > MAX_WINDOW {
                 return fatal(ErrorCode::FLOW_CONTROL_ERROR, "the connection's window overflows");
             }
@@ -200,20 +202,20 @@ impl<T> Wire<T> {
         let Some(slot) = self.streams.find(header.stream) else {
             return Ok(Event::Nothing);
         };
-        if more == 0 {
-            return Err(Fault::Stream(header.stream, ErrorCode::PROTOCOL_ERROR));
+        if increment == 0 {
+            return Err(H2Error::Stream(header.stream, ErrorCode::PROTOCOL_ERROR));
         }
         if let Some(stream) = self.streams.get(slot) {
-            stream.send_window += more;
+            stream.send_window += increment;
             if stream.send_window > MAX_WINDOW {
-                return Err(Fault::Stream(header.stream, ErrorCode::FLOW_CONTROL_ERROR));
+                return Err(H2Error::Stream(header.stream, ErrorCode::FLOW_CONTROL_ERROR));
             }
         }
         self.queue(slot);
         Ok(Event::Nothing)
     }
 
-    fn on_reset<'a>(&mut self, header: FrameHeader, payload: &[u8]) -> Result<Event<'a>, Fault> {
+    fn on_reset<'a>(&mut self, header: FrameHeader, payload: &[u8]) -> Result<Event<'a>, H2Error> {
         if payload.len() != 4 {
             return fatal(ErrorCode::FRAME_SIZE_ERROR, "RST_STREAM of a wrong length");
         }
@@ -224,14 +226,14 @@ impl<T> Wire<T> {
         let opened = slot.and_then(|slot| self.streams.get(slot)).map(|stream| stream.opened);
         // Opening and immediately resetting streams is the cheapest way to load a server. A later cancellation is
         // legitimate.
-        if opened.is_none_or(|opened| opened + RAPID_RESET > self.now) {
-            self.nuisance(1)?;
+        if opened.is_none_or(|opened| opened + RAPID_RESET_THRESHOLD > self.now) {
+            self.charge_overhead(1)?;
         }
-        let code = ErrorCode(frame::number(payload));
+        let code = ErrorCode(frame::read_u32(payload));
         Ok(slot.map_or(Event::Nothing, |slot| Event::Reset { slot, code }))
     }
 
-    fn on_settings<'a>(&mut self, header: FrameHeader, payload: &[u8]) -> Result<Event<'a>, Fault> {
+    fn on_settings<'a>(&mut self, header: FrameHeader, payload: &[u8]) -> Result<Event<'a>, H2Error> {
         if header.stream != 0 {
             return fatal(ErrorCode::PROTOCOL_ERROR, "SETTINGS on a stream");
         }
@@ -246,17 +248,17 @@ impl<T> Wire<T> {
             return fatal(ErrorCode::FRAME_SIZE_ERROR, "SETTINGS of a wrong length");
         }
         if self.settings_seen {
-            self.nuisance(10)?;
+            self.charge_overhead(10)?;
         }
         self.settings_seen = true;
         for entry in payload.chunks_exact(6) {
-            self.setting(u16::from_be_bytes([entry[0], entry[1]]), frame::number(&entry[2..]))?;
+            self.apply_setting(u16::from_be_bytes([entry[0], entry[1]]), frame::read_u32(&entry[2..]))?;
         }
         frame::put_settings_ack(self.out.buffer());
         Ok(Event::Settings)
     }
 
-    fn setting(&mut self, id: u16, value: u32) -> Result<(), Fault> {
+    fn apply_setting(&mut self, id: u16, value: u32) -> Result<(), H2Error> {
         match id {
             setting::HEADER_TABLE_SIZE => self.encoder.set_limit(value as usize),
             setting::ENABLE_PUSH if value > 1 || (value == 1 && self.side == Side::Client) => {
@@ -290,7 +292,7 @@ impl<T> Wire<T> {
         Ok(())
     }
 
-    fn on_ping<'a>(&mut self, header: FrameHeader, payload: &[u8]) -> Result<Event<'a>, Fault> {
+    fn on_ping<'a>(&mut self, header: FrameHeader, payload: &[u8]) -> Result<Event<'a>, H2Error> {
         if header.stream != 0 {
             return fatal(ErrorCode::PROTOCOL_ERROR, "PING on a stream");
         }
@@ -301,42 +303,42 @@ impl<T> Wire<T> {
             return Ok(Event::PingAck(data));
         }
         if !self.sent_since_ping {
-            self.nuisance(1)?;
+            self.charge_overhead(1)?;
         }
-        if data == PROBE && self.side == Side::Server {
-            self.probe.came(self.now, &mut self.out);
+        if data == BDP_PING && self.side == Side::Server {
+            self.bdp_ack.on_ping(self.now, &mut self.out);
         } else {
             // Acknowledge pings in the order of their arrival.
-            self.probe.answer(self.now, &mut self.out);
+            self.bdp_ack.flush(self.now, &mut self.out);
             frame::put_ping(self.out.buffer(), true, &data);
         }
         Ok(Event::Ping)
     }
 
-    fn on_priority<'a>(&mut self, header: FrameHeader, payload: &[u8]) -> Result<Event<'a>, Fault> {
+    fn on_priority<'a>(&mut self, header: FrameHeader, payload: &[u8]) -> Result<Event<'a>, H2Error> {
         if header.stream == 0 {
             return fatal(ErrorCode::PROTOCOL_ERROR, "PRIORITY on stream 0");
         }
-        self.nuisance(1)?;
-        let (code, why) = match payload.len() {
+        self.charge_overhead(1)?;
+        let (code, reason) = match payload.len() {
             5 if !depends_on_itself(header.stream, payload) => return Ok(Event::Nothing),
             5 => (ErrorCode::PROTOCOL_ERROR, "a stream that depends on itself"),
             _ => (ErrorCode::FRAME_SIZE_ERROR, "PRIORITY of a wrong length"),
         };
         // RST_STREAM must not be sent on an idle stream.
         if self.is_idle(header.stream) {
-            return fatal(code, why);
+            return fatal(code, reason);
         }
-        Err(Fault::Stream(header.stream, code))
+        Err(H2Error::Stream(header.stream, code))
     }
 }
 
 /// Priorities are ignored, but a self-dependency is still a protocol error.
 fn depends_on_itself(stream: u32, priority: &[u8]) -> bool {
-    frame::number(priority) & MAX_STREAM_ID == stream
+    frame::read_u32(priority) & MAX_STREAM_ID == stream
 }
 
-fn on_goaway(header: FrameHeader, payload: &[u8]) -> Result<Event<'_>, Fault> {
+fn on_goaway(header: FrameHeader, payload: &[u8]) -> Result<Event<'_>, H2Error> {
     if header.stream != 0 {
         return fatal(ErrorCode::PROTOCOL_ERROR, "GOAWAY on a stream");
     }
@@ -344,8 +346,8 @@ fn on_goaway(header: FrameHeader, payload: &[u8]) -> Result<Event<'_>, Fault> {
         return fatal(ErrorCode::FRAME_SIZE_ERROR, "GOAWAY too short");
     }
     Ok(Event::GoAway {
-        last: frame::number(payload) & 0x7fff_ffff,
-        code: ErrorCode(frame::number(&payload[4..])),
+        last: frame::read_u32(payload) & 0x7fff_ffff,
+        code: ErrorCode(frame::read_u32(&payload[4..])),
         debug: &payload[8..],
     })
 }

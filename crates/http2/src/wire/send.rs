@@ -1,6 +1,6 @@
 //! The send path: header blocks, DATA within the flow control and output limits, and stream window updates.
 
-use super::{OUTPUT_MARK, Wire};
+use super::{OUTPUT_HIGH_WATERMARK, Wire};
 use crate::encoded::{Encoded, Sink};
 use crate::frame::{self, FrameHeader, HEADER_LEN, flag, kind};
 use crate::hpack::Encoder;
@@ -37,8 +37,8 @@ impl Payload {
     }
 
     /// The number of remaining bytes that are in memory.
-    fn made(&self) -> usize {
-        5 - usize::from(self.prefix_at) + self.body.made()
+    fn materialized_len(&self) -> usize {
+        5 - usize::from(self.prefix_at) + self.body.materialized_len()
     }
 
     /// The unsent part of the message without the prefix, so that the server can park and restore it.
@@ -67,7 +67,7 @@ pub(crate) enum Sent {
     /// The stream is queued again once a `WINDOW_UPDATE` arrives or the output drains.
     Blocked,
     /// The next bytes of the message have not been produced yet.
-    Unmade,
+    NotMaterialized,
 }
 
 impl<T> Wire<T> {
@@ -106,9 +106,9 @@ impl<T> Wire<T> {
     }
 
     /// Whether a stream can send now; if not, it is queued when that may have changed.
-    pub(crate) fn is_open(&mut self, slot: u32) -> bool {
+    pub(crate) fn can_send(&mut self, slot: u32) -> bool {
         let Some(stream) = self.streams.get(slot) else { return false };
-        if self.send_window.min(stream.send_window) > 0 && self.out.len() <= OUTPUT_MARK {
+        if self.send_window.min(stream.send_window) > 0 && self.out.len() <= OUTPUT_HIGH_WATERMARK {
             return true;
         }
         if stream.send_window > 0 && !stream.queued {
@@ -127,23 +127,23 @@ impl<T> Wire<T> {
     /// Frames as much of `payload` as the windows and the output allow. `end_stream` goes on the last frame.
     pub(crate) fn data(&mut self, slot: u32, payload: &mut Payload, end_stream: bool) -> Sent {
         self.sent_since_ping = true;
-        self.probe
-            .sending(payload.len(), self.peer_window as usize, self.now, &mut self.out);
+        self.bdp_ack
+            .on_send(payload.len(), self.peer_window as usize, self.now, &mut self.out);
         loop {
             let left = payload.len();
             if left == 0 && !end_stream {
                 return Sent::All;
             }
-            if left > 0 && !self.is_open(slot) {
+            if left > 0 && !self.can_send(slot) {
                 return Sent::Blocked;
             }
-            let made = payload.made();
-            if made == 0 && left > 0 {
-                return Sent::Unmade;
+            let materialized_len = payload.materialized_len();
+            if materialized_len == 0 && left > 0 {
+                return Sent::NotMaterialized;
             }
             let Some(stream) = self.streams.get(slot) else { return Sent::All };
             let window = self.send_window.min(stream.send_window);
-            let len = made.min(self.peer_max_frame).min(window.max(0) as usize);
+            let len = materialized_len.min(self.peer_max_frame).min(window.max(0) as usize);
             let last = len == left;
             let header = FrameHeader {
                 len,
@@ -162,10 +162,10 @@ impl<T> Wire<T> {
     }
 
     /// Sends a stream `WINDOW_UPDATE` once more than a quarter of the window has been consumed.
-    pub(crate) fn credit(&mut self, slot: u32) {
-        let worth = self.limits.stream_window / 4;
+    pub(crate) fn release_capacity(&mut self, slot: u32) {
+        let threshold = self.limits.stream_window / 4;
         if let Some(stream) = self.streams.get(slot)
-            && stream.recv_unacked > worth
+            && stream.recv_unacked > threshold
             && !stream.remote_closed
         {
             stream.recv_window += i64::from(stream.recv_unacked);

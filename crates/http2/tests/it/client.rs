@@ -8,38 +8,43 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use common::peer::*;
-use common::{PREFACE, Toy, frame, framed, serve};
+use common::{PREFACE, TestService, frame, framed, serve};
 use http2::client::{Client, Options, connect};
 use http2::{Config, Encoded, Metadata};
 use tokio::io::AsyncReadExt;
 
-fn pair(config: Config, options: Options) -> (Client, Arc<Toy>) {
-    let toy = Arc::new(Toy::default());
+fn pair(config: Config, options: Options) -> (Client, Arc<TestService>) {
+    let service = Arc::new(TestService::default());
     let (ours, theirs) = tokio::io::duplex(64 * 1024);
-    serve(ours, config, &toy);
+    serve(ours, config, &service);
     let (client, connection) = connect(theirs, options);
     tokio::spawn(connection);
-    (client, toy)
+    (client, service)
 }
 
-fn none() -> Metadata {
+fn no_metadata() -> Metadata {
     Metadata::new()
 }
 
 #[tokio::test]
 async fn unary_calls_and_their_statuses() {
-    let (client, toy) = pair(Config::default(), Options::default());
+    let (client, service) = pair(Config::default(), Options::default());
     for len in [0usize, 1, 62, 63, 5000, 100_000, 1_500_000] {
         let message = vec![3; len];
-        let answer = client.unary("/test.Toy/Echo", &none(), None, Encoded::copy_from(&message)).await;
-        assert!(answer.unwrap() == message);
+        let response = client
+            .unary("/test.Toy/Echo", &no_metadata(), None, Encoded::copy_from(&message))
+            .await;
+        assert!(response.unwrap() == message);
     }
     let failed = client
-        .unary("/test.Toy/Fail", &none(), None, Encoded::copy_from(&7u32.to_be_bytes()))
+        .unary("/test.Toy/Fail", &no_metadata(), None, Encoded::copy_from(&7u32.to_be_bytes()))
         .await
         .unwrap_err();
     assert_eq!((failed.status.code.0, &*failed.status.message), (7, "it failed: 100% ☠"));
-    let missing = client.unary("/test.Toy/None", &none(), None, Encoded::empty()).await.unwrap_err();
+    let missing = client
+        .unary("/test.Toy/None", &no_metadata(), None, Encoded::empty())
+        .await
+        .unwrap_err();
     assert_eq!(
         (missing.status.code.0, &*missing.status.message),
         (12, "unknown method None for service test.Toy")
@@ -48,40 +53,40 @@ async fn unary_calls_and_their_statuses() {
     metadata.push("token", "abc");
     metadata.push("hasleader", "true");
     for _ in 0..3 {
-        let answer = client
+        let response = client
             .unary("/test.Toy/Metadata", &metadata, Some(Duration::from_secs(9)), Encoded::empty())
             .await;
-        assert_eq!(answer.unwrap(), "peer token=abc hasleader=true");
+        assert_eq!(response.unwrap(), "peer token=abc hasleader=true");
     }
     let late = client
-        .unary("/test.Toy/Hang", &none(), Some(Duration::from_millis(10)), Encoded::empty())
+        .unary("/test.Toy/Hang", &no_metadata(), Some(Duration::from_millis(10)), Encoded::empty())
         .await
         .unwrap_err();
     assert_eq!((late.status.code.0, &*late.status.message), (4, "context deadline exceeded"));
     let large = client
-        .unary("/test.Toy/Echo", &none(), None, Encoded::from(vec![0; 3 << 20]))
+        .unary("/test.Toy/Echo", &no_metadata(), None, Encoded::from(vec![0; 3 << 20]))
         .await
         .unwrap_err();
     assert_eq!(
         (large.status.code.0, &*large.status.message),
         (8, "trying to send message larger than max (3145728 vs. 2097152)")
     );
-    while toy.hanging.load(Ordering::SeqCst) > 0 {
+    while service.hanging.load(Ordering::SeqCst) > 0 {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
 
 #[tokio::test]
 async fn streaming_calls() {
-    let (client, _toy) = pair(Config::default(), Options::default());
-    let (send, mut receive) = client.stream("/test.Toy/Bidi", &none(), None).unwrap();
+    let (client, _service) = pair(Config::default(), Options::default());
+    let (send, mut receive) = client.stream("/test.Toy/Bidi", &no_metadata(), None).unwrap();
     for round in 0..100u8 {
         send.send(Encoded::copy_from(&[round; 100])).await.unwrap();
         assert_eq!(receive.message().await.unwrap().unwrap(), [round; 100].as_slice());
     }
     drop(send);
     assert_eq!(receive.message().await, Ok(None));
-    let (send, mut receive) = client.stream("/test.Toy/Many", &none(), None).unwrap();
+    let (send, mut receive) = client.stream("/test.Toy/Many", &no_metadata(), None).unwrap();
     let request = [1000u32.to_be_bytes(), 20_000u32.to_be_bytes()].concat();
     send.send(Encoded::from(request)).await.unwrap();
     let mut count = 0;
@@ -91,35 +96,35 @@ async fn streaming_calls() {
     }
     assert_eq!(count, 1000);
     assert!(send.is_closed());
-    let (_send, mut receive) = client.stream("/test.Toy/None", &none(), None).unwrap();
+    let (_send, mut receive) = client.stream("/test.Toy/None", &no_metadata(), None).unwrap();
     assert_eq!(receive.message().await.unwrap_err().code.0, 12);
 }
 
 #[tokio::test]
-async fn a_slow_reader_stalls_its_stream_alone() {
+async fn slow_reader_stalls_only_its_own_stream() {
     let config = Config {
         stream_queue_bytes: 10_000,
         ..Config::default()
     };
-    let (client, toy) = pair(
+    let (client, service) = pair(
         config,
         Options {
             initial_stream_window: 65_535,
             ..Options::default()
         },
     );
-    let (send, mut receive) = client.stream("/test.Toy/Many", &none(), None).unwrap();
+    let (send, mut receive) = client.stream("/test.Toy/Many", &no_metadata(), None).unwrap();
     let request = [2000u32.to_be_bytes(), 1000u32.to_be_bytes()].concat();
     send.send(Encoded::from(request)).await.unwrap();
     // Other calls proceed while the stream is not read.
     for _ in 0..100 {
         client
-            .unary("/test.Toy/Later", &none(), None, Encoded::copy_from(b"x"))
+            .unary("/test.Toy/Later", &no_metadata(), None, Encoded::copy_from(b"x"))
             .await
             .unwrap();
     }
-    let stalled = toy.sent_bytes.load(Ordering::SeqCst);
-    assert!(stalled < 400_000, "{stalled} bytes went to a reader that does not read");
+    let stalled = service.sent_bytes.load(Ordering::SeqCst);
+    assert!(stalled < 400_000, "{stalled} bytes were sent to a stalled reader");
     let mut count = 0;
     while receive.message().await.unwrap().is_some() {
         count += 1;
@@ -133,14 +138,14 @@ async fn a_slow_handler_stalls_its_client() {
         initial_stream_window: 65_535,
         ..Config::default()
     };
-    let (client, toy) = pair(
+    let (client, service) = pair(
         config,
         Options {
             stream_queue_bytes: 10_000,
             ..Options::default()
         },
     );
-    let (send, mut receive) = client.stream("/test.Toy/Stuck", &none(), None).unwrap();
+    let (send, mut receive) = client.stream("/test.Toy/Stuck", &no_metadata(), None).unwrap();
     let feeder = tokio::spawn(async move {
         for _ in 0..1000 {
             send.send(Encoded::from(vec![0; 1000])).await.unwrap();
@@ -148,25 +153,25 @@ async fn a_slow_handler_stalls_its_client() {
     });
     for _ in 0..100 {
         client
-            .unary("/test.Toy/Later", &none(), None, Encoded::copy_from(b"x"))
+            .unary("/test.Toy/Later", &no_metadata(), None, Encoded::copy_from(b"x"))
             .await
             .unwrap();
     }
     assert!(!feeder.is_finished());
-    assert!(toy.received_bytes.load(Ordering::SeqCst) < 200_000);
-    toy.go_on.notify_one();
+    assert!(service.received_bytes.load(Ordering::SeqCst) < 200_000);
+    service.resume.notify_one();
     assert_eq!(receive.message().await, Ok(None));
     feeder.await.unwrap();
-    assert_eq!(toy.received_bytes.load(Ordering::SeqCst), 1_000_000 + 100);
+    assert_eq!(service.received_bytes.load(Ordering::SeqCst), 1_000_000 + 100);
 }
 
 #[tokio::test]
 async fn dropped_calls_are_cancelled() {
-    let (client, toy) = pair(Config::default(), Options::default());
-    let hanging = |wanted: i64| {
-        let toy = toy.clone();
+    let (client, service) = pair(Config::default(), Options::default());
+    let hanging = |expected: i64| {
+        let service = service.clone();
         async move {
-            while toy.hanging.load(Ordering::SeqCst) != wanted {
+            while service.hanging.load(Ordering::SeqCst) != expected {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         }
@@ -178,7 +183,7 @@ async fn dropped_calls_are_cancelled() {
     hanging(1).await;
     call.abort();
     hanging(0).await;
-    let (send, receive) = client.stream("/test.Toy/Stuck", &none(), None).unwrap();
+    let (send, receive) = client.stream("/test.Toy/Stuck", &no_metadata(), None).unwrap();
     hanging(1).await;
     drop(receive);
     hanging(0).await;
@@ -187,17 +192,17 @@ async fn dropped_calls_are_cancelled() {
 
 #[tokio::test]
 async fn a_lost_connection_fails_all_calls() {
-    let toy = Arc::new(Toy::default());
+    let service = Arc::new(TestService::default());
     let (ours, theirs) = tokio::io::duplex(64 * 1024);
-    let served = serve(ours, Config::default(), &toy);
+    let served = serve(ours, Config::default(), &service);
     let (client, connection) = connect(theirs, Options::default());
     tokio::spawn(connection);
-    let (_send, mut receive) = client.stream("/test.Toy/Stuck", &none(), None).unwrap();
+    let (_send, mut receive) = client.stream("/test.Toy/Stuck", &no_metadata(), None).unwrap();
     let call = tokio::spawn({
         let client = client.clone();
         async move { client.unary("/test.Toy/Hang", &Metadata::new(), None, Encoded::empty()).await }
     });
-    while toy.hanging.load(Ordering::SeqCst) < 2 {
+    while service.hanging.load(Ordering::SeqCst) < 2 {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     served.abort();
@@ -206,7 +211,7 @@ async fn a_lost_connection_fails_all_calls() {
     assert!(client.is_closed());
     assert_eq!(
         client
-            .unary("/test.Toy/Echo", &none(), None, Encoded::empty())
+            .unary("/test.Toy/Echo", &no_metadata(), None, Encoded::empty())
             .await
             .unwrap_err()
             .status
@@ -214,17 +219,20 @@ async fn a_lost_connection_fails_all_calls() {
             .0,
         14
     );
-    assert_eq!(toy.hanging.load(Ordering::SeqCst), 0);
+    assert_eq!(service.hanging.load(Ordering::SeqCst), 0);
 }
 
 #[tokio::test]
-async fn waits_for_a_stream_when_all_are_taken() {
+async fn calls_queue_at_max_concurrent_streams() {
     let config = Config {
         max_concurrent_streams: 2,
         ..Config::default()
     };
-    let (client, _toy) = pair(config, Options::default());
-    client.unary("/test.Toy/Echo", &none(), None, Encoded::empty()).await.unwrap();
+    let (client, _service) = pair(config, Options::default());
+    client
+        .unary("/test.Toy/Echo", &no_metadata(), None, Encoded::empty())
+        .await
+        .unwrap();
     let mut calls = tokio::task::JoinSet::new();
     for _ in 0..50 {
         let client = client.clone();
@@ -234,21 +242,21 @@ async fn waits_for_a_stream_when_all_are_taken() {
                 .await
         });
     }
-    while let Some(answer) = calls.join_next().await {
-        assert_eq!(answer.unwrap().unwrap(), "x");
+    while let Some(response) = calls.join_next().await {
+        assert_eq!(response.unwrap().unwrap(), "x");
     }
 }
 
 #[tokio::test]
-async fn the_connection_ends_with_its_last_handle() {
-    let toy = Arc::new(Toy::default());
+async fn dropping_the_last_handle_closes_the_connection() {
+    let service = Arc::new(TestService::default());
     let (ours, theirs) = tokio::io::duplex(64 * 1024);
-    let served = serve(ours, Config::default(), &toy);
+    let served = serve(ours, Config::default(), &service);
     let (client, connection) = connect(theirs, Options::default());
     let connection = tokio::spawn(connection);
     client
         .clone()
-        .unary("/test.Toy/Echo", &none(), None, Encoded::empty())
+        .unary("/test.Toy/Echo", &no_metadata(), None, Encoded::empty())
         .await
         .unwrap();
     drop(client);
@@ -268,18 +276,18 @@ async fn h2_echo(io: tokio::io::DuplexStream, window: u32) {
         let (request, mut respond) = accepted.unwrap();
         tokio::spawn(async move {
             let mut body = request.into_body();
-            let mut whole = Vec::new();
+            let mut received = Vec::new();
             while let Some(chunk) = body.data().await {
                 let chunk = chunk.unwrap();
                 body.flow_control().release_capacity(chunk.len()).unwrap();
-                whole.extend_from_slice(&chunk);
+                received.extend_from_slice(&chunk);
             }
             let response = http::Response::builder()
                 .header("content-type", "application/grpc")
                 .body(())
                 .unwrap();
             let mut send = respond.send_response(response, false).unwrap();
-            send.send_data(Bytes::from(whole), false).unwrap();
+            send.send_data(Bytes::from(received), false).unwrap();
             let mut trailers = http::HeaderMap::new();
             trailers.insert("grpc-status", http::HeaderValue::from_static("0"));
             trailers.insert("grpc-message", http::HeaderValue::from_static(""));
@@ -301,17 +309,17 @@ async fn calls_an_h2_server() {
                 let client = client.clone();
                 calls.spawn(async move {
                     let message: Vec<u8> = (0..len).map(|i| i as u8).collect();
-                    let answer = client
+                    let response = client
                         .unary("/any/Echo", &Metadata::new(), None, Encoded::copy_from(&message))
                         .await;
-                    assert!(answer.unwrap() == message);
+                    assert!(response.unwrap() == message);
                 });
             }
         }
         while let Some(done) = calls.join_next().await {
             done.unwrap();
         }
-        let (send, mut receive) = client.stream("/any/Bidi", &none(), None).unwrap();
+        let (send, mut receive) = client.stream("/any/Bidi", &no_metadata(), None).unwrap();
         for len in 0..300 {
             send.send(Encoded::from(vec![1; len])).await.unwrap();
         }
@@ -324,7 +332,7 @@ async fn calls_an_h2_server() {
 }
 
 #[tokio::test]
-async fn an_answer_that_is_not_grpc_is_a_status() {
+async fn non_grpc_response_maps_to_a_status() {
     let (ours, theirs) = tokio::io::duplex(16 * 1024);
     tokio::spawn(async move {
         let mut connection = h2::server::handshake(ours).await.unwrap();
@@ -339,26 +347,26 @@ async fn an_answer_that_is_not_grpc_is_a_status() {
     });
     let (client, connection) = connect(theirs, Options::default());
     tokio::spawn(connection);
-    let failed = client.unary("/any/Echo", &none(), None, Encoded::empty()).await.unwrap_err();
+    let failed = client.unary("/any/Echo", &no_metadata(), None, Encoded::empty()).await.unwrap_err();
     assert_eq!(failed.status.code.0, 14);
 }
 
 #[tokio::test]
-async fn a_server_that_goes_away_leaves_no_doubt() {
-    let toy = Arc::new(Toy::default());
+async fn goaway_fails_new_calls_as_unprocessed() {
+    let service = Arc::new(TestService::default());
     let (ours, theirs) = tokio::io::duplex(64 * 1024);
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-    let served = common::serve_until(ours, Config::default(), &toy, async {
+    let served = common::serve_until(ours, Config::default(), &service, async {
         let _ = stopped.await;
     });
     let (client, connection) = connect(theirs, Options::default());
     let connection = tokio::spawn(connection);
-    let (send, mut receive) = client.stream("/test.Toy/Bidi", &none(), None).unwrap();
+    let (send, mut receive) = client.stream("/test.Toy/Bidi", &no_metadata(), None).unwrap();
     send.send(Encoded::copy_from(b"one")).await.unwrap();
     receive.message().await.unwrap();
     stop.send(()).unwrap();
     let refused = loop {
-        if let Err(error) = client.unary("/test.Toy/Echo", &none(), None, Encoded::empty()).await {
+        if let Err(error) = client.unary("/test.Toy/Echo", &no_metadata(), None, Encoded::empty()).await {
             break error;
         }
         tokio::task::yield_now().await;
@@ -375,7 +383,7 @@ async fn a_server_that_goes_away_leaves_no_doubt() {
 
 /// Client and server enforce the same deadline. The caller's error must not depend on which fires first.
 #[tokio::test(start_paused = true)]
-async fn once_the_time_is_up_that_is_the_reason() {
+async fn errors_after_the_deadline_become_deadline_exceeded() {
     let timed_out = block(&[
         (":status", "200"),
         ("content-type", "application/grpc"),
@@ -389,10 +397,12 @@ async fn once_the_time_is_up_that_is_the_reason() {
             tokio::spawn(connection);
             let second = Some(Duration::from_secs(1));
             let call =
-                tokio::spawn(async move { client.unary("/test.Toy/Hang", &none(), second, Encoded::empty()).await });
+                tokio::spawn(
+                    async move { client.unary("/test.Toy/Hang", &no_metadata(), second, Encoded::empty()).await },
+                );
             let mut server = Peer {
                 io: ours,
-                toy: Arc::default(),
+                service: Arc::default(),
             };
             server.io.read_exact(&mut [0; PREFACE.len()]).await.unwrap();
             server.find(HEADERS).await;

@@ -7,21 +7,21 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use common::peer::*;
-use common::{PREFACE, Toy, frame, framed, serve};
+use common::{PREFACE, TestService, frame, framed, serve};
 use http2::Config;
 use proptest::prelude::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 #[tokio::test]
-async fn preface() {
-    let mut peer = Peer::silent(Config::default());
+async fn validates_the_preface() {
+    let mut peer = Peer::without_preface(Config::default());
     peer.send(b"GET / HTTP/1.1\r\n\r\n").await;
     peer.expect_goaway(PROTOCOL_ERROR).await;
-    let mut peer = Peer::silent(Config::default());
+    let mut peer = Peer::without_preface(Config::default());
     peer.send(PREFACE).await;
     peer.send(&frame(PING, 0, 0, &[0; 8])).await;
     peer.expect_goaway(PROTOCOL_ERROR).await;
-    let mut peer = Peer::silent(Config::default());
+    let mut peer = Peer::without_preface(Config::default());
     for byte in [PREFACE, &frame(SETTINGS, 0, 0, &[]), &frame(PING, 0, 0, b"slowly!!")].concat() {
         peer.send(&[byte]).await;
     }
@@ -29,7 +29,7 @@ async fn preface() {
 }
 
 #[tokio::test]
-async fn settings() {
+async fn validates_and_acknowledges_settings() {
     let mut peer = Peer::new(Config::default()).await;
     let first = peer.next().await.unwrap();
     assert_eq!((first.kind, first.flags), (SETTINGS, 0));
@@ -48,7 +48,7 @@ async fn settings() {
 }
 
 #[tokio::test]
-async fn frame_sizes() {
+async fn rejects_invalid_frame_sizes() {
     goaway_after(&[frame(PING, 0, 0, &[0; 7])], FRAME_SIZE_ERROR).await;
     goaway_after(
         &[frame(HEADERS, 4, 1, &grpc("/test.Toy/Bidi")), frame(DATA, 0, 1, &[0; 16_385])],
@@ -68,7 +68,7 @@ async fn frame_sizes() {
 }
 
 #[tokio::test]
-async fn frames_on_wrong_streams() {
+async fn rejects_frames_on_invalid_streams() {
     for kind in [DATA, HEADERS, PRIORITY, RST_STREAM, CONTINUATION] {
         goaway_after(
             &[frame(kind, 4, 0, &[0; 5][..if kind == RST_STREAM { 4 } else { 5 }])],
@@ -94,7 +94,7 @@ async fn frames_on_wrong_streams() {
 }
 
 #[tokio::test]
-async fn half_closed_and_closed_streams() {
+async fn handles_frames_on_half_closed_and_closed_streams() {
     let open = frame(HEADERS, 4, 1, &grpc("/test.Toy/Stuck"));
     let ended = frame(HEADERS, 5, 1, &grpc("/test.Toy/Stuck"));
     reset_after(&[ended.clone(), frame(DATA, 0, 1, b"x")], 1, STREAM_CLOSED).await;
@@ -125,39 +125,44 @@ async fn half_closed_and_closed_streams() {
 }
 
 #[tokio::test]
-async fn priorities() {
-    let on_itself = [&[0x80, 0, 0, 1, 255][..], &get()].concat();
-    reset_after(&[frame(HEADERS, 0x25, 1, &on_itself)], 1, PROTOCOL_ERROR).await;
-    let (start, end) = on_itself.split_at(9);
+async fn rejects_self_dependent_streams() {
+    let self_dependency = [&[0x80, 0, 0, 1, 255][..], &get()].concat();
+    reset_after(&[frame(HEADERS, 0x25, 1, &self_dependency)], 1, PROTOCOL_ERROR).await;
+    let (start, end) = self_dependency.split_at(9);
     reset_after(&[frame(HEADERS, 0x21, 1, start), frame(CONTINUATION, 4, 1, end)], 1, PROTOCOL_ERROR).await;
-    let on_itself = frame(PRIORITY, 0, 1, &[0, 0, 0, 1, 9]);
-    goaway_after(std::slice::from_ref(&on_itself), PROTOCOL_ERROR).await;
-    reset_after(&[frame(HEADERS, 4, 1, &grpc("/test.Toy/Stuck")), on_itself], 1, PROTOCOL_ERROR).await;
+    let self_dependency = frame(PRIORITY, 0, 1, &[0, 0, 0, 1, 9]);
+    goaway_after(std::slice::from_ref(&self_dependency), PROTOCOL_ERROR).await;
+    reset_after(
+        &[frame(HEADERS, 4, 1, &grpc("/test.Toy/Stuck")), self_dependency],
+        1,
+        PROTOCOL_ERROR,
+    )
+    .await;
 }
 
 #[tokio::test]
-async fn header_blocks() {
-    let whole = grpc("/test.Toy/Echo");
+async fn reassembles_and_validates_header_blocks() {
+    let headers = grpc("/test.Toy/Echo");
     // Split into three consecutive frames.
     let mut peer = Peer::new(Config::default()).await;
-    peer.send(&frame(HEADERS, 0, 1, &whole[..10])).await;
-    peer.send(&frame(CONTINUATION, 0, 1, &whole[10..11])).await;
-    peer.send(&frame(CONTINUATION, 4, 1, &whole[11..])).await;
+    peer.send(&frame(HEADERS, 0, 1, &headers[..10])).await;
+    peer.send(&frame(CONTINUATION, 0, 1, &headers[10..11])).await;
+    peer.send(&frame(CONTINUATION, 4, 1, &headers[11..])).await;
     peer.send(&frame(DATA, 1, 1, &framed(b"hello"))).await;
     assert_eq!(peer.find(DATA).await.payload, framed(b"hello"));
     // With padding and priority.
     let mut peer = Peer::new(Config::default()).await;
-    let padded = [&[3, 0, 0, 0, 0, 7][..], &whole, &[0; 3]].concat();
+    let padded = [&[3, 0, 0, 0, 0, 7][..], &headers, &[0; 3]].concat();
     peer.send(&frame(HEADERS, 0x2c, 1, &padded)).await;
     peer.send(&frame(DATA, 0x9, 1, &[&[2][..], &framed(b"hello"), &[0; 2]].concat()))
         .await;
     assert_eq!(peer.find(DATA).await.payload, framed(b"hello"));
 
-    let begun = frame(HEADERS, 0, 1, &whole[..10]);
-    goaway_after(&[begun.clone(), frame(DATA, 0, 1, b"x")], PROTOCOL_ERROR).await;
-    goaway_after(&[begun.clone(), frame(CONTINUATION, 4, 3, b"x")], PROTOCOL_ERROR).await;
-    goaway_after(&[begun.clone(), frame(HEADERS, 4, 1, b"x")], PROTOCOL_ERROR).await;
-    goaway_after(&[begun.clone(), frame(0x99, 0, 0, b"x")], PROTOCOL_ERROR).await;
+    let unfinished = frame(HEADERS, 0, 1, &headers[..10]);
+    goaway_after(&[unfinished.clone(), frame(DATA, 0, 1, b"x")], PROTOCOL_ERROR).await;
+    goaway_after(&[unfinished.clone(), frame(CONTINUATION, 4, 3, b"x")], PROTOCOL_ERROR).await;
+    goaway_after(&[unfinished.clone(), frame(HEADERS, 4, 1, b"x")], PROTOCOL_ERROR).await;
+    goaway_after(&[unfinished.clone(), frame(0x99, 0, 0, b"x")], PROTOCOL_ERROR).await;
     goaway_after(&[frame(CONTINUATION, 4, 1, b"x")], PROTOCOL_ERROR).await;
     goaway_after(&[frame(HEADERS, 0xc, 1, &[200, 0])], PROTOCOL_ERROR).await;
     goaway_after(
@@ -169,7 +174,7 @@ async fn header_blocks() {
 }
 
 #[tokio::test]
-async fn malformed_requests() {
+async fn resets_malformed_requests() {
     const START: [(&str, &str); 4] = [(":method", "GET"), (":scheme", "http"), (":path", "/text"), (":authority", "x")];
     let with = |more: &[(&'static str, &'static str)]| [&START[..], more].concat();
     let cases: Vec<Vec<(&str, &str)>> = vec![
@@ -208,7 +213,7 @@ async fn malformed_requests() {
 }
 
 #[tokio::test]
-async fn windows() {
+async fn validates_and_respects_send_windows() {
     goaway_after(&[frame(WINDOW_UPDATE, 0, 0, &[0; 4])], PROTOCOL_ERROR).await;
     goaway_after(&[frame(WINDOW_UPDATE, 0, 0, &[0x7f, 0xff, 0xff, 0xff])], FLOW_CONTROL_ERROR).await;
     let open = frame(HEADERS, 4, 1, &grpc("/test.Toy/Stuck"));
@@ -239,13 +244,13 @@ async fn windows() {
 }
 
 #[tokio::test]
-async fn our_windows_are_enforced() {
+async fn enforces_receive_windows() {
     let config = || Config {
         initial_stream_window: 100_000,
         initial_connection_window: 200_000,
         ..Config::default()
     };
-    // `Stuck` reads nothing, so only the connection window keeps being replenished.
+    // `StalledSocket` reads nothing, so only the connection window keeps being replenished.
     let mut peer = Peer::new(config()).await;
     peer.send(&frame(HEADERS, 4, 1, &grpc("/test.Toy/Stuck"))).await;
     let messages = framed(&[0; 9_995]);
@@ -276,15 +281,15 @@ async fn a_handler_that_reads_opens_the_window() {
         peer.send(&frame(DATA, 0, 1, &framed(&[0; 9_995]))).await;
     }
     peer.expect_alive().await;
-    peer.toy.go_on.notify_one();
+    peer.service.resume.notify_one();
     for _ in 0..2 {
         peer.send(&frame(DATA, 0, 1, &framed(&[0; 9_995]))).await;
     }
-    let mut given_back = 0;
-    while given_back < 50_000 {
+    let mut replenished = 0;
+    while replenished < 50_000 {
         let update = peer.find(WINDOW_UPDATE).await;
         if update.stream == 1 {
-            given_back += update.code();
+            replenished += update.code();
         }
     }
 }
@@ -308,12 +313,12 @@ async fn too_many_streams_are_refused() {
 
 /// Clients retry a refused stream transparently only once, so the retry must not use the same connection.
 #[tokio::test]
-async fn what_a_server_that_goes_has_not_begun_is_to_be_made_elsewhere() {
+async fn unprocessed_call_gets_goaway_then_refused_stream() {
     let mut peer = Peer::new(Config::default()).await;
     peer.send(&frame(HEADERS, 4, 1, &grpc("/test.Toy/Bidi"))).await;
     peer.send(&frame(HEADERS, 4, 3, &grpc("/test.Toy/Gone"))).await;
     peer.send(&frame(DATA, 1, 3, &framed(b""))).await;
-    while peer.next().await.expect("a frame").kind != GOAWAY {}
+    while peer.next().await.expect("GOAWAY").kind != GOAWAY {}
     let ping = peer.next().await.expect("a ping");
     assert_eq!(ping.kind, PING);
     let refused = peer.next().await.expect("a reset");
@@ -326,7 +331,7 @@ async fn what_a_server_that_goes_has_not_begun_is_to_be_made_elsewhere() {
 }
 
 #[tokio::test]
-async fn header_lists_that_are_too_large() {
+async fn rejects_oversized_header_lists() {
     let config = || Config {
         max_header_list_bytes: 2000,
         ..Config::default()
@@ -376,7 +381,7 @@ async fn flood(unit: impl Fn(u32) -> Vec<u8>) {
 }
 
 #[tokio::test]
-async fn floods() {
+async fn frame_floods_close_the_connection() {
     flood(|_| frame(SETTINGS, 0, 0, &[])).await;
     flood(|_| frame(PING, 0, 0, &[0; 8])).await;
     flood(|_| frame(DATA, 0, 1, &[])).await;
@@ -391,7 +396,7 @@ async fn floods() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pings_that_come_too_fast() {
+async fn enforces_the_keepalive_policy() {
     let ping = frame(PING, 0, 0, &[0; 8]);
     // With an open call, one ping per five seconds is allowed.
     let mut peer = Peer::new(Config::default()).await;
@@ -427,35 +432,35 @@ async fn pings_that_come_too_fast() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn probes_of_the_window_wait_among_small_calls() {
-    let probe = frame(PING, 0, 0, &[2, 4, 16, 16, 9, 14, 7, 7]);
+async fn bdp_ping_acks_are_delayed_during_small_calls() {
+    let bdp_ping = frame(PING, 0, 0, &[2, 4, 16, 16, 9, 14, 7, 7]);
     let echo = |stream, bytes| {
         let body = framed(&vec![0; bytes]);
         [frame(HEADERS, 4, stream, &grpc("/test.Toy/Echo")), frame(DATA, 1, stream, &body)].concat()
     };
     let mut peer = Peer::new(Config::default()).await;
     let rounds = [
-        ("the first", 1, probe.clone(), false),
-        ("soon after another", 3, probe.clone(), true),
-        ("a keep-alive", 5, frame(PING, 0, 0, &[0; 8]), false),
-        ("before a long answer", 7, [probe.clone(), echo(9, 16_379)].concat(), false),
-        ("behind a long answer", 11, probe.clone(), false),
-        ("among small calls again", 13, [probe, echo(15, 10)].concat(), true),
+        ("the first", 1, bdp_ping.clone(), false),
+        ("soon after another", 3, bdp_ping.clone(), true),
+        ("a keepalive", 5, frame(PING, 0, 0, &[0; 8]), false),
+        ("before a large response", 7, [bdp_ping.clone(), echo(9, 16_379)].concat(), false),
+        ("after a large response", 11, bdp_ping.clone(), false),
+        ("among small calls again", 13, [bdp_ping, echo(15, 10)].concat(), true),
     ];
-    for (what, stream, frames, waits) in rounds {
+    for (case, stream, frames, is_delayed) in rounds {
         peer.send(&echo(stream, 10)).await;
         while peer.find(DATA).await.stream != stream {}
         // The paused clock advances only when all tasks are idle, so elapsed time means that the server waited for a
         // timer.
         let sent = tokio::time::Instant::now();
         peer.send(&frames).await;
-        assert_eq!(peer.find(PING).await.payload, frames[9..17], "{what}");
-        assert_eq!(!sent.elapsed().is_zero(), waits, "{what}");
+        assert_eq!(peer.find(PING).await.payload, frames[9..17], "{case}");
+        assert_eq!(!sent.elapsed().is_zero(), is_delayed, "{case}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_peer_is_pinged_and_then_left() {
+async fn keepalive_timeout_closes_the_connection() {
     let mut peer = Peer::new(Config::default()).await;
     peer.expect_alive().await;
     let start = tokio::time::Instant::now();
@@ -469,8 +474,8 @@ async fn a_silent_peer_is_pinged_and_then_left() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_without_a_preface_is_left() {
-    let peer = Peer::silent(Config::default());
+async fn handshake_timeout_closes_the_connection() {
+    let peer = Peer::without_preface(Config::default());
     let start = tokio::time::Instant::now();
     peer.expect_goaway(4).await;
     assert_eq!(start.elapsed().as_secs(), 120);
@@ -483,14 +488,14 @@ async fn a_lost_connection_ends_its_calls() {
         peer.send(&frame(HEADERS, 4, stream, &grpc("/test.Toy/Stuck"))).await;
     }
     peer.expect_alive().await;
-    assert_eq!(peer.toy.hanging.load(Ordering::SeqCst), 3);
-    let toy = peer.toy.clone();
+    assert_eq!(peer.service.hanging.load(Ordering::SeqCst), 3);
+    let service = peer.service.clone();
     drop(peer.io);
-    while toy.hanging.load(Ordering::SeqCst) > 0 {
+    while service.hanging.load(Ordering::SeqCst) > 0 {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    assert_eq!(toy.handled.load(Ordering::SeqCst), 3);
-    assert_eq!(toy.last_code.load(Ordering::SeqCst), 1);
+    assert_eq!(service.handled.load(Ordering::SeqCst), 3);
+    assert_eq!(service.last_code.load(Ordering::SeqCst), 1);
 }
 
 fn any_frame() -> impl Strategy<Value = Vec<u8>> {
@@ -515,13 +520,13 @@ proptest! {
 
     /// No input makes the server panic or hang, and no call outlives its connection.
     #[test]
-    fn any_frames(frames in proptest::collection::vec(any_frame(), 1..40),
+    fn arbitrary_frames_leak_no_calls(frames in proptest::collection::vec(any_frame(), 1..40),
         tail in proptest::collection::vec(any::<u8>(), 0..50)) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
         runtime.block_on(async {
-            let toy = Arc::new(Toy::default());
+            let service = Arc::new(TestService::default());
             let (ours, mut theirs) = tokio::io::duplex(1 << 20);
-            let served = serve(ours, Config::default(), &toy);
+            let served = serve(ours, Config::default(), &service);
             let _ = theirs.write_all(PREFACE).await;
             let _ = theirs.write_all(&frame(SETTINGS, 0, 0, &[])).await;
             for frame in &frames {
@@ -532,8 +537,8 @@ proptest! {
             let mut all = Vec::new();
             theirs.read_to_end(&mut all).await.unwrap();
             served.await.unwrap();
-            assert_eq!(toy.hanging.load(Ordering::SeqCst), 0);
-            assert_eq!(toy.started.load(Ordering::SeqCst), toy.handled.load(Ordering::SeqCst));
+            assert_eq!(service.hanging.load(Ordering::SeqCst), 0);
+            assert_eq!(service.started.load(Ordering::SeqCst), service.handled.load(Ordering::SeqCst));
         });
     }
 }

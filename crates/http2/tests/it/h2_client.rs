@@ -7,27 +7,27 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use common::{Toy, framed, serve, unframed};
+use common::{TestService, framed, serve, unframed};
 use h2::client::SendRequest;
 use http2::Config;
 use tokio::io::DuplexStream;
 
-struct Answer {
+struct GrpcResponse {
     headers: http::HeaderMap,
     messages: Vec<Vec<u8>>,
     status: String,
     text: String,
 }
 
-async fn connect(config: Config, builder: &h2::client::Builder) -> (SendRequest<Bytes>, Arc<Toy>) {
-    let toy = Arc::new(Toy::default());
+async fn connect(config: Config, builder: &h2::client::Builder) -> (SendRequest<Bytes>, Arc<TestService>) {
+    let service = Arc::new(TestService::default());
     let (ours, theirs): (DuplexStream, DuplexStream) = tokio::io::duplex(64 * 1024);
-    serve(ours, config, &toy);
+    serve(ours, config, &service);
     let (send, connection) = builder.handshake(theirs).await.unwrap();
     tokio::spawn(async move {
         let _ = connection.await;
     });
-    (send, toy)
+    (send, service)
 }
 
 fn request(path: &str) -> http::Request<()> {
@@ -40,7 +40,7 @@ fn request(path: &str) -> http::Request<()> {
         .unwrap()
 }
 
-async fn finish(response: h2::client::ResponseFuture) -> Answer {
+async fn finish(response: h2::client::ResponseFuture) -> GrpcResponse {
     let response = response.await.unwrap();
     let headers = response.headers().clone();
     let mut body = response.into_body();
@@ -56,7 +56,7 @@ async fn finish(response: h2::client::ResponseFuture) -> Answer {
             .get(name)
             .map_or(String::new(), |value| value.to_str().unwrap().to_string())
     };
-    Answer {
+    GrpcResponse {
         headers,
         messages: unframed(&bytes),
         status: text("grpc-status"),
@@ -79,7 +79,7 @@ async fn upload(mut stream: h2::SendStream<Bytes>, body: Vec<u8>) {
     let _ = stream.send_data(Bytes::new(), true);
 }
 
-async fn call(send: &SendRequest<Bytes>, request: http::Request<()>, body: Vec<u8>) -> Answer {
+async fn call(send: &SendRequest<Bytes>, request: http::Request<()>, body: Vec<u8>) -> GrpcResponse {
     let mut send = send.clone().ready().await.unwrap();
     let (response, stream) = send.send_request(request, false).unwrap();
     tokio::spawn(upload(stream, body));
@@ -88,33 +88,36 @@ async fn call(send: &SendRequest<Bytes>, request: http::Request<()>, body: Vec<u
 
 #[tokio::test]
 async fn unary_calls() {
-    let (send, toy) = connect(Config::default(), &h2::client::Builder::new()).await;
+    let (send, service) = connect(Config::default(), &h2::client::Builder::new()).await;
     for round in 0..20u8 {
-        let answer = call(&send, request("/test.Toy/Echo"), framed(&[round; 40])).await;
-        assert_eq!((answer.status.as_str(), &answer.messages), ("0", &vec![vec![round; 40]]));
-        assert_eq!(answer.headers["content-type"], "application/grpc");
+        let response = call(&send, request("/test.Toy/Echo"), framed(&[round; 40])).await;
+        assert_eq!((response.status.as_str(), &response.messages), ("0", &vec![vec![round; 40]]));
+        assert_eq!(response.headers["content-type"], "application/grpc");
     }
-    let answer = call(&send, request("/test.Toy/Later"), framed(b"x")).await;
-    assert_eq!((answer.status.as_str(), answer.messages), ("0", vec![b"x".to_vec()]));
-    let answer = call(&send, request("/test.Toy/Echo"), framed(b"")).await;
-    assert_eq!((answer.status.as_str(), answer.messages), ("0", vec![vec![]]));
-    let answer = call(&send, request("/test.Toy/Fail"), framed(&9u32.to_be_bytes())).await;
-    assert_eq!((answer.status.as_str(), answer.text.as_str()), ("9", "it failed: 100%25 %E2%98%A0"));
-    assert!(answer.messages.is_empty());
-    let answer = call(&send, request("/test.Toy/Metadata"), framed(b"")).await;
-    assert_eq!(answer.messages, [b"peer token=secret".to_vec()]);
-    assert_eq!(toy.started.load(Ordering::SeqCst), 24);
-    assert_eq!(toy.handled.load(Ordering::SeqCst), 24);
+    let response = call(&send, request("/test.Toy/Later"), framed(b"x")).await;
+    assert_eq!((response.status.as_str(), response.messages), ("0", vec![b"x".to_vec()]));
+    let response = call(&send, request("/test.Toy/Echo"), framed(b"")).await;
+    assert_eq!((response.status.as_str(), response.messages), ("0", vec![vec![]]));
+    let response = call(&send, request("/test.Toy/Fail"), framed(&9u32.to_be_bytes())).await;
+    assert_eq!(
+        (response.status.as_str(), response.text.as_str()),
+        ("9", "it failed: 100%25 %E2%98%A0")
+    );
+    assert!(response.messages.is_empty());
+    let response = call(&send, request("/test.Toy/Metadata"), framed(b"")).await;
+    assert_eq!(response.messages, [b"peer token=secret".to_vec()]);
+    assert_eq!(service.started.load(Ordering::SeqCst), 24);
+    assert_eq!(service.handled.load(Ordering::SeqCst), 24);
 }
 
 #[tokio::test]
-async fn refusals() {
+async fn invalid_calls_fail_like_grpc_go() {
     let config = Config {
         max_receive_message_bytes: 1000,
         max_send_message_bytes: 2000,
         ..Config::default()
     };
-    let (send, _toy) = connect(config, &h2::client::Builder::new()).await;
+    let (send, _service) = connect(config, &h2::client::Builder::new()).await;
     let cases: [(&str, Vec<u8>, &str, &str); 11] = [
         ("/none.Svc/X", framed(b""), "12", "unknown service none.Svc"),
         ("/test.Toy/X", framed(b""), "12", "unknown method X for service test.Toy"),
@@ -144,14 +147,14 @@ async fn refusals() {
         ),
     ];
     for (path, body, status, text) in cases {
-        let answer = call(&send, request(path), body).await;
-        assert_eq!((answer.status.as_str(), answer.text.as_str()), (status, text));
+        let response = call(&send, request(path), body).await;
+        assert_eq!((response.status.as_str(), response.text.as_str()), (status, text));
     }
     let mut zipped = request("/test.Toy/Echo");
     zipped.headers_mut().insert("grpc-encoding", "snappy".parse().unwrap());
-    let answer = call(&send, zipped, framed(b"")).await;
-    assert_eq!(answer.status, "12");
-    assert_eq!(answer.text, "grpc: Decompressor is not installed for grpc-encoding \"snappy\"");
+    let response = call(&send, zipped, framed(b"")).await;
+    assert_eq!(response.status, "12");
+    assert_eq!(response.text, "grpc: Decompressor is not installed for grpc-encoding \"snappy\"");
     let odd_fields = [
         ("grpc-encoding", "identity", "0", ""),
         ("x-bin", "YQ==", "0", ""),
@@ -173,15 +176,15 @@ async fn refusals() {
     for (name, value, status, text) in odd_fields {
         let mut odd = request("/test.Toy/Echo");
         odd.headers_mut().insert(name, value.parse().unwrap());
-        let answer = call(&send, odd, framed(b"")).await;
-        assert_eq!((answer.status.as_str(), answer.text.as_str()), (status, text));
+        let response = call(&send, odd, framed(b"")).await;
+        assert_eq!((response.status.as_str(), response.text.as_str()), (status, text));
     }
 }
 
 /// The HTTP handler receives the headers that the transport would consume for gRPC, such as `grpc-timeout`.
 #[tokio::test]
 async fn plain_requests_keep_their_fields() {
-    let (send, _toy) = connect(Config::default(), &h2::client::Builder::new()).await;
+    let (send, _service) = connect(Config::default(), &h2::client::Builder::new()).await;
     let mut ready = send.ready().await.unwrap();
     let mut get = http::Request::get("http://localhost/fields");
     let fields = [
@@ -201,33 +204,36 @@ async fn plain_requests_keep_their_fields() {
 }
 
 #[tokio::test]
-async fn deadlines() {
-    let (send, toy) = connect(Config::default(), &h2::client::Builder::new()).await;
+async fn deadline_drops_the_handler() {
+    let (send, service) = connect(Config::default(), &h2::client::Builder::new()).await;
     for path in ["/test.Toy/Hang", "/test.Toy/Stuck"] {
         let mut request = request(path);
         request.headers_mut().insert("grpc-timeout", "20m".parse().unwrap());
-        let answer = call(&send, request, framed(b"")).await;
-        assert_eq!((answer.status.as_str(), answer.text.as_str()), ("4", "context deadline exceeded"));
+        let response = call(&send, request, framed(b"")).await;
+        assert_eq!(
+            (response.status.as_str(), response.text.as_str()),
+            ("4", "context deadline exceeded")
+        );
     }
-    assert_eq!(toy.hanging.load(Ordering::SeqCst), 0);
+    assert_eq!(service.hanging.load(Ordering::SeqCst), 0);
     let mut bad = request("/test.Toy/Echo");
     bad.headers_mut().insert("grpc-timeout", "soon".parse().unwrap());
     assert_eq!(call(&send, bad, framed(b"")).await.status, "13");
 }
 
 #[tokio::test]
-async fn streams() {
-    let (send, _toy) = connect(Config::default(), &h2::client::Builder::new()).await;
+async fn streaming_calls() {
+    let (send, _service) = connect(Config::default(), &h2::client::Builder::new()).await;
     let many = [300u32.to_be_bytes(), 10_000u32.to_be_bytes()].concat();
-    let answer = call(&send, request("/test.Toy/Many"), framed(&many)).await;
-    assert_eq!(answer.messages.len(), 300);
-    assert!(answer.messages.iter().all(|message| message == &[9; 10_000]));
+    let response = call(&send, request("/test.Toy/Many"), framed(&many)).await;
+    assert_eq!(response.messages.len(), 300);
+    assert!(response.messages.iter().all(|message| message == &[9; 10_000]));
     let body: Vec<u8> = (0..500usize).flat_map(|len| framed(&vec![1; len])).collect();
-    let answer = call(&send, request("/test.Toy/Count"), body.clone()).await;
-    assert_eq!(answer.messages, [[500u32.to_be_bytes(), 124_750u32.to_be_bytes()].concat()]);
-    let answer = call(&send, request("/test.Toy/Bidi"), body.clone()).await;
-    assert_eq!(answer.status, "0");
-    assert!(answer.messages == unframed(&body));
+    let response = call(&send, request("/test.Toy/Count"), body.clone()).await;
+    assert_eq!(response.messages, [[500u32.to_be_bytes(), 124_750u32.to_be_bytes()].concat()]);
+    let response = call(&send, request("/test.Toy/Bidi"), body.clone()).await;
+    assert_eq!(response.status, "0");
+    assert!(response.messages == unframed(&body));
 }
 
 #[tokio::test]
@@ -243,26 +249,26 @@ async fn large_messages_through_small_windows() {
         initial_connection_window: 100_000,
         ..Config::default()
     };
-    let (send, _toy) = connect(config, &builder).await;
+    let (send, _service) = connect(config, &builder).await;
     for path in ["/test.Toy/Echo", "/test.Toy/Bidi", "/test.Toy/Later"] {
         let message: Vec<u8> = (0..1_000_000u32).map(|i| (i / 7) as u8).collect();
-        let answer = call(&send, request(path), framed(&message)).await;
-        assert_eq!(answer.status, "0");
-        assert!(answer.messages == [message]);
+        let response = call(&send, request(path), framed(&message)).await;
+        assert_eq!(response.status, "0");
+        assert!(response.messages == [message]);
     }
 }
 
 #[tokio::test]
-async fn many_calls_at_once() {
-    let (send, _toy) = connect(Config::default(), &h2::client::Builder::new()).await;
+async fn many_concurrent_calls() {
+    let (send, _service) = connect(Config::default(), &h2::client::Builder::new()).await;
     let mut calls = tokio::task::JoinSet::new();
     for number in 0..1000u32 {
         let send = send.clone();
         calls.spawn(async move {
             let path = ["/test.Toy/Echo", "/test.Toy/Later", "/test.Toy/Bidi"][number as usize % 3];
             let message = number.to_be_bytes().repeat(number as usize % 700 + 1);
-            let answer = call(&send, request(path), framed(&message)).await;
-            assert!(answer.messages == [message]);
+            let response = call(&send, request(path), framed(&message)).await;
+            assert!(response.messages == [message]);
         });
     }
     while let Some(done) = calls.join_next().await {
@@ -272,25 +278,25 @@ async fn many_calls_at_once() {
 
 #[tokio::test]
 async fn resets_drop_the_handler() {
-    let (send, toy) = connect(Config::default(), &h2::client::Builder::new()).await;
+    let (send, service) = connect(Config::default(), &h2::client::Builder::new()).await;
     for path in ["/test.Toy/Hang", "/test.Toy/Stuck"] {
         let mut ready = send.clone().ready().await.unwrap();
         let (_response, mut stream) = ready.send_request(request(path), false).unwrap();
         stream.send_data(Bytes::from(framed(b"")), false).unwrap();
-        while toy.hanging.load(Ordering::SeqCst) == 0 {
+        while service.hanging.load(Ordering::SeqCst) == 0 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         stream.send_reset(h2::Reason::CANCEL);
-        while toy.hanging.load(Ordering::SeqCst) == 1 {
+        while service.hanging.load(Ordering::SeqCst) == 1 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
-    assert_eq!(toy.last_code.load(Ordering::SeqCst), 1);
+    assert_eq!(service.last_code.load(Ordering::SeqCst), 1);
 }
 
 #[tokio::test]
 async fn plain_requests() {
-    let (send, _toy) = connect(Config::default(), &h2::client::Builder::new()).await;
+    let (send, _service) = connect(Config::default(), &h2::client::Builder::new()).await;
     let body: Vec<u8> = (0..300_000u32).map(|i| i as u8).collect();
     let mut ready = send.clone().ready().await.unwrap();
     let post = http::Request::post("http://localhost/echo").body(()).unwrap();
@@ -325,11 +331,11 @@ async fn plain_requests() {
 }
 
 #[tokio::test]
-async fn shutdown_finishes_what_is_open() {
-    let toy = Arc::new(Toy::default());
+async fn graceful_shutdown_completes_open_calls() {
+    let service = Arc::new(TestService::default());
     let (ours, theirs) = tokio::io::duplex(64 * 1024);
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-    let served = common::serve_until(ours, Config::default(), &toy, async {
+    let served = common::serve_until(ours, Config::default(), &service, async {
         let _ = stopped.await;
     });
     let (send, connection) = h2::client::handshake(theirs).await.unwrap();
@@ -355,18 +361,18 @@ async fn shutdown_finishes_what_is_open() {
 
 /// The handler produces only a prefix of the response. A client that reads receives all of it, at any window size.
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_is_made_as_it_is_read() {
-    let (len, begun) = (300_000, 70_000);
-    for window in [1000, 65_535, begun as u32 + 5, 4 << 20] {
+async fn partial_response_is_completed_on_demand() {
+    let (len, prefix_len) = (300_000, 70_000);
+    for window in [1000, 65_535, prefix_len as u32 + 5, 4 << 20] {
         let mut builder = h2::client::Builder::new();
         builder
             .initial_window_size(window)
             .initial_connection_window_size(window.max(65_535));
-        let (send, toy) = connect(Config::default(), &builder).await;
-        let asked = [(len as u32).to_be_bytes(), (begun as u32).to_be_bytes()].concat();
-        let answer = call(&send, request("/test.Toy/Begun"), framed(&asked)).await;
-        assert_eq!(answer.status, "0", "window {window}");
-        assert!(answer.messages == [common::pattern(len)], "window {window}");
-        assert_eq!(toy.sent_bytes.load(Ordering::SeqCst), len as u64);
+        let (send, service) = connect(Config::default(), &builder).await;
+        let params = [(len as u32).to_be_bytes(), (prefix_len as u32).to_be_bytes()].concat();
+        let response = call(&send, request("/test.Toy/Begun"), framed(&params)).await;
+        assert_eq!(response.status, "0", "window {window}");
+        assert!(response.messages == [common::pattern(len)], "window {window}");
+        assert_eq!(service.sent_bytes.load(Ordering::SeqCst), len as u64);
     }
 }

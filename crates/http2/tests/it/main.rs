@@ -2,7 +2,7 @@
 
 mod client;
 mod common;
-mod early_answers;
+mod early_responses;
 mod frames;
 mod h2_client;
 mod windows;

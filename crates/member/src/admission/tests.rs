@@ -18,7 +18,7 @@ fn write(id: u64, identity: u64, connection: u64, len: usize) -> Submission {
 }
 
 #[test]
-fn more_connections_gain_an_identity_nothing() {
+fn more_connections_do_not_raise_an_identitys_share() {
     let mut queue = FairQueue::default();
     (0..1000).for_each(|id| queue.push(write(id, 1, id % 100, 30_000)));
     (1000..2000).for_each(|id| queue.push(write(id, 2, 0, 10_000)));

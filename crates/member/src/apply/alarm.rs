@@ -7,12 +7,12 @@ use backend::{Bucket, schema};
 use bytes::Bytes;
 
 use super::data::header;
-use super::{Applier, ApplyOutcome, Fact};
+use super::{Applier, ApplyEvent, ApplyOutcome};
 use crate::request::Request;
 
 impl Applier {
     /// The error for a request that an active alarm blocks. Alarms go through the Raft log, so all members agree.
-    pub(super) fn closed_by_alarm(&self, request: &Request) -> Option<Error> {
+    pub(super) fn blocked_by_alarm(&self, request: &Request) -> Option<Error> {
         let alarms = &self.parts.alarms;
         if alarms.corrupt() && request.is_data() {
             return Some(Error::Corrupt);
@@ -28,42 +28,48 @@ impl Applier {
         cost == 0 || self.parts.quota.fits(self.parts.backend.size(), cost)
     }
 
-    pub(super) fn alarm(&mut self, request: &AlarmRequest, done: &mut ApplyOutcome) -> Result<AlarmResponse, Status> {
+    pub(super) fn alarm(
+        &mut self,
+        request: &AlarmRequest,
+        outcome: &mut ApplyOutcome,
+    ) -> Result<AlarmResponse, Status> {
         let alarms = &self.parts.alarms;
-        let any = request.alarm == AlarmType::None as i32;
-        let this = AlarmMember {
+        let is_any_type = request.alarm == AlarmType::None as i32;
+        let target = AlarmMember {
             member_id: request.member_id,
             alarm: request.alarm,
         };
-        let key = || schema::alarm_key(&this);
-        let shown = match AlarmAction::try_from(request.action) {
+        let key = || schema::alarm_key(&target);
+        let listed = match AlarmAction::try_from(request.action) {
             // Alarm types that no etcd version defines are stored and listed too.
             Ok(AlarmAction::Get) => {
                 let all = alarms.list(AlarmType::None);
-                all.into_iter().filter(|alarm| any || alarm.alarm == request.alarm).collect()
+                all.into_iter()
+                    .filter(|alarm| is_any_type || alarm.alarm == request.alarm)
+                    .collect()
             }
-            _ if any => Vec::new(),
+            _ if is_any_type => Vec::new(),
             Ok(AlarmAction::Activate) => {
-                if alarms.raise(this.member_id, this.alarm) {
+                if alarms.raise(target.member_id, target.alarm) {
                     self.parts.writer.batch().put(Bucket::Alarm, key(), Bytes::new());
-                    done.facts.push(Fact::Raised(this));
+                    outcome.facts.push(ApplyEvent::Raised(target));
                 }
-                vec![this]
+                vec![target]
             }
             Ok(AlarmAction::Deactivate) => {
-                let lowered = alarms.lower(this.member_id, this.alarm);
-                if lowered {
+                let was_active = alarms.clear(target.member_id, target.alarm);
+                if was_active {
                     self.parts.writer.batch().delete(Bucket::Alarm, key());
-                    done.facts.push(Fact::Lowered(this));
+                    outcome.facts.push(ApplyEvent::Lowered(target));
                 }
-                if lowered { vec![this] } else { Vec::new() }
+                if was_active { vec![target] } else { Vec::new() }
             }
             // etcd crashes on an unknown action. Here it changes nothing on any member.
             Err(_) => return Err(Status::new(Code::InvalidArgument, "etcdserver: unknown alarm action")),
         };
         Ok(AlarmResponse {
             header: header(self.parts.writer.revision()),
-            alarms: shown,
+            alarms: listed,
         })
     }
 }

@@ -9,7 +9,7 @@ use api::pb::etcdserverpb::{
 };
 use api::{LeaseId, Status};
 
-use super::{Applier, ApplyError, ApplyOutcome, Outcome, Response};
+use super::{Applier, ApplyError, ApplyOutcome, Execution, Response};
 use crate::cluster::Version;
 use crate::replicate::Committed;
 
@@ -17,7 +17,7 @@ use crate::replicate::Committed;
 type Executed<T> = Result<Result<T, Status>, ApplyError>;
 
 /// From this cluster version on, every member persists lease checkpoints.
-const CHECKPOINTS_KEPT_FROM: Version = Version::new(3, 6, 0);
+const CHECKPOINTS_PERSISTED_FROM: Version = Version::new(3, 6, 0);
 
 pub(super) fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader {
@@ -59,17 +59,17 @@ impl Applier {
         entry: &Committed,
         id: u64,
         request: &CompactionRequest,
-        done: &mut ApplyOutcome,
-    ) -> Result<Outcome, ApplyError> {
+        outcome: &mut ApplyOutcome,
+    ) -> Result<Execution, ApplyError> {
         let job = match self.parts.writer.compact(request.revision) {
             Ok(job) => job,
-            Err(error) => return Ok(Outcome::of(id, Err(Applier::store_error(entry, error)?))),
+            Err(error) => return Ok(Execution::of(id, Err(Applier::store_error(entry, error)?))),
         };
-        done.compactions.push(job);
+        outcome.compactions.push(job);
         let response = CompactionResponse {
             header: header(self.parts.writer.revision()),
         };
-        Ok(Outcome::of(id, Ok(Response::Compaction(response))))
+        Ok(Execution::of(id, Ok(Response::Compaction(response))))
     }
 
     pub(super) fn lease_grant(
@@ -111,13 +111,13 @@ impl Applier {
     }
 
     pub(super) fn lease_checkpoint(&mut self, now: Duration, request: &LeaseCheckpointRequest) -> Response {
-        let keep =
-            self.parts.lease_checkpoint_persist || self.cluster_version().is_some_and(|v| v >= CHECKPOINTS_KEPT_FROM);
+        let persist = self.parts.lease_checkpoint_persist
+            || self.cluster_version().is_some_and(|v| v >= CHECKPOINTS_PERSISTED_FROM);
         for checkpoint in &request.checkpoints {
             let batch = self.parts.writer.batch();
             self.parts
                 .leases
-                .checkpoint(LeaseId(checkpoint.id), checkpoint.remaining_ttl, keep, now, batch);
+                .checkpoint(LeaseId(checkpoint.id), checkpoint.remaining_ttl, persist, now, batch);
         }
         Response::Done
     }

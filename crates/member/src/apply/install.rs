@@ -26,37 +26,37 @@ impl Applier {
         &mut self,
         incoming: &Incoming,
         opened: &mut dyn FnMut(),
-        done: &mut ApplyOutcome,
+        outcome: &mut ApplyOutcome,
     ) -> Result<(), ApplyError> {
         let (index, term) = (incoming.index(), incoming.term());
         assert!(
             index > self.last.0,
-            "a snapshot of index {index} behind applied entry {}",
+            "a snapshot of index {index} is not ahead of applied entry {}",
             self.last.0
         );
         takes(Way::SnapshotInstalled);
-        self.change_over(incoming, opened)
+        self.replace_state(incoming, opened)
             .map_err(|error| ApplyError::Snapshot { index: index.0, error })?;
         self.parts.consistent_index = self.parts.backend.consistent_index();
         self.load_quotas(false);
         self.last = (index, term);
         self.snapshot_at = index;
-        self.bytes_since = 0;
+        self.bytes_since_snapshot = 0;
         self.snapshot_forced = false;
-        self.newest_of_3_6 = RaftIndex(0);
-        self.version_look = Duration::ZERO;
+        self.last_v3_6_entry = RaftIndex(0);
+        self.next_version_check = Duration::ZERO;
         if let Some(compaction) = self.parts.writer.resume_compaction() {
             takes(Way::CompactionReceived);
-            done.compactions.push(compaction);
+            outcome.compactions.push(compaction);
         }
         let cluster = &self.parts.cluster;
-        done.removed_self |= cluster.is_removed(cluster.local_id());
-        done.applied = index;
+        outcome.removed_self |= cluster.is_removed(cluster.local_id());
+        outcome.applied = index;
         self.parts.progress.set_applied(index, term, self.parts.writer.revision());
         Ok(())
     }
 
-    fn change_over(&mut self, incoming: &Incoming, opened: &mut dyn FnMut()) -> Result<(), ReceiveError> {
+    fn replace_state(&mut self, incoming: &Incoming, opened: &mut dyn FnMut()) -> Result<(), ReceiveError> {
         let parts = &mut self.parts;
         let path = parts.file.path();
         parts
@@ -67,12 +67,12 @@ impl Applier {
         let (received, _) = parts.file.open_received()?;
         opened();
         world::fail::point("applyAfterOpenSnapshot");
-        let state = incoming.fits(&received, &path)?;
+        let state = incoming.validate(&received, &path)?;
         let alarms = schema::read_alarms(&received.view())?;
         let auth = schema::read_auth(&received.view())?;
         // Before the keys, so that a watcher whose permission was revoked meanwhile does not see their changes.
         parts.auth.replace(auth);
-        parts.writer.store().watch_hub().stir();
+        parts.writer.store().watch_hub().wake_streams();
         parts.leases.clear();
         for lease in schema::read_leases(&received.view())? {
             parts.leases.restore(lease);
@@ -84,7 +84,7 @@ impl Applier {
         parts.backend.replace(&received);
         world::interleave::point();
         parts.alarms.replace(&alarms);
-        parts.cluster.change(|now| *now = state);
+        parts.cluster.update(|current| *current = state);
         Ok(())
     }
 }

@@ -6,7 +6,7 @@ use api::{Error, MemberId, Status};
 use backend::Batch;
 use backend::schema::{self, StorageVersion};
 
-use super::{Applier, ApplyError, ApplyOutcome, Fact, Response};
+use super::{Applier, ApplyError, ApplyEvent, ApplyOutcome, Response};
 use crate::cluster::{ChangeError, Downgrade, Member, MemberChange, Version, store};
 use crate::replicate::Committed;
 
@@ -14,30 +14,30 @@ impl Applier {
     /// An invalid change only advances the consistent index, and its proposer gets the error.
     pub(super) fn change_membership(
         &mut self,
-        wanted: &MemberChange,
+        requested: &MemberChange,
         max_learners: usize,
-        done: &mut ApplyOutcome,
+        outcome: &mut ApplyOutcome,
     ) -> Result<Response, Status> {
         let cluster = self.parts.cluster.clone();
         let batch = self.parts.writer.batch();
         let mut before = None;
-        let members = cluster.change(|state| {
-            wanted.check(state, max_learners)?;
-            before = state.members.get(&wanted.member_id()).cloned();
-            match wanted.carry_out(state) {
+        let members = cluster.update(|state| {
+            requested.check(state, max_learners)?;
+            before = state.members.get(&requested.member_id()).cloned();
+            match requested.apply(state) {
                 Some(member) => store::put_member(batch, member),
-                None => store::remove_member(batch, MemberId(wanted.member_id())),
+                None => store::remove_member(batch, MemberId(requested.member_id())),
             }
             store::put_conf_state(batch, state);
             Ok(state.members.values().cloned().collect())
         });
         let members: Vec<Member> = members.map_err(|error: ChangeError| {
-            done.facts.push(Fact::Refused(error));
+            outcome.facts.push(ApplyEvent::Refused(error));
             Status::from(Error::from(error))
         })?;
-        done.facts.extend(told(wanted, before, &members));
-        done.conf_changes.push(wanted.to_raft());
-        done.removed_self |= matches!(wanted, MemberChange::Remove(id) if *id == cluster.local_id().0);
+        outcome.facts.extend(event_for(requested, before, &members));
+        outcome.conf_changes.push(requested.to_raft());
+        outcome.removed_self |= matches!(requested, MemberChange::Remove(id) if *id == cluster.local_id().0);
         Ok(Response::Members(members))
     }
 
@@ -49,7 +49,7 @@ impl Applier {
     ) -> Result<Response, ApplyError> {
         let attributes = set.member_attributes.unwrap_or_default();
         let batch = self.parts.writer.batch();
-        let known = self.parts.cluster.change(|state| match state.members.get_mut(&set.member_id) {
+        let known = self.parts.cluster.update(|state| match state.members.get_mut(&set.member_id) {
             Some(member) => {
                 member.name = attributes.name;
                 member.client_urls = attributes.client_urls;
@@ -75,25 +75,25 @@ impl Applier {
         &mut self,
         entry: &Committed,
         set: &ClusterVersionSetRequest,
-        done: &mut ApplyOutcome,
+        outcome: &mut ApplyOutcome,
     ) -> Result<Response, ApplyError> {
         let fail = |problem| ApplyError::Entry {
             index: entry.index.0,
             problem,
         };
         let version: Version = set.ver.parse().map_err(|e| fail(format!("cluster version: {e}")))?;
-        if version.whole_minor() > Version::server_minor() {
+        if version.without_patch() > Version::server_minor() {
             let own = api::SERVER_VERSION;
             return Err(fail(format!(
                 "the cluster is at version {version}: this server ({own}) is too old for it"
             )));
         }
         store::put_version(self.parts.writer.batch(), version);
-        let before = self.parts.cluster.change(|state| state.version.replace(version));
-        done.facts.push(Fact::Version(before, version));
+        let before = self.parts.cluster.update(|state| state.version.replace(version));
+        outcome.facts.push(ApplyEvent::Version(before, version));
         // After a downgrade, the WAL must hold no entry of the higher version after its newest snapshot.
         self.snapshot_forced |= before.is_some_and(|before| version < before);
-        self.version_look = std::time::Duration::ZERO;
+        self.next_version_check = std::time::Duration::ZERO;
         Ok(Response::Done)
     }
 
@@ -103,7 +103,7 @@ impl Applier {
             target_version: if set.enabled { set.ver.clone() } else { String::new() },
         };
         store::put_downgrade(self.parts.writer.batch(), &downgrade);
-        self.parts.cluster.change(|state| state.downgrade = downgrade);
+        self.parts.cluster.update(|state| state.downgrade = downgrade);
         Response::Done
     }
 
@@ -113,32 +113,32 @@ impl Applier {
         let Some(cluster) = self.parts.cluster.version() else {
             return Ok(());
         };
-        let wanted = StorageVersion {
+        let target = StorageVersion {
             major: cluster.major,
             minor: cluster.minor,
         };
         // The cluster version is 3.0 until the leader has learned the versions of all members.
-        if wanted < StorageVersion::V3_5 {
+        if target < StorageVersion::V3_5 {
             return Ok(());
         }
         let fail = |error: backend::BackendError| ApplyError::Entry {
             index: self.last.0.0,
             problem: format!("storage version: {error}"),
         };
-        let now = schema::detect(&self.parts.backend.view()).map_err(fail)?;
-        if now.is_some_and(|now| wanted < now) {
+        let current = schema::detect(&self.parts.backend.view()).map_err(fail)?;
+        if current.is_some_and(|current| target < current) {
             // The lower version must find no entry of the higher one after the WAL's newest snapshot.
-            let since = *self.lowering_since.get_or_insert(self.parts.consistent_index);
-            let needed = since.max(self.newest_of_3_6);
+            let since = *self.downgrade_seen_at.get_or_insert(self.parts.consistent_index);
+            let needed = since.max(self.last_v3_6_entry);
             if needed.0 > self.parts.progress.recorded_snapshot() {
                 self.snapshot_forced |= needed > self.snapshot_at;
-                self.version_look = std::time::Duration::ZERO;
+                self.next_version_check = std::time::Duration::ZERO;
                 return Ok(());
             }
         }
-        self.lowering_since = None;
+        self.downgrade_seen_at = None;
         let mut batch = Batch::new();
-        match schema::set_storage_version(&mut batch, now, wanted) {
+        match schema::set_storage_version(&mut batch, current, target) {
             Ok(true) => self.parts.backend.append(batch),
             Ok(false) => {}
             // The database's version cannot be detected until it has applied entries of this version. etcd also waits.
@@ -146,18 +146,18 @@ impl Applier {
         }
         self.parts
             .cluster
-            .change(|state| state.storage_version = Some(Version::new(wanted.major, wanted.minor, 0)));
+            .update(|state| state.storage_version = Some(Version::new(target.major, target.minor, 0)));
         Ok(())
     }
 }
 
 /// The event that reports a membership change. `before` is the member as it was before the change.
-fn told(change: &MemberChange, before: Option<Member>, members: &[Member]) -> Option<Fact> {
-    let now = || members.iter().find(|member| member.id == change.member_id()).cloned();
+fn event_for(change: &MemberChange, before: Option<Member>, members: &[Member]) -> Option<ApplyEvent> {
+    let current = || members.iter().find(|member| member.id == change.member_id()).cloned();
     match change {
-        MemberChange::Add(_) => now().map(Fact::Added),
-        MemberChange::Promote(id) => Some(Fact::Promoted(MemberId(*id))),
-        MemberChange::Remove(_) => before.map(Fact::Removed),
-        MemberChange::Update(_) => now().map(Fact::Updated),
+        MemberChange::Add(_) => current().map(ApplyEvent::Added),
+        MemberChange::Promote(id) => Some(ApplyEvent::Promoted(MemberId(*id))),
+        MemberChange::Remove(_) => before.map(ApplyEvent::Removed),
+        MemberChange::Update(_) => current().map(ApplyEvent::Updated),
     }
 }

@@ -11,9 +11,9 @@ mod alarm;
 mod data;
 mod install;
 mod membership;
+mod nospace_alarm;
 mod outcome;
 mod short;
-mod space;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::alarms::Alarms;
-use crate::auth::{Asker, Auth};
+use crate::auth::{Auth, AuthInfo};
 use crate::cluster::{Cluster, MemberChange, Version};
 use crate::database::DatabaseFile;
 use crate::lessor::LeaseWriter;
@@ -37,9 +37,10 @@ use crate::request::{self, AuthRequest, Request};
 use crate::snapshot::DiskSnapshot;
 use crate::stats::Progress;
 
-pub use outcome::{Answer, Applied, ApplyError, ApplyOutcome, Fact, Observer, Response};
+pub use crate::deprecated::apply::*;
+use nospace_alarm::NoSpaceAlarm;
+pub use outcome::{Applied, ApplyError, ApplyEvent, ApplyOutcome, Observer, RequestResult, Response};
 pub use short::is_short;
-use space::Space;
 
 /// The maximum number of entries in one batch. Readers see none of them before the last one is applied.
 const MAX_BATCH_ENTRIES: usize = 64;
@@ -84,16 +85,16 @@ pub struct Applier {
     /// The index of the newest disk snapshot, whether written or only requested.
     snapshot_at: RaftIndex,
     /// Bytes of the entries applied since that snapshot.
-    bytes_since: u64,
+    bytes_since_snapshot: u64,
     /// A disk snapshot is due regardless of the thresholds.
     snapshot_forced: bool,
-    space: Space,
+    nospace_alarm: NoSpaceAlarm,
     /// When to check the storage version next. Zero means after the current entries.
-    version_look: Duration,
+    next_version_check: Duration,
     /// The newest entry that needs etcd 3.6 or later to be replayed.
-    newest_of_3_6: RaftIndex,
+    last_v3_6_entry: RaftIndex,
     /// The applied index when the storage version was first found above the cluster version.
-    lowering_since: Option<RaftIndex>,
+    downgrade_seen_at: Option<RaftIndex>,
     prefix_quotas: PrefixQuotas,
     /// The revision of the settings key that the prefix quotas were loaded from.
     quotas_revision: i64,
@@ -110,12 +111,12 @@ impl Applier {
             last: parts.snapshot,
             unpublished: 0,
             snapshot_at: index,
-            bytes_since: 0,
+            bytes_since_snapshot: 0,
             snapshot_forced: false,
-            space: Space::default(),
-            version_look: parts.started,
-            newest_of_3_6: RaftIndex(0),
-            lowering_since: None,
+            nospace_alarm: NoSpaceAlarm::default(),
+            next_version_check: parts.started,
+            last_v3_6_entry: RaftIndex(0),
+            downgrade_seen_at: None,
             prefix_quotas: PrefixQuotas::default(),
             quotas_revision: 0,
             revoked_keys: Vec::new(),
@@ -144,35 +145,40 @@ impl Applier {
     ///
     /// # Errors
     /// The process must exit.
-    pub fn apply(&mut self, now: Duration, committed: &[Committed], done: &mut ApplyOutcome) -> Result<(), ApplyError> {
+    pub fn apply(
+        &mut self,
+        now: Duration,
+        committed: &[Committed],
+        outcome: &mut ApplyOutcome,
+    ) -> Result<(), ApplyError> {
         if let Some(observer) = &mut self.observer {
             observer.begin();
         }
         for entry in committed {
             assert_eq!(entry.index.0, self.last.0.0 + 1, "entries are applied without a gap");
-            assert!(entry.term >= self.last.1, "terms never go down");
+            assert!(entry.term >= self.last.1, "terms never decrease");
             world::fail::point(match entry.kind {
                 EntryKind::Normal => "beforeApplyOneEntryNormal",
                 EntryKind::ConfChange => "beforeApplyOneConfChange",
             });
             let mut shares_batch = false;
             if entry.index > self.parts.consistent_index {
-                shares_batch = self.apply_new(now, entry, done)?;
+                shares_batch = self.apply_new(now, entry, outcome)?;
                 self.parts.consistent_index = entry.index;
                 self.unpublished += 1;
             }
             self.last = (entry.index, entry.term);
-            self.bytes_since += entry.data.len() as u64;
-            done.applied = entry.index;
+            self.bytes_since_snapshot += entry.data.len() as u64;
+            outcome.applied = entry.index;
             if !shares_batch || self.unpublished == MAX_BATCH_ENTRIES {
                 self.publish();
             }
         }
         self.publish();
-        if self.version_look.is_zero() {
-            self.look_at_version(now)?;
+        if self.next_version_check.is_zero() {
+            self.check_storage_version(now)?;
         }
-        self.snapshot_if_due(done);
+        self.snapshot_if_due(outcome);
         Ok(())
     }
 
@@ -189,26 +195,31 @@ impl Applier {
         self.parts.progress.set_applied(index, term, self.parts.writer.revision());
     }
 
-    fn look_at_version(&mut self, now: Duration) -> Result<(), ApplyError> {
-        self.version_look = now + VERSION_INTERVAL;
+    fn check_storage_version(&mut self, now: Duration) -> Result<(), ApplyError> {
+        self.next_version_check = now + VERSION_INTERVAL;
         self.follow_cluster_version()
     }
 
     /// Returns whether the next entry may join this one's batch. Any other entry changes state outside the store, which
     /// must not get ahead of the keys.
-    fn apply_new(&mut self, now: Duration, entry: &Committed, done: &mut ApplyOutcome) -> Result<bool, ApplyError> {
+    fn apply_new(&mut self, now: Duration, entry: &Committed, outcome: &mut ApplyOutcome) -> Result<bool, ApplyError> {
         match entry.kind {
             // A new leader's empty entry, or a membership change that the leader dropped.
             EntryKind::Normal if entry.data.is_empty() => Ok(true),
-            EntryKind::Normal => self.apply_request(now, entry, done),
+            EntryKind::Normal => self.apply_request(now, entry, outcome),
             EntryKind::ConfChange => {
                 self.publish();
-                self.apply_conf_change(entry, done).map(|()| false)
+                self.apply_conf_change(entry, outcome).map(|()| false)
             }
         }
     }
 
-    fn apply_request(&mut self, now: Duration, entry: &Committed, done: &mut ApplyOutcome) -> Result<bool, ApplyError> {
+    fn apply_request(
+        &mut self,
+        now: Duration,
+        entry: &Committed,
+        outcome: &mut ApplyOutcome,
+    ) -> Result<bool, ApplyError> {
         let decoded = request::decode(entry.data.clone()).map_err(|error| ApplyError::Entry {
             index: entry.index.0,
             problem: error.to_string(),
@@ -219,9 +230,9 @@ impl Applier {
             self.publish();
         }
         let revision_before = self.parts.writer.revision();
-        let outcome = match self.refused(&decoded.asker, &decoded.request) {
-            Some(error) => Outcome::of(id, Err(error.into())),
-            None => self.execute(now, entry, id, decoded.request, done)?,
+        let execution = match self.rejection(&decoded.asker, &decoded.request) {
+            Some(error) => Execution::of(id, Err(error.into())),
+            None => self.execute(now, entry, id, decoded.request, outcome)?,
         };
         let revoked_keys = std::mem::take(&mut self.revoked_keys);
         if let Some(observer) = &mut self.observer {
@@ -231,27 +242,27 @@ impl Applier {
                 revoked_keys: &revoked_keys,
                 data: &entry.data,
                 body,
-                result: &outcome.result,
+                result: &execution.result,
                 work: self.parts.writer.take_work(),
             });
         }
-        let waiter = outcome.waiter;
-        match self.space.after(outcome, &self.parts, now, done) {
-            Some(result) if self.parts.ids.is_own(waiter) => done.answers.push(Answer { id: waiter, result }),
+        let waiter = execution.waiter;
+        match self.nospace_alarm.filter_result(execution, &self.parts, now, outcome) {
+            Some(result) if self.parts.ids.is_own(waiter) => outcome.answers.push(RequestResult { id: waiter, result }),
             // The caller waits at another member, or the response is held until the NOSPACE alarm is raised.
             Some(_) | None => {}
         }
-        if let Some(held) = self.space.release(id) {
-            done.answers.extend(held);
+        if let Some(held) = self.nospace_alarm.release(id) {
+            outcome.answers.extend(held);
         }
         Ok(shares_batch)
     }
 
     /// The error for a request that an alarm or a missing permission blocks. All members reach the same result.
-    fn refused(&self, asker: &Asker, request: &Request) -> Option<Error> {
+    fn rejection(&self, caller: &AuthInfo, request: &Request) -> Option<Error> {
         let leases = self.parts.leases.lessor();
-        self.closed_by_alarm(request)
-            .or_else(|| self.parts.auth.check_applied(asker, request, leases).err())
+        self.blocked_by_alarm(request)
+            .or_else(|| self.parts.auth.check_applied(caller, request, leases).err())
     }
 
     /// Executes one request. An error for the client is part of the result; an `ApplyError` is fatal to the process.
@@ -261,45 +272,45 @@ impl Applier {
         entry: &Committed,
         id: u64,
         request: Request,
-        done: &mut ApplyOutcome,
-    ) -> Result<Outcome, ApplyError> {
+        outcome: &mut ApplyOutcome,
+    ) -> Result<Execution, ApplyError> {
         // Checked before the request is executed, as in etcd.
         let fits = self.fits_quota(&request);
         let result = match request {
             Request::Put(put) => self.put(entry, &put)?.map(Response::Put),
             Request::DeleteRange(delete) => self.delete_range(entry, &delete)?.map(Response::DeleteRange),
             Request::Txn(txn) => self.txn(entry, &txn)?.map(Response::Txn),
-            Request::Compaction(compaction) => return self.compact(entry, id, &compaction, done),
+            Request::Compaction(compaction) => return self.compact(entry, id, &compaction, outcome),
             Request::LeaseGrant(grant) => self.lease_grant(now, &grant).map(Response::LeaseGrant),
             Request::LeaseRevoke(revoke) => self.lease_revoke(entry, &revoke)?.map(Response::LeaseRevoke),
             Request::LeaseCheckpoint(checkpoint) => Ok(self.lease_checkpoint(now, &checkpoint)),
-            Request::Alarm(alarm) => self.alarm(&alarm, done).map(Response::Alarm),
-            Request::ClusterVersionSet(set) => Ok(self.set_cluster_version(entry, &set, done)?),
+            Request::Alarm(alarm) => self.alarm(&alarm, outcome).map(Response::Alarm),
+            Request::ClusterVersionSet(set) => Ok(self.set_cluster_version(entry, &set, outcome)?),
             Request::ClusterMemberAttrSet(set) => Ok(self.set_attributes(entry, id, set)?),
             Request::DowngradeInfoSet(set) => Ok(self.set_downgrade(&set)),
             Request::DowngradeVersionTest(_) => {
-                self.newest_of_3_6 = entry.index;
+                self.last_v3_6_entry = entry.index;
                 Ok(Response::Done)
             }
             Request::Auth(request) => self.auth(now, entry, request),
             // Only old etcd versions send reads through the Raft log. They change nothing.
             Request::Range(_) | Request::Nothing => Ok(Response::Done),
         };
-        Ok(Outcome { waiter: id, result, fits })
+        Ok(Execution { waiter: id, result, fits })
     }
 
     fn auth(&mut self, now: Duration, entry: &Committed, request: AuthRequest) -> Result<Response, Status> {
         let writer = &mut self.parts.writer;
         let before = self.parts.auth.changes();
-        let answer = self.parts.auth.apply(request, entry.index, now, writer.batch())?;
+        let response = self.parts.auth.apply(request, entry.index, now, writer.batch())?;
         if self.parts.auth.changes() != before {
             // Wake the watch streams, so that they check their permissions again.
-            writer.store().watch_hub().stir();
+            writer.store().watch_hub().wake_streams();
         }
-        Ok(Response::Auth(writer.revision(), answer))
+        Ok(Response::Auth(writer.revision(), response))
     }
 
-    fn apply_conf_change(&mut self, entry: &Committed, done: &mut ApplyOutcome) -> Result<(), ApplyError> {
+    fn apply_conf_change(&mut self, entry: &Committed, outcome: &mut ApplyOutcome) -> Result<(), ApplyError> {
         let fail = |problem| ApplyError::Entry {
             index: entry.index.0,
             problem,
@@ -307,32 +318,32 @@ impl Applier {
         let change =
             raftpb::ConfChange::decode(entry.data.clone()).map_err(|e| fail(format!("membership change: {e}")))?;
         let id = change.id.unwrap_or(0);
-        let wanted = MemberChange::read(&change).map_err(fail)?;
+        let requested = MemberChange::read(&change).map_err(fail)?;
         let max_learners = MemberChange::learner_limit(&change, self.parts.max_learners);
-        let result = self.change_membership(&wanted, max_learners, done);
+        let result = self.change_membership(&requested, max_learners, outcome);
         if let Some(observer) = &mut self.observer {
             observer.applied_conf_change(id, &result);
         }
         // The entries that add a cluster's initial members have ID 0, and no caller waits for them.
         if id != 0 && self.parts.ids.is_own(id) {
-            done.answers.push(Answer { id, result });
+            outcome.answers.push(RequestResult { id, result });
         }
         Ok(())
     }
 
     /// Requests a disk snapshot when enough was applied since the last one, or when one is forced, as by a downgrade.
-    fn snapshot_if_due(&mut self, done: &mut ApplyOutcome) {
+    fn snapshot_if_due(&mut self, outcome: &mut ApplyOutcome) {
         let (index, term) = self.last;
         let due = index.0 - self.snapshot_at.0 > self.parts.snapshot_count
-            || self.bytes_since > self.parts.snapshot_bytes
+            || self.bytes_since_snapshot > self.parts.snapshot_bytes
             || self.snapshot_forced;
         if !due || index <= self.snapshot_at || index > self.parts.consistent_index {
             return;
         }
         self.snapshot_at = index;
-        self.bytes_since = 0;
+        self.bytes_since_snapshot = 0;
         self.snapshot_forced = false;
-        done.snapshot = Some(self.parts.cluster.read(|state| DiskSnapshot::of(state, index, term)));
+        outcome.snapshot = Some(self.parts.cluster.read(|state| DiskSnapshot::of(state, index, term)));
     }
 
     /// Periodic work, about every 500 ms: migrates the storage version, proposes a lost NOSPACE alarm again, and clears
@@ -340,20 +351,20 @@ impl Applier {
     ///
     /// # Errors
     /// As [`Applier::apply`].
-    pub fn tick(&mut self, now: Duration, done: &mut ApplyOutcome) -> Result<(), ApplyError> {
-        if now >= self.version_look {
-            self.look_at_version(now)?;
+    pub fn tick(&mut self, now: Duration, outcome: &mut ApplyOutcome) -> Result<(), ApplyError> {
+        if now >= self.next_version_check {
+            self.check_storage_version(now)?;
         }
-        self.space.retry(&self.parts, now, done);
-        self.space.relieve(&self.parts, now, done);
-        self.snapshot_if_due(done);
+        self.nospace_alarm.retry(&self.parts, now, outcome);
+        self.nospace_alarm.clear_if_due(&self.parts, now, outcome);
+        self.snapshot_if_due(outcome);
         Ok(())
     }
 
     /// Handles a request that was rejected before the Raft log because it exceeds the backend quota. Its client gets
     /// the error once the NOSPACE alarm is raised.
-    pub fn refuse_for_space(&mut self, waiter: u64, now: Duration, done: &mut ApplyOutcome) {
-        self.space.refuse(waiter, &self.parts, now, done);
+    pub fn refuse_for_space(&mut self, waiter: u64, now: Duration, outcome: &mut ApplyOutcome) {
+        self.nospace_alarm.reject(waiter, &self.parts, now, outcome);
     }
 
     /// Makes a disk snapshot due at the newest applied entry. For tests and tools.
@@ -373,7 +384,7 @@ impl Applier {
 
     fn store_error(entry: &Committed, error: mvcc::MvccError) -> Result<Status, ApplyError> {
         match error.api() {
-            Some(answer) => Ok(answer.into()),
+            Some(client_error) => Ok(client_error.into()),
             None => Err(ApplyError::Store {
                 index: entry.index.0,
                 error,
@@ -387,7 +398,7 @@ impl Applier {
 }
 
 /// The result of executing one request.
-struct Outcome {
+struct Execution {
     /// The request ID.
     waiter: u64,
     result: Result<Response, Status>,
@@ -395,9 +406,9 @@ struct Outcome {
     fits: bool,
 }
 
-impl Outcome {
-    fn of(waiter: u64, result: Result<Response, Status>) -> Outcome {
-        Outcome {
+impl Execution {
+    fn of(waiter: u64, result: Result<Response, Status>) -> Execution {
+        Execution {
             waiter,
             result,
             fits: true,

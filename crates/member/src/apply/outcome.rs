@@ -6,7 +6,7 @@ use api::pb::raftpb;
 use api::{MemberId, RaftIndex, Status};
 use bytes::Bytes;
 
-use crate::auth::AuthAnswer;
+use crate::auth::AuthResponse;
 use crate::cluster::{ChangeError, Member, Version};
 use crate::replicate::Proposal;
 use crate::request::Body;
@@ -23,7 +23,7 @@ pub enum Response {
     LeaseRevoke(pb::LeaseRevokeResponse),
     Alarm(pb::AlarmResponse),
     /// With the store's revision, for the header.
-    Auth(i64, AuthAnswer),
+    Auth(i64, AuthResponse),
     /// The members after a membership change.
     Members(Vec<Member>),
     /// An internal request, which has no response message.
@@ -32,7 +32,7 @@ pub enum Response {
 
 /// The result of a request, for the caller that is registered under its ID.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Answer {
+pub struct RequestResult {
     pub id: u64,
     pub result: Result<Response, Status>,
 }
@@ -41,7 +41,7 @@ pub struct Answer {
 #[derive(Default)]
 pub struct ApplyOutcome {
     /// Results for the callers that wait at this member.
-    pub answers: Vec<Answer>,
+    pub answers: Vec<RequestResult>,
     /// For `Input::Applied`.
     pub applied: RaftIndex,
     pub conf_changes: Vec<raftpb::ConfChangeV2>,
@@ -50,7 +50,7 @@ pub struct ApplyOutcome {
     /// Compactions whose deletes the driver runs in the background, in slices and one job at a time.
     pub compactions: Vec<mvcc::CompactJob>,
     /// Events for the log and the metrics.
-    pub facts: Vec<Fact>,
+    pub facts: Vec<ApplyEvent>,
     /// A disk snapshot is due.
     pub snapshot: Option<DiskSnapshot>,
     /// This member has applied its own removal, so the process must shut down.
@@ -86,7 +86,7 @@ pub trait Observer: Send {
 
 /// An event at apply that every member logs.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Fact {
+pub enum ApplyEvent {
     Added(Member),
     Promoted(MemberId),
     /// The member as it was before its removal.

@@ -7,11 +7,11 @@ use crate::replicate::{Committed, EntryKind};
 use crate::request;
 
 /// Larger entries cost more to copy than a thread costs to wake.
-const MOST_BYTES: usize = 64 << 10;
+const MAX_SHORT_BYTES: usize = 64 << 10;
 
 /// Whether an entry touches only a few keys: a put, or a transaction without ranges.
 pub fn is_short(entry: &Committed) -> bool {
-    if entry.kind != EntryKind::Normal || entry.data.len() > MOST_BYTES {
+    if entry.kind != EntryKind::Normal || entry.data.len() > MAX_SHORT_BYTES {
         return false;
     }
     request::decode(entry.data.clone()).is_ok_and(|decoded| decoded.request.is_short())
@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn what_names_its_keys_is_short() {
+    fn puts_and_single_key_transactions_are_short() {
         let put = PutRequest::default();
         assert!(is_short(&entry(Body::Put, &put)));
         let inner = txn(request_op::Request::RequestPut(put));
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_and_large_values_are_not() {
+    fn ranges_large_values_and_malformed_entries_are_not_short() {
         let range_end = Bytes::from_static(b"z");
         let delete = DeleteRangeRequest {
             range_end: range_end.clone(),
@@ -77,14 +77,14 @@ mod tests {
         };
         assert!(!is_short(&entry(Body::Txn, &compared)));
         let large = PutRequest {
-            value: vec![0; MOST_BYTES].into(),
+            value: vec![0; MAX_SHORT_BYTES].into(),
             ..PutRequest::default()
         };
         assert!(!is_short(&entry(Body::Put, &large)));
-        let garbled = Committed {
+        let malformed = Committed {
             data: Bytes::from_static(b"\xff\xff"),
             ..entry(Body::Put, &PutRequest::default())
         };
-        assert!(!is_short(&garbled));
+        assert!(!is_short(&malformed));
     }
 }

@@ -28,6 +28,7 @@ use crate::request::{AuthRequest, Request};
 use state::State;
 use tokens::SimpleTokens;
 
+pub use crate::deprecated::auth::*;
 pub(crate) use permit::Permit;
 pub use state::{ROOT, check_name};
 
@@ -36,7 +37,7 @@ pub(crate) const NO_PASSWORD_USER: &str = "auth: authentication failed, password
 
 /// The authenticated identity of a caller, as in etcd's `AuthInfo`. The default is an unauthenticated caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Asker {
+pub struct AuthInfo {
     pub username: String,
     /// The auth revision at which the caller was authenticated; 0 if it was not.
     pub revision: u64,
@@ -44,7 +45,7 @@ pub struct Asker {
 
 /// The response to an auth request, without its header.
 #[derive(Clone, Debug, PartialEq)]
-pub enum AuthAnswer {
+pub enum AuthResponse {
     Done,
     Status {
         enabled: bool,
@@ -53,7 +54,7 @@ pub enum AuthAnswer {
     /// The user may receive a token. With simple tokens, this one is valid from now on.
     Authenticated {
         /// The authenticated user.
-        asker: Asker,
+        asker: AuthInfo,
         simple_token: String,
     },
     /// Names of users or of roles.
@@ -80,14 +81,14 @@ struct Inner {
 
 impl Auth {
     /// A simple token expires `token_ttl` after its last use.
-    pub(crate) fn new(stored: schema::StoredAuth, token_time_to_live: Duration) -> Auth {
+    pub(crate) fn new(stored: schema::StoredAuth, token_ttl: Duration) -> Auth {
         let auth = Auth {
             inner: Arc::new(Inner {
                 enabled: AtomicBool::new(false),
                 revision: AtomicU64::new(0),
                 changes: AtomicU64::new(0),
                 state: RwLock::default(),
-                tokens: SimpleTokens::new(token_time_to_live),
+                tokens: SimpleTokens::new(token_ttl),
             }),
         };
         auth.replace(stored);
@@ -124,36 +125,36 @@ impl Auth {
     }
 
     /// The identity for a credential that carries no auth revision, such as a simple token or a certificate.
-    pub fn asker(&self, username: String) -> Asker {
-        Asker {
+    pub fn auth_info(&self, username: String) -> AuthInfo {
+        AuthInfo {
             username,
             revision: self.revision(),
         }
     }
 
     /// The identity for the member's own requests: root if authentication is enabled.
-    pub(crate) fn itself(&self) -> Asker {
+    pub(crate) fn internal_auth_info(&self) -> AuthInfo {
         if self.is_enabled() {
-            self.asker(ROOT.to_owned())
+            self.auth_info(ROOT.to_owned())
         } else {
-            Asker::default()
+            AuthInfo::default()
         }
     }
 
-    fn check(&self, asker: &Asker, rule: impl FnOnce(&Permit<'_>) -> Result<(), Error>) -> Result<(), Error> {
+    fn check(&self, caller: &AuthInfo, rule: impl FnOnce(&Permit<'_>) -> Result<(), Error>) -> Result<(), Error> {
         if !self.is_enabled() {
             return Ok(());
         }
         let state = self.inner.state.read();
-        rule(&Permit { state: &state, asker })
+        rule(&Permit { state: &state, caller })
     }
 
     /// Authorizes a request at apply, against the state at its entry.
     ///
     /// # Errors
     /// As `check_read` and `check_root`.
-    pub fn check_applied(&self, asker: &Asker, request: &Request, leases: &Lessor) -> Result<(), Error> {
-        self.check(asker, |permit| request.permitted(permit, leases))
+    pub fn check_applied(&self, caller: &AuthInfo, request: &Request, leases: &Lessor) -> Result<(), Error> {
+        self.check(caller, |permit| request.permitted(permit, leases))
     }
 
     /// Whether a JWT was issued since its user's last password change, and the user still exists. Apply cannot check
@@ -161,11 +162,11 @@ impl Auth {
     ///
     /// # Errors
     /// `AuthOldRevision`, on which clients log in again.
-    pub fn check_token(&self, asker: &Asker) -> Result<(), Error> {
+    pub fn check_token(&self, caller: &AuthInfo) -> Result<(), Error> {
         let state = self.inner.state.read();
         // An unknown user may have been added by an entry that this member has not applied yet.
-        let since = state.password_since.get(asker.username.as_bytes()).unwrap_or(&state.revision);
-        if asker.revision < *since {
+        let since = state.password_since.get(caller.username.as_bytes()).unwrap_or(&state.revision);
+        if caller.revision < *since {
             return Err(Error::AuthOldRevision);
         }
         Ok(())
@@ -175,8 +176,8 @@ impl Auth {
     ///
     /// # Errors
     /// `UserEmpty`, `AuthOldRevision`, `PermissionDenied`.
-    pub fn check_read(&self, asker: &Asker, key: &[u8], range_end: &[u8]) -> Result<(), Error> {
-        self.check(asker, |permit| permit.read(key, range_end))
+    pub fn check_read(&self, caller: &AuthInfo, key: &[u8], range_end: &[u8]) -> Result<(), Error> {
+        self.check(caller, |permit| permit.read(key, range_end))
     }
 
     /// Checks whether a user who was authenticated earlier may still read a range, at the current auth revision.
@@ -189,43 +190,43 @@ impl Auth {
         }
         let state = self.inner.state.read();
         let revision = if username.is_empty() { 0 } else { state.revision };
-        let asker = &Asker {
+        let caller = &AuthInfo {
             username: username.to_owned(),
             revision,
         };
-        Permit { state: &state, asker }.read(key, range_end)
+        Permit { state: &state, caller }.read(key, range_end)
     }
 
     /// Checks the permissions of a read-only transaction.
     ///
     /// # Errors
     /// As `check_read`.
-    pub fn check_txn(&self, asker: &Asker, txn: &TxnRequest, leases: &Lessor) -> Result<(), Error> {
-        self.check(asker, |permit| permit.txn(txn, leases))
+    pub fn check_txn(&self, caller: &AuthInfo, txn: &TxnRequest, leases: &Lessor) -> Result<(), Error> {
+        self.check(caller, |permit| permit.txn(txn, leases))
     }
 
     /// Checks that the caller has the root role.
     ///
     /// # Errors
     /// `UserEmpty`, `UserNotFound`, `PermissionDenied`.
-    pub fn check_root(&self, asker: &Asker) -> Result<(), Error> {
-        self.check(asker, |permit| permit.administer())
+    pub fn check_root(&self, caller: &AuthInfo) -> Result<(), Error> {
+        self.check(caller, |permit| permit.require_root())
     }
 
     /// Checks the permission to read every key of a lease, because a time-to-live response lists them.
     ///
     /// # Errors
     /// As `check_read`.
-    pub fn check_lease_read(&self, asker: &Asker, leases: &Lessor, id: LeaseId) -> Result<(), Error> {
-        self.check(asker, |permit| permit.lease(leases, id, Permit::read))
+    pub fn check_lease_read(&self, caller: &AuthInfo, leases: &Lessor, id: LeaseId) -> Result<(), Error> {
+        self.check(caller, |permit| permit.lease(leases, id, Permit::read))
     }
 
     /// Checks the permission to write every key of a lease, because a renewal keeps them alive.
     ///
     /// # Errors
     /// As `check_read`.
-    pub fn check_lease_write(&self, asker: &Asker, leases: &Lessor, id: LeaseId) -> Result<(), Error> {
-        self.check(asker, |permit| permit.lease(leases, id, Permit::write))
+    pub fn check_lease_write(&self, caller: &AuthInfo, leases: &Lessor, id: LeaseId) -> Result<(), Error> {
+        self.check(caller, |permit| permit.lease(leases, id, Permit::write))
     }
 
     /// A user's password hash, and the auth revision at which it was read.
@@ -256,15 +257,15 @@ impl Auth {
         index: RaftIndex,
         now: Duration,
         batch: &mut Batch,
-    ) -> Result<AuthAnswer, Status> {
+    ) -> Result<AuthResponse, Status> {
         let mut state = self.inner.state.write();
         let before = (state.enabled, state.revision);
-        let answer = self.execute(&mut state, request, index, now, batch)?;
+        let response = self.execute(&mut state, request, index, now, batch)?;
         self.publish(&state);
         if before != (state.enabled, state.revision) {
             self.inner.changes.fetch_add(1, Ordering::Release);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     fn execute(
@@ -274,7 +275,7 @@ impl Auth {
         index: RaftIndex,
         now: Duration,
         batch: &mut Batch,
-    ) -> Result<AuthAnswer, Status> {
+    ) -> Result<AuthResponse, Status> {
         let tokens = &self.inner.tokens;
         match request {
             AuthRequest::AuthEnable(_) => state.enable(batch)?,
@@ -283,13 +284,13 @@ impl Auth {
                 tokens.clear();
             }
             AuthRequest::AuthStatus(_) => {
-                return Ok(AuthAnswer::Status {
+                return Ok(AuthResponse::Status {
                     enabled: state.enabled,
                     revision: state.revision,
                 });
             }
-            AuthRequest::Authenticate(wanted) => {
-                return self.authenticate(state, wanted.name, &wanted.simple_token, index, now);
+            AuthRequest::Authenticate(login) => {
+                return self.authenticate(state, login.name, &login.simple_token, index, now);
             }
             AuthRequest::AuthUserAdd(request) => state.add_user(request, index.0, batch)?,
             AuthRequest::AuthUserDelete(request) => {
@@ -309,15 +310,15 @@ impl Auth {
             }
             AuthRequest::AuthRoleRevokePermission(request) => state.revoke_permission(&request, batch)?,
             AuthRequest::AuthUserGet(request) => {
-                return Ok(AuthAnswer::Names(state.user(&request.name)?.roles.clone()));
+                return Ok(AuthResponse::Names(state.user(&request.name)?.roles.clone()));
             }
             AuthRequest::AuthUserList(_) => return Ok(names(state.users.keys())),
             AuthRequest::AuthRoleList(_) => return Ok(names(state.roles.keys())),
             AuthRequest::AuthRoleGet(request) => {
-                return Ok(AuthAnswer::Permissions(permissions(state, &request.role)?));
+                return Ok(AuthResponse::Permissions(permissions(state, &request.role)?));
             }
         }
-        Ok(AuthAnswer::Done)
+        Ok(AuthResponse::Done)
     }
 
     /// The proposer has already checked the password, and afterwards verifies that the auth revision is unchanged.
@@ -325,10 +326,10 @@ impl Auth {
         &self,
         state: &State,
         name: String,
-        letters: &str,
+        token_prefix: &str,
         index: RaftIndex,
         now: Duration,
-    ) -> Result<AuthAnswer, Status> {
+    ) -> Result<AuthResponse, Status> {
         if !state.enabled {
             return Err(Error::AuthNotEnabled.into());
         }
@@ -337,12 +338,12 @@ impl Auth {
             return Err(Error::AuthFailed.into());
         }
         // etcd uses the previous entry's index, and a token must be the same on all members.
-        let simple_token = format!("{letters}.{}", index.0 - 1);
-        if !letters.is_empty() {
+        let simple_token = format!("{token_prefix}.{}", index.0 - 1);
+        if !token_prefix.is_empty() {
             self.inner.tokens.assign(simple_token.clone(), name.clone(), now);
         }
-        Ok(AuthAnswer::Authenticated {
-            asker: Asker {
+        Ok(AuthResponse::Authenticated {
+            asker: AuthInfo {
                 username: name,
                 revision: state.revision,
             },
@@ -351,8 +352,8 @@ impl Auth {
     }
 }
 
-fn names<'n>(names: impl Iterator<Item = &'n Bytes>) -> AuthAnswer {
-    AuthAnswer::Names(names.map(|name| String::from_utf8_lossy(name).into_owned()).collect())
+fn names<'n>(names: impl Iterator<Item = &'n Bytes>) -> AuthResponse {
+    AuthResponse::Names(names.map(|name| String::from_utf8_lossy(name).into_owned()).collect())
 }
 
 /// The permissions that RoleGet returns. Those of root are implicit, and not stored.

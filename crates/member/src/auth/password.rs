@@ -23,13 +23,13 @@ pub fn hash(password: &str, cost: u32, salt: [u8; 16]) -> Result<String, Status>
 }
 
 /// Whether a password matches a stored hash. As slow as [`hash`]. An invalid hash matches no password.
-pub fn matches(password: &str, kept: &[u8]) -> bool {
-    std::str::from_utf8(kept).is_ok_and(|kept| bcrypt::verify(password, kept).unwrap_or(false))
+pub fn matches(password: &str, stored: &[u8]) -> bool {
+    std::str::from_utf8(stored).is_ok_and(|stored| bcrypt::verify(password, stored).unwrap_or(false))
 }
 
 /// Encodes a hash for a request's `hashed_password` field.
-pub fn to_request(kept: &str) -> String {
-    STANDARD.encode(kept)
+pub fn to_request(stored: &str) -> String {
+    STANDARD.encode(stored)
 }
 
 /// The hash to store for an entry. `None` if `hashed` is not base64, or `plain` cannot be hashed.
@@ -51,24 +51,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_go_writes_and_reads_them() {
-        let kept = hash("secret", 4, [7; 16]).unwrap();
-        assert!(kept.starts_with("$2a$04$") && kept.len() == 60, "{kept}");
-        assert!(matches("secret", kept.as_bytes()) && !matches("Secret", kept.as_bytes()));
+    fn hashes_use_etcds_format() {
+        let stored = hash("secret", 4, [7; 16]).unwrap();
+        assert!(stored.starts_with("$2a$04$") && stored.len() == 60, "{stored}");
+        assert!(matches("secret", stored.as_bytes()) && !matches("Secret", stored.as_bytes()));
         assert!(!matches("", b"") && !matches("x", b"\xff"));
         assert_eq!(
             hash(&"x".repeat(73), 4, [0; 16]).unwrap_err().message,
             "bcrypt: password length exceeds 72 bytes"
         );
-        assert_eq!(from_request("", &to_request(&kept), 9).unwrap(), kept);
+        assert_eq!(from_request("", &to_request(&stored), 9).unwrap(), stored);
         assert_eq!(from_request("", "", 9).unwrap(), "");
         assert_eq!(from_request("", "?", 9), None);
     }
 
     #[test]
-    fn entries_of_3_4_give_all_members_the_same_bytes() {
-        let kept = from_request("old", "", 9).unwrap();
-        assert_eq!(Some(&kept), from_request("old", "", 9).as_ref());
-        assert!(matches("old", &kept));
+    fn a_plaintext_entry_of_3_4_hashes_deterministically() {
+        let stored = from_request("old", "", 9).unwrap();
+        assert_eq!(Some(&stored), from_request("old", "", 9).as_ref());
+        assert!(matches("old", &stored));
     }
 }

@@ -8,46 +8,46 @@ use api::pb::etcdserverpb::{
 };
 use api::{Error, LeaseId};
 
-use super::Asker;
+use super::AuthInfo;
 use super::state::{Account, State};
 use crate::lessor::Lessor;
 
 /// Evaluates the rules for one caller against one auth state.
 pub struct Permit<'s> {
     pub(super) state: &'s State,
-    pub(super) asker: &'s Asker,
+    pub(super) caller: &'s AuthInfo,
 }
 
 impl Permit<'_> {
     /// The caller's account. A caller that was authenticated at an older auth revision must authenticate again.
     fn account(&self) -> Result<&Account, Error> {
-        if self.asker.revision == 0 {
+        if self.caller.revision == 0 {
             return Err(Error::UserEmpty);
         }
-        if self.asker.revision < self.state.revision {
+        if self.caller.revision < self.state.revision {
             return Err(Error::AuthOldRevision);
         }
-        self.state.users.get(self.asker.username.as_bytes()).ok_or(Error::PermissionDenied)
+        self.state.users.get(self.caller.username.as_bytes()).ok_or(Error::PermissionDenied)
     }
 
     pub fn read(&self, key: &[u8], range_end: &[u8]) -> Result<(), Error> {
         let account = self.account()?;
-        let may = account.is_root || account.reads.cover(key, range_end);
-        may.then_some(()).ok_or(Error::PermissionDenied)
+        let is_permitted = account.is_root || account.reads.covers(key, range_end);
+        is_permitted.then_some(()).ok_or(Error::PermissionDenied)
     }
 
     pub fn write(&self, key: &[u8], range_end: &[u8]) -> Result<(), Error> {
         let account = self.account()?;
-        let may = account.is_root || account.writes.cover(key, range_end);
-        may.then_some(()).ok_or(Error::PermissionDenied)
+        let is_permitted = account.is_root || account.writes.covers(key, range_end);
+        is_permitted.then_some(()).ok_or(Error::PermissionDenied)
     }
 
     /// Requires the root role, whichever auth revision the caller was authenticated at.
-    pub fn administer(&self) -> Result<(), Error> {
-        if self.asker.username.is_empty() {
+    pub fn require_root(&self) -> Result<(), Error> {
+        if self.caller.username.is_empty() {
             return Err(Error::UserEmpty);
         }
-        let account = self.state.users.get(self.asker.username.as_bytes()).ok_or(Error::UserNotFound)?;
+        let account = self.state.users.get(self.caller.username.as_bytes()).ok_or(Error::UserNotFound)?;
         account.is_root.then_some(()).ok_or(Error::PermissionDenied)
     }
 
@@ -56,13 +56,13 @@ impl Permit<'_> {
         &self,
         leases: &Lessor,
         id: LeaseId,
-        may: impl Fn(&Self, &[u8], &[u8]) -> Result<(), Error>,
+        rule: impl Fn(&Self, &[u8], &[u8]) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        if self.administer().is_ok() {
+        if self.require_root().is_ok() {
             return Ok(());
         }
         let keys = leases.keys(id).unwrap_or_default();
-        keys.iter().try_for_each(|key| may(self, key, b""))
+        keys.iter().try_for_each(|key| rule(self, key, b""))
     }
 
     pub fn range(&self, range: &RangeRequest, _: &Lessor) -> Result<(), Error> {
@@ -114,25 +114,25 @@ impl Permit<'_> {
     }
 
     pub fn root<M>(&self, _: &M, _: &Lessor) -> Result<(), Error> {
-        self.administer()
+        self.require_root()
     }
 
     /// Any user may read their own account.
     pub fn user(&self, get: &AuthUserGetRequest, _: &Lessor) -> Result<(), Error> {
-        if get.name == self.asker.username {
+        if get.name == self.caller.username {
             Ok(())
         } else {
-            self.administer()
+            self.require_root()
         }
     }
 
     /// Any user may read the roles that they have.
     pub fn role(&self, get: &AuthRoleGetRequest, _: &Lessor) -> Result<(), Error> {
-        if self.has_role(&get.role) { Ok(()) } else { self.administer() }
+        if self.has_role(&get.role) { Ok(()) } else { self.require_root() }
     }
 
     fn has_role(&self, role: &str) -> bool {
-        let account = self.state.users.get(self.asker.username.as_bytes());
+        let account = self.state.users.get(self.caller.username.as_bytes());
         account.is_some_and(|account| account.stored.roles.iter().any(|other| other == role))
     }
 }

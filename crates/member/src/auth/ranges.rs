@@ -29,9 +29,9 @@ pub(super) struct Ranges {
 
 impl Ranges {
     /// The union of permissions, each given as its key and range end.
-    pub fn union<'p>(given: impl Iterator<Item = (&'p [u8], &'p [u8])>) -> Ranges {
+    pub fn union<'p>(permissions: impl Iterator<Item = (&'p [u8], &'p [u8])>) -> Ranges {
         // Databases of old etcd versions can hold permissions with an empty key, which have never granted anything.
-        let mut all: Vec<(Bytes, End)> = given
+        let mut all: Vec<(Bytes, End)> = permissions
             .filter(|(key, _)| !key.is_empty())
             .map(|(key, range_end)| (Bytes::copy_from_slice(key), End::of(key, range_end)))
             .filter(|(begin, end)| *end > End::Before(begin.clone()))
@@ -48,9 +48,9 @@ impl Ranges {
     }
 
     /// Whether the set contains every key of the requested range.
-    pub fn cover(&self, key: &[u8], range_end: &[u8]) -> bool {
-        let behind = self.ranges.partition_point(|(begin, _)| begin.as_ref() <= key);
-        let Some((_, end)) = behind.checked_sub(1).map(|at| &self.ranges[at]) else {
+    pub fn covers(&self, key: &[u8], range_end: &[u8]) -> bool {
+        let after = self.ranges.partition_point(|(begin, _)| begin.as_ref() <= key);
+        let Some((_, end)) = after.checked_sub(1).map(|at| &self.ranges[at]) else {
             return false;
         };
         // A range that ends before it begins is empty, and needs only the permission for its first key.
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn points_ranges_and_all_from_a_key_on() {
+    fn covers_single_keys_ranges_and_open_ranges() {
         let union = Ranges::union([(&b"a"[..], &b"c"[..]), (b"c", b""), (b"x", b"\0"), (b"", b"\0")].into_iter());
         for (key, end, covered) in [
             (&b"a"[..], &b""[..], true),
@@ -85,9 +85,9 @@ mod tests {
             (b"", b"\0", false),
             (b"\0", b"\0", false),
         ] {
-            assert_eq!(union.cover(key, end), covered, "{key:?} {end:?}");
+            assert_eq!(union.covers(key, end), covered, "{key:?} {end:?}");
         }
-        assert!(!Ranges::default().cover(b"a", b""));
+        assert!(!Ranges::default().covers(b"a", b""));
     }
 
     /// All keys of one or two letters from "abc", sorted.
@@ -122,7 +122,7 @@ mod tests {
         /// Compares with a check of each single key. Other keys lie between two neighbors of the universe, so such a
         /// gap is covered only if one permission spans it, or several that touch.
         #[test]
-        fn as_key_by_key(given in proptest::collection::vec(range(), 0..6), asked in range()) {
+        fn coverage_matches_a_check_of_each_key(given in proptest::collection::vec(range(), 0..6), asked in range()) {
             let union = Ranges::union(given.iter().map(|(begin, end)| (&begin[..], &end[..])));
             let (key, end) = (&asked.0[..], &asked.1[..]);
             prop_assume!(matches!(end, [] | [0]) || key < end);
@@ -133,7 +133,7 @@ mod tests {
             let everywhere = keys.iter().filter(|key| is_in(key, (&asked.0, &asked.1))).all(|key| {
                 given.iter().any(|(begin, end)| is_in(key, (begin, end)))
             });
-            prop_assert_eq!(union.cover(key, end), everywhere, "{:?} in {:?}", asked, given);
+            prop_assert_eq!(union.covers(key, end), everywhere, "{:?} in {:?}", asked, given);
         }
     }
 }

@@ -17,7 +17,7 @@ use super::ranges::Ranges;
 pub const ROOT: &str = "root";
 
 /// bbolt's maximum key size.
-const MOST_NAME_BYTES: usize = 32_768;
+const MAX_NAME_BYTES: usize = 32_768;
 
 /// A user, with the merged permissions of its roles.
 #[derive(Clone, Debug)]
@@ -47,9 +47,9 @@ pub(super) struct State {
 /// The name is too long.
 pub fn check_name(name: &str) -> Result<(), Status> {
     match name.len() {
-        0..=MOST_NAME_BYTES => Ok(()),
+        0..=MAX_NAME_BYTES => Ok(()),
         len => {
-            let text = format!("etcdserver: a name of {len} bytes is too long, the maximum is {MOST_NAME_BYTES}");
+            let text = format!("etcdserver: a name of {len} bytes is too long, the maximum is {MAX_NAME_BYTES}");
             Err(Status::new(Code::InvalidArgument, text))
         }
     }
@@ -60,7 +60,7 @@ fn no_password_user() -> Status {
 }
 
 /// Whether a permission's range is valid: a single key, a non-empty range, or all keys from one on.
-fn is_range(key: &[u8], range_end: &[u8]) -> bool {
+fn is_valid_range(key: &[u8], range_end: &[u8]) -> bool {
     !key.is_empty() && (matches!(range_end, [] | [0]) || key < range_end)
 }
 
@@ -92,9 +92,9 @@ impl State {
         let roles = || user.roles.iter().filter_map(|role| self.roles.get(role.as_bytes()));
         let union = |wanted: Type| {
             let permissions = roles().flat_map(|role| &role.key_permission);
-            let fitting = permissions
-                .filter(|given| given.perm_type == wanted as i32 || given.perm_type == Type::Readwrite as i32);
-            Ranges::union(fitting.map(|given| (given.key.as_ref(), given.range_end.as_ref())))
+            let matching = permissions
+                .filter(|granted| granted.perm_type == wanted as i32 || granted.perm_type == Type::Readwrite as i32);
+            Ranges::union(matching.map(|granted| (granted.key.as_ref(), granted.range_end.as_ref())))
         };
         let account = Account {
             is_root: user.roles.iter().any(|role| role == ROOT),
@@ -115,12 +115,12 @@ impl State {
         schema::put_role(batch, &role);
         let name = role.name.clone();
         self.roles.insert(name.clone(), role);
-        for user in self.having(&name) {
+        for user in self.users_with_role(&name) {
             self.insert(user);
         }
     }
 
-    fn having(&self, role: &[u8]) -> Vec<User> {
+    fn users_with_role(&self, role: &[u8]) -> Vec<User> {
         let users = self.users.values().map(|account| &account.stored);
         users
             .filter(|user| user.roles.iter().any(|other| other.as_bytes() == role))
@@ -131,11 +131,11 @@ impl State {
     fn put_user_with_new_password(&mut self, user: User, batch: &mut Batch) {
         let name = user.name.clone();
         self.put_user(user, batch);
-        self.changed(batch);
+        self.bump_revision(batch);
         self.password_since.insert(name, self.revision);
     }
 
-    fn changed(&mut self, batch: &mut Batch) {
+    fn bump_revision(&mut self, batch: &mut Batch) {
         self.revision += 1;
         schema::put_auth_revision(batch, self.revision);
     }
@@ -167,7 +167,7 @@ impl State {
     pub fn disable(&mut self, batch: &mut Batch) {
         if std::mem::replace(&mut self.enabled, false) {
             schema::put_auth_enabled(batch, false);
-            self.changed(batch);
+            self.bump_revision(batch);
         }
     }
 
@@ -182,7 +182,7 @@ impl State {
         let options = request.options.unwrap_or_default();
         let user = User {
             name: request.name.into(),
-            password: kept(&options, &request.password, &request.hashed_password, index)?,
+            password: password_hash(&options, &request.password, &request.hashed_password, index)?,
             roles: Vec::new(),
             options: Some(options),
         };
@@ -194,10 +194,10 @@ impl State {
         if self.enabled && name == ROOT {
             return Err(Error::InvalidAuthMgmt.into());
         }
-        let gone = self.users.remove(name.as_bytes()).ok_or(Error::UserNotFound)?;
+        let removed = self.users.remove(name.as_bytes()).ok_or(Error::UserNotFound)?;
         self.password_since.remove(name.as_bytes());
-        batch.delete(Bucket::AuthUsers, gone.stored.name);
-        self.changed(batch);
+        batch.delete(Bucket::AuthUsers, removed.stored.name);
+        self.bump_revision(batch);
         Ok(())
     }
 
@@ -209,7 +209,7 @@ impl State {
     ) -> Result<(), Status> {
         let mut user = self.user(&request.name)?.clone();
         let options = user.options.unwrap_or_default();
-        user.password = kept(&options, &request.password, &request.hashed_password, index)?;
+        user.password = password_hash(&options, &request.password, &request.hashed_password, index)?;
         self.put_user_with_new_password(user, batch);
         Ok(())
     }
@@ -220,12 +220,12 @@ impl State {
         if role != ROOT {
             self.role(role)?;
         }
-        let Err(place) = user.roles.binary_search_by(|other| other.as_str().cmp(role)) else {
+        let Err(position) = user.roles.binary_search_by(|other| other.as_str().cmp(role)) else {
             return Ok(());
         };
-        user.roles.insert(place, role.to_owned());
+        user.roles.insert(position, role.to_owned());
         self.put_user(user, batch);
-        self.changed(batch);
+        self.bump_revision(batch);
         Ok(())
     }
 
@@ -240,7 +240,7 @@ impl State {
             return Err(Error::RoleNotGranted.into());
         }
         self.put_user(user, batch);
-        self.changed(batch);
+        self.bump_revision(batch);
         Ok(())
     }
 
@@ -257,7 +257,7 @@ impl State {
             key_permission: Vec::new(),
         };
         self.put_role(role, batch);
-        self.changed(batch);
+        self.bump_revision(batch);
         Ok(())
     }
 
@@ -265,13 +265,13 @@ impl State {
         if self.enabled && name == ROOT {
             return Err(Error::InvalidAuthMgmt.into());
         }
-        let gone = self.roles.remove(name.as_bytes()).ok_or(Error::RoleNotFound)?;
-        for mut user in self.having(&gone.name) {
+        let removed = self.roles.remove(name.as_bytes()).ok_or(Error::RoleNotFound)?;
+        for mut user in self.users_with_role(&removed.name) {
             user.roles.retain(|role| role != name);
             self.put_user(user, batch);
         }
-        batch.delete(Bucket::AuthRoles, gone.name);
-        self.changed(batch);
+        batch.delete(Bucket::AuthRoles, removed.name);
+        self.bump_revision(batch);
         Ok(())
     }
 
@@ -282,7 +282,7 @@ impl State {
         batch: &mut Batch,
     ) -> Result<(), Status> {
         let granted = permission.ok_or(Error::PermissionNotGiven)?;
-        if !is_range(&granted.key, &granted.range_end) {
+        if !is_valid_range(&granted.key, &granted.range_end) {
             return Err(Error::InvalidAuthMgmt.into());
         }
         let mut role = self.role(role)?.clone();
@@ -300,7 +300,7 @@ impl State {
             }
         }
         self.put_role(role, batch);
-        self.changed(batch);
+        self.bump_revision(batch);
         Ok(())
     }
 
@@ -312,18 +312,18 @@ impl State {
         let mut role = self.role(&request.role)?.clone();
         let before = role.key_permission.len();
         role.key_permission
-            .retain(|given| given.key != request.key || given.range_end != request.range_end);
+            .retain(|granted| granted.key != request.key || granted.range_end != request.range_end);
         if role.key_permission.len() == before {
             return Err(Error::PermissionNotGranted.into());
         }
         self.put_role(role, batch);
-        self.changed(batch);
+        self.bump_revision(batch);
         Ok(())
     }
 }
 
 /// The password hash to store for a request; empty for a user without a password.
-fn kept(options: &UserAddOptions, plain: &str, hashed: &str, index: u64) -> Result<Bytes, Status> {
+fn password_hash(options: &UserAddOptions, plain: &str, hashed: &str, index: u64) -> Result<Bytes, Status> {
     if options.no_password {
         return Ok(Bytes::new());
     }

@@ -26,7 +26,7 @@ fn lessor() -> Lessor {
     })
 }
 
-fn apply(auth: &Auth, request: AuthRequest) -> Result<AuthAnswer, Status> {
+fn apply(auth: &Auth, request: AuthRequest) -> Result<AuthResponse, Status> {
     auth.apply(request, RaftIndex(9), NOW, &mut Batch::new())
 }
 
@@ -75,7 +75,7 @@ fn enabled() -> Auth {
 }
 
 #[test]
-fn a_put_needs_its_key_its_lease_and_what_it_asks_back() {
+fn a_put_needs_permission_for_its_key_its_lease_and_prev_kv() {
     let (auth, lessor) = (enabled(), lessor());
     permit(&auth, "role", Type::Write, b"a", b"c");
     permit(&auth, "role", Type::Read, b"a", b"");
@@ -84,7 +84,7 @@ fn a_put_needs_its_key_its_lease_and_what_it_asks_back() {
         leases.grant(LeaseId(id), 100, NOW, &mut Batch::new()).unwrap();
         mvcc::LeaseSink::attach(&mut leases, LeaseId(id), &Bytes::copy_from_slice(key));
     }
-    let user = auth.asker("user".into());
+    let user = auth.auth_info("user".into());
     let put = |key: &'static [u8], lease, prev_kv| pb::PutRequest {
         key: Bytes::from_static(key),
         lease,
@@ -116,7 +116,10 @@ fn a_put_needs_its_key_its_lease_and_what_it_asks_back() {
             expected,
             "in a transaction: {request:?}"
         );
-        assert_eq!(auth.check_applied(&auth.itself(), &Request::Put(request), &lessor), Ok(()));
+        assert_eq!(
+            auth.check_applied(&auth.internal_auth_info(), &Request::Put(request), &lessor),
+            Ok(())
+        );
     }
     for (id, expected) in [(1, Ok(())), (2, Err(Error::PermissionDenied)), (3, Ok(()))] {
         let revoke = Request::LeaseRevoke(pb::LeaseRevokeRequest { id });
@@ -125,23 +128,23 @@ fn a_put_needs_its_key_its_lease_and_what_it_asks_back() {
 }
 
 #[test]
-fn what_was_known_before_a_change_counts_no_more() {
+fn an_old_auth_revision_is_rejected() {
     let auth = enabled();
     permit(&auth, "role", Type::Read, b"a", b"");
-    let before = auth.asker("user".into());
+    let before = auth.auth_info("user".into());
     assert_eq!(auth.check_read(&before, b"a", b""), Ok(()));
     add_role(&auth, "another");
     assert_eq!(auth.check_read(&before, b"a", b""), Err(Error::AuthOldRevision));
-    assert_eq!(auth.check_read(&Asker::default(), b"a", b""), Err(Error::UserEmpty));
+    assert_eq!(auth.check_read(&AuthInfo::default(), b"a", b""), Err(Error::UserEmpty));
     assert_eq!(auth.check_root(&before), Err(Error::PermissionDenied));
     apply(&auth, AuthRequest::AuthDisable(Default::default())).unwrap();
-    assert_eq!(auth.check_read(&Asker::default(), b"a", b""), Ok(()));
+    assert_eq!(auth.check_read(&AuthInfo::default(), b"a", b""), Ok(()));
 }
 
 #[test]
-fn a_jwt_ends_with_its_users_password_or_account_and_outlives_other_changes() {
+fn only_a_password_change_or_user_deletion_invalidates_a_jwt() {
     let auth = enabled();
-    let (root, user) = (auth.asker("root".into()), auth.asker("user".into()));
+    let (root, user) = (auth.auth_info("root".into()), auth.auth_info("user".into()));
     let change = pb::AuthUserChangePasswordRequest {
         name: "root".into(),
         ..Default::default()
@@ -151,7 +154,7 @@ fn a_jwt_ends_with_its_users_password_or_account_and_outlives_other_changes() {
         (auth.check_token(&root), auth.check_token(&user)),
         (Err(Error::AuthOldRevision), Ok(()))
     );
-    assert_eq!(auth.check_token(&auth.asker("root".into())), Ok(()));
+    assert_eq!(auth.check_token(&auth.auth_info("root".into())), Ok(()));
     apply(
         &auth,
         AuthRequest::AuthUserDelete(pb::AuthUserDeleteRequest { name: "user".into() }),
@@ -163,7 +166,7 @@ fn a_jwt_ends_with_its_users_password_or_account_and_outlives_other_changes() {
 }
 
 #[test]
-fn tokens_end_with_the_password_and_the_switch() {
+fn a_password_change_or_auth_disable_invalidates_simple_tokens() {
     let auth = enabled();
     let authenticate = || {
         let request = pb::InternalAuthenticateRequest {
@@ -173,7 +176,7 @@ fn tokens_end_with_the_password_and_the_switch() {
         };
         apply(&auth, AuthRequest::Authenticate(request))
     };
-    let Ok(AuthAnswer::Authenticated { simple_token, .. }) = authenticate() else {
+    let Ok(AuthResponse::Authenticated { simple_token, .. }) = authenticate() else {
         panic!("no token")
     };
     assert_eq!(simple_token, "abc.8");
@@ -212,7 +215,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
     /// Keys are single bytes. The keys between them do not matter, because all ranges also end at single bytes.
     #[test]
-    fn as_the_plain_reference(
+    fn permissions_match_the_reference_model(
         steps in proptest::collection::vec((0usize..3, 0usize..4, 1u8..20, 1u8..8), 1..25),
         asked in proptest::collection::vec((any::<bool>(), 1u8..20, 1u8..10), 30),
     ) {
@@ -243,7 +246,7 @@ proptest! {
                 }
             }
         }
-        let user = auth.asker("user".into());
+        let user = auth.auth_info("user".into());
         for (write, from, length) in asked {
             let (key, end) = ([from], [from + length]);
             let got = auth.check(&user,
@@ -256,7 +259,7 @@ proptest! {
 
 /// A name is a database key. One that is too long would crash every member that applies it, at each restart.
 #[test]
-fn names_are_no_longer_than_keys() {
+fn names_longer_than_a_database_key_are_rejected() {
     let auth = auth();
     let named = |len: usize| pb::AuthRoleAddRequest { name: "n".repeat(len) };
     apply(&auth, AuthRequest::AuthRoleAdd(named(32_768))).unwrap();

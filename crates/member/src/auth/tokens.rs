@@ -10,10 +10,10 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 
 #[derive(Debug)]
-struct Held {
+struct TokenInfo {
     user: String,
     /// Nanoseconds since the process started. Atomic, so that a use can renew the token under the read lock.
-    until: AtomicU64,
+    expires_at: AtomicU64,
 }
 
 fn nanos(time: Duration) -> u64 {
@@ -23,54 +23,54 @@ fn nanos(time: Duration) -> u64 {
 /// The tokens that this member accepts.
 #[derive(Debug)]
 pub(super) struct SimpleTokens {
-    time_to_live: Duration,
-    held: RwLock<HashMap<String, Held>>,
+    ttl: Duration,
+    tokens: RwLock<HashMap<String, TokenInfo>>,
     /// When to remove expired tokens next.
     sweep_at: Mutex<Duration>,
 }
 
 impl SimpleTokens {
-    pub fn new(time_to_live: Duration) -> SimpleTokens {
+    pub fn new(ttl: Duration) -> SimpleTokens {
         SimpleTokens {
-            time_to_live,
-            held: RwLock::default(),
-            sweep_at: Mutex::new(time_to_live),
+            ttl,
+            tokens: RwLock::default(),
+            sweep_at: Mutex::new(ttl),
         }
     }
 
-    fn end(&self, now: Duration) -> u64 {
-        nanos(now.saturating_add(self.time_to_live))
+    fn expiry(&self, now: Duration) -> u64 {
+        nanos(now.saturating_add(self.ttl))
     }
 
     pub fn assign(&self, token: String, user: String, now: Duration) {
-        let mut held = self.held.write();
+        let mut tokens = self.tokens.write();
         let mut sweep_at = self.sweep_at.lock();
         if now >= *sweep_at {
-            held.retain(|_, token| *token.until.get_mut() > nanos(now));
+            tokens.retain(|_, token| *token.expires_at.get_mut() > nanos(now));
             // Each token is then visited only a few times per TTL, however many there are.
-            *sweep_at = now.saturating_add(self.time_to_live / 4);
+            *sweep_at = now.saturating_add(self.ttl / 4);
         }
-        let until = AtomicU64::new(self.end(now));
-        held.insert(token, Held { user, until });
+        let expires_at = AtomicU64::new(self.expiry(now));
+        tokens.insert(token, TokenInfo { user, expires_at });
     }
 
     /// The user of an unexpired token. Renews the token.
     pub fn user_of(&self, token: &str, now: Duration) -> Option<String> {
-        let held = self.held.read();
-        let found = held.get(token)?;
-        if found.until.load(Ordering::Relaxed) <= nanos(now) {
+        let tokens = self.tokens.read();
+        let found = tokens.get(token)?;
+        if found.expires_at.load(Ordering::Relaxed) <= nanos(now) {
             return None;
         }
-        found.until.store(self.end(now), Ordering::Relaxed);
+        found.expires_at.store(self.expiry(now), Ordering::Relaxed);
         Some(found.user.clone())
     }
 
     pub fn forget_user(&self, user: &str) {
-        self.held.write().retain(|_, held| held.user != user);
+        self.tokens.write().retain(|_, info| info.user != user);
     }
 
     pub fn clear(&self) {
-        self.held.write().clear();
+        self.tokens.write().clear();
     }
 }
 
@@ -81,7 +81,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn tokens_live_while_they_are_used() {
+    fn each_use_renews_a_token() {
         let tokens = SimpleTokens::new(10 * SECOND);
         tokens.assign("a.1".into(), "alice".into(), SECOND);
         tokens.assign("b.2".into(), "bob".into(), SECOND);
@@ -89,7 +89,7 @@ mod tests {
         assert_eq!(tokens.user_of("a.1", 18 * SECOND).as_deref(), Some("alice"));
         assert_eq!(tokens.user_of("b.2", 11 * SECOND), None);
         tokens.assign("c.3".into(), "carol".into(), 18 * SECOND);
-        assert_eq!(tokens.held.read().len(), 2, "bob's is swept");
+        assert_eq!(tokens.tokens.read().len(), 2, "bob's is swept");
         tokens.forget_user("alice");
         assert_eq!(tokens.user_of("a.1", 18 * SECOND), None);
         assert_eq!(tokens.user_of("c.3", 18 * SECOND).as_deref(), Some("carol"));

@@ -124,11 +124,11 @@ impl Config {
     }
 
     pub fn wal_dir(&self) -> PathBuf {
-        self.wal_dir.clone().unwrap_or_else(|| self.usual_wal_dir())
+        self.wal_dir.clone().unwrap_or_else(|| self.default_wal_dir())
     }
 
     /// The WAL directory without `--wal-dir`.
-    pub fn usual_wal_dir(&self) -> PathBuf {
+    pub fn default_wal_dir(&self) -> PathBuf {
         self.member_dir().join("wal")
     }
 

@@ -10,7 +10,7 @@ use wal::{Opened, Wal, WalBatch};
 use world::{DynDisk, OpenMode};
 
 use super::database::{Database, exists};
-use super::initial::{check_not_bootstrapped, first_members, own_place};
+use super::initial::{check_not_bootstrapped, find_local_member, initial_members};
 use super::{Config, OpenError, refuse};
 use crate::cluster::{Member, MemberChange, id};
 
@@ -18,12 +18,12 @@ use crate::cluster::{Member, MemberChange, id};
 ///
 /// [`finish`] adds the first entries of a new cluster, also after a power loss between the two calls. A joining
 /// member's WAL stays empty until the leader replicates to it.
-pub(super) fn log(disk: &DynDisk, config: &Config, database: &Database) -> Result<Vec<Member>, OpenError> {
-    check_place(disk, config)?;
-    let held = database.backend.consistent_index().0;
-    if held > 0 {
+pub(super) fn new_wal(disk: &DynDisk, config: &Config, database: &Database) -> Result<Vec<Member>, OpenError> {
+    check_wal_dir(disk, config)?;
+    let applied = database.backend.consistent_index().0;
+    if applied > 0 {
         return refuse(format!(
-            "{} has applied Raft entries up to index {held}, but there is no WAL in {}: writes acknowledged after the \
+            "{} has applied Raft entries up to index {applied}, but there is no WAL in {}: writes acknowledged after the \
              database's last commit would be lost. Put the WAL back, or point --wal-dir to it; or restore a snapshot \
              into a new data directory (etcdutl snapshot restore --skip-hash-check also accepts a copy of this \
              database)",
@@ -31,7 +31,11 @@ pub(super) fn log(disk: &DynDisk, config: &Config, database: &Database) -> Resul
             config.wal_dir().display(),
         ));
     }
-    let (own, cluster, members) = if config.join_existing { join(config)? } else { begin(config)? };
+    let (own, cluster, members) = if config.join_existing {
+        join(config)?
+    } else {
+        new_cluster(config)?
+    };
     let metadata = Metadata {
         node_id: Some(own.0),
         cluster_id: Some(cluster.0),
@@ -41,7 +45,7 @@ pub(super) fn log(disk: &DynDisk, config: &Config, database: &Database) -> Resul
 }
 
 /// Rejects a WAL directory that holds a member's data, and a second WAL for a member that already has one.
-fn check_place(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
+fn check_wal_dir(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
     let wal_dir = config.wal_dir();
     if holds_data(disk, &wal_dir)? {
         return refuse(format!(
@@ -50,29 +54,29 @@ fn check_place(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
             wal_dir.display(),
         ));
     }
-    let usual = config.usual_wal_dir();
-    if wal_dir != usual && wal::exists(disk, &usual)? {
+    let default_dir = config.default_wal_dir();
+    if wal_dir != default_dir && wal::exists(disk, &default_dir)? {
         return refuse(format!(
             "--wal-dir={}: there is no WAL, but this member has one in {}: omit the flag, or move the files",
             wal_dir.display(),
-            usual.display(),
+            default_dir.display(),
         ));
     }
     Ok(())
 }
 
 /// Checks the contents instead of the path, because links and mounts give a directory many names.
-fn holds_data(disk: &DynDisk, folder: &Path) -> Result<bool, OpenError> {
+fn holds_data(disk: &DynDisk, dir: &Path) -> Result<bool, OpenError> {
     // A `snap` directory is recognizable only by its database, and an unrelated file may be named `db` too. This
     // member's own database is locked by now, which identifies it.
-    let database = disk.open(&folder.join("db"), OpenMode::Read);
+    let database = disk.open(&dir.join("db"), OpenMode::Read);
     let is_locked = database.and_then(|file| file.try_flock(false)).is_ok_and(|free| !free);
-    Ok(is_locked || exists(disk, &folder.join("member/snap/db"))? || exists(disk, &folder.join("snap/db"))?)
+    Ok(is_locked || exists(disk, &dir.join("member/snap/db"))? || exists(disk, &dir.join("snap/db"))?)
 }
 
 /// This member's ID, the cluster ID and the initial members of a new cluster.
-fn begin(config: &Config) -> Result<(MemberId, ClusterId, Vec<Member>), OpenError> {
-    let members = first_members(config)?;
+fn new_cluster(config: &Config) -> Result<(MemberId, ClusterId, Vec<Member>), OpenError> {
+    let members = initial_members(config)?;
     let own = own_id(config, &members);
     if let Some(existing) = &config.existing {
         check_not_bootstrapped(existing, own)?;
@@ -87,7 +91,7 @@ fn join(config: &Config) -> Result<(MemberId, ClusterId, Vec<Member>), OpenError
             "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs",
         );
     };
-    let own = own_place(config, existing)?;
+    let own = find_local_member(config, existing)?;
     Ok((own.id(), existing.cluster_id, existing.members.clone()))
 }
 
@@ -114,7 +118,7 @@ pub(super) fn finish(
     if !is_new || database.backend.consistent_index().0 > 0 || config.join_existing {
         return Ok(());
     }
-    let members = first_members(config)?;
+    let members = initial_members(config)?;
     if own_id(config, &members) != member || cluster_id(&members) != cluster {
         return refuse(format!(
             "the WAL in {} is empty and was created for member {member} of cluster {cluster}, which does not match \

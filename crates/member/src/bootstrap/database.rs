@@ -8,7 +8,7 @@ use mvcc::{LeaseSink, Store, StoreOptions, Writer};
 use world::recovery::{Way, takes};
 use world::{DynDisk, OpenMode};
 
-use super::{Config, Note, OpenError, log, refuse};
+use super::{Config, Note, OpenError, refuse, wal_scan};
 use crate::alarms::Alarms;
 use crate::auth::Auth;
 use crate::cluster::{self, State, store as cluster_store};
@@ -19,7 +19,7 @@ use crate::lessor::LeaseWriter;
 const INITIAL_MAP_BYTES: usize = 10 << 30;
 
 /// Caps the reservation for any quota, because the address space is finite. A file that outgrows its map is remapped.
-const MOST_MAP_BYTES: usize = 1 << 44;
+const MAX_MAP_BYTES: usize = 1 << 44;
 
 /// An open database and the membership in it.
 pub(super) struct Database {
@@ -36,69 +36,69 @@ pub(super) struct Database {
 pub(super) fn open(
     disk: &DynDisk,
     config: &Config,
-    (had_log, is_settled): (bool, bool),
+    (had_wal, is_settled): (bool, bool),
     notes: &mut Vec<Note>,
-) -> Result<(Database, log::Found), OpenError> {
+) -> Result<(Database, wal_scan::WalScan), OpenError> {
     let mut file = file(disk, config);
     file.options.settled = is_settled;
     // A forced cluster writes to the WAL before the keys are read, so a corrupt database must be found earlier.
     file.options.reads_keys = !config.force_new_cluster;
     let path = file.path();
     // Lock the database first, so that the WAL is not read while another process is running.
-    let held = if holds_bytes(disk, &path)? { Some(open_file(&file)?) } else { None };
-    let found = if had_log {
-        log::Found::read(disk, config, is_settled)?
+    let held = if is_nonempty(disk, &path)? { Some(open_file(&file)?) } else { None };
+    let found = if had_wal {
+        wal_scan::WalScan::read(disk, config, is_settled)?
     } else {
-        log::Found::default()
+        wal_scan::WalScan::default()
     };
-    let wanted = found.snapshot.index();
+    let snapshot_index = found.snapshot.index();
     // The clean-stop record does not cover a received database.
     file.options.settled = false;
-    let received = file.received(wanted);
+    let received = file.received(snapshot_index);
     let mut opened = match held {
         Some(opened) => opened,
         // Fail without creating an empty database, so that the directory stays unchanged.
-        None if wanted > 0 && !exists(disk, &received)? => {
-            return refuse(missing_for_snapshot(&path, &received, wanted));
+        None if snapshot_index > 0 && !exists(disk, &received)? => {
+            return refuse(missing_for_snapshot(&path, &received, snapshot_index));
         }
         None => {
-            if had_log {
+            if had_wal {
                 takes(Way::DatabaseMissing);
                 notes.push(Note::DatabaseMissing);
             }
             open_file(&file)?
         }
     };
-    if opened.0.consistent_index().0 < wanted {
+    if opened.0.consistent_index().0 < snapshot_index {
         let held = opened.0.consistent_index().0;
         if !exists(disk, &received)? {
             return refuse(format!(
                 "{} ends at raft index {held}, {}",
                 path.display(),
-                missing_for_snapshot(&path, &received, wanted)
+                missing_for_snapshot(&path, &received, snapshot_index)
             ));
         }
         drop(opened);
-        let at = |error| OpenError::Disk {
+        let disk_error = |error| OpenError::Disk {
             path: received.clone(),
             error,
         };
         takes(Way::SwapFinished);
-        file.take_received(wanted).map_err(at)?;
-        notes.push(Note::DatabaseSwapped { index: wanted });
+        file.take_received(snapshot_index).map_err(disk_error)?;
+        notes.push(Note::DatabaseSwapped { index: snapshot_index });
         opened = open_file(&file)?;
         let held = opened.0.consistent_index().0;
-        if held < wanted {
+        if held < snapshot_index {
             return refuse(format!(
                 "the received database {} has applied entries only up to index {held}, but the WAL starts after index \
-                 {wanted}: restore this member from a snapshot, or remove it from the cluster and add it again",
+                 {snapshot_index}: restore this member from a snapshot, or remove it from the cluster and add it again",
                 path.display()
             ));
         }
     }
     let (backend, committer) = opened;
     let mut database = Database::of(backend, committer, &path)?;
-    database.begin_auth()?;
+    database.init_auth_revision()?;
     Ok((database, found))
 }
 
@@ -121,7 +121,7 @@ pub(super) fn exists(disk: &DynDisk, path: &Path) -> Result<bool, OpenError> {
 }
 
 /// Whether the file exists and is not empty. A crash can leave an empty file before the first write.
-fn holds_bytes(disk: &DynDisk, path: &Path) -> Result<bool, OpenError> {
+fn is_nonempty(disk: &DynDisk, path: &Path) -> Result<bool, OpenError> {
     if !exists(disk, path)? {
         return Ok(false);
     }
@@ -136,7 +136,7 @@ fn holds_bytes(disk: &DynDisk, path: &Path) -> Result<bool, OpenError> {
 /// The path and the options of a member's database.
 pub(super) fn file(disk: &DynDisk, config: &Config) -> DatabaseFile {
     let initial_map = match usize::try_from(config.quota_backend_bytes) {
-        Ok(quota) if quota > 0 => quota.saturating_add(quota / 10).min(MOST_MAP_BYTES),
+        Ok(quota) if quota > 0 => quota.saturating_add(quota / 10).min(MAX_MAP_BYTES),
         _ => INITIAL_MAP_BYTES,
     };
     DatabaseFile {
@@ -172,7 +172,7 @@ impl Database {
     }
 
     /// etcd stores auth revision 1 at the first startup, so every database has one.
-    fn begin_auth(&mut self) -> Result<(), OpenError> {
+    fn init_auth_revision(&mut self) -> Result<(), OpenError> {
         if self.backend.view().get(Bucket::Auth, schema::AUTH_REVISION)?.is_none() {
             self.pending.put(Bucket::Auth, schema::AUTH_REVISION, schema::encode_u64(1));
         }

@@ -29,20 +29,20 @@ pub(super) fn new_cluster(
     (cluster, member): (ClusterId, MemberId),
     notes: &mut Vec<Note>,
 ) -> Result<(), OpenError> {
-    let held = database.backend.consistent_index().0;
-    let mut commit = log.hard_state.commit.unwrap_or(0).max(held);
-    let mut state = replay::membership(config, &log.entries, held, database)?;
+    let applied = database.backend.consistent_index().0;
+    let mut commit = log.hard_state.commit.unwrap_or(0).max(applied);
+    let mut state = replay::membership(config, &log.entries, applied, database)?;
     if state.removed.contains(&member.0) {
         takes(Way::RemovalDropped);
         let mut kept = log.entries.partition_point(|entry| entry.index.unwrap_or(0) <= commit);
-        state = replay::membership(config, &log.entries[..kept], held, database)?;
+        state = replay::membership(config, &log.entries[..kept], applied, database)?;
         replay::check_not_removed(&state, member)?;
         while !state.removed.contains(&member.0) {
-            replay::carry_on(&mut state, &log.entries[kept..=kept], held, config.max_learners)?;
+            replay::apply_conf_changes(&mut state, &log.entries[kept..=kept], applied, config.max_learners)?;
             kept += 1;
         }
         log.entries.truncate(kept - 1);
-        state = replay::membership(config, &log.entries, held, database)?;
+        state = replay::membership(config, &log.entries, applied, database)?;
     }
     let others: Vec<Member> = state.members.values().filter(|other| other.id() != member).cloned().collect();
     if !others.is_empty() && !config.others_given_up {

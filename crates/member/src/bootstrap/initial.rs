@@ -38,7 +38,7 @@ impl fmt::Display for ExistingCluster {
 }
 
 /// The members of `--initial-cluster`, without IDs.
-fn named(config: &Config) -> Result<Vec<Member>, OpenError> {
+fn configured_members(config: &Config) -> Result<Vec<Member>, OpenError> {
     let mut members: Vec<Member> = Vec::new();
     for (name, url) in &config.initial_cluster {
         if members.iter().any(|member| member.peer_urls.contains(url)) {
@@ -69,8 +69,8 @@ fn named(config: &Config) -> Result<Vec<Member>, OpenError> {
 }
 
 /// The initial members of a new cluster, sorted by ID. Every member derives the same list.
-pub(super) fn first_members(config: &Config) -> Result<Vec<Member>, OpenError> {
-    let mut members = named(config)?;
+pub(super) fn initial_members(config: &Config) -> Result<Vec<Member>, OpenError> {
+    let mut members = configured_members(config)?;
     for member in &mut members {
         member.id = id::member_id(&member.peer_urls, &config.initial_cluster_token, None).0;
         if member.id == 0 {
@@ -99,8 +99,8 @@ pub(super) fn check_not_bootstrapped(existing: &ExistingCluster, own: MemberId) 
 }
 
 /// Validates `--initial-cluster` against the running cluster, and returns this member's entry there.
-pub(super) fn own_place(config: &Config, existing: &ExistingCluster) -> Result<Member, OpenError> {
-    let local = named(config)?;
+pub(super) fn find_local_member(config: &Config, existing: &ExistingCluster) -> Result<Member, OpenError> {
+    let local = configured_members(config)?;
     let invalid = |text: String| {
         OpenError::Refused(format!(
             "error validating peerURLs {existing}: {text}. --initial-cluster must list exactly the members of the \

@@ -3,17 +3,17 @@
 //! `docs/data-directory.md#startup` and `docs/peer-protocol.md#bootstrap` list the steps and checks. Where etcd would
 //! hang, or start with acknowledged writes lost, startup fails with advice.
 
-pub mod at_rest;
 mod clean_stop;
 mod config;
 mod create;
 mod database;
 mod force;
 mod initial;
-mod log;
+pub mod offline;
 mod replay;
 pub mod restore;
 mod v2;
+mod wal_scan;
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ use crate::alarms::Alarms;
 use crate::apply::{Applier, Parts};
 use crate::auth::Auth;
 use crate::cluster::{Cluster, LoadError, Member};
-use crate::database::{DatabaseFile, Unfit};
+use crate::database::{DatabaseFile, UnsupportedDatabase};
 use crate::duties::{Duties, DutiesConfig};
 use crate::lessor::{LeaseWriter, Lessor, LessorConfig};
 use crate::propose::RequestIds;
@@ -40,10 +40,11 @@ use crate::stats::Progress;
 use database::Database;
 use world::recovery::{Way, takes};
 
+pub use crate::deprecated::bootstrap::*;
 pub use clean_stop::CleanStop;
 pub use config::{Config, RaftLog};
 pub use initial::ExistingCluster;
-pub use replay::carry_on;
+pub use replay::apply_conf_changes;
 
 /// Only the member's own user may access its directories.
 const DIR_MODE: u32 = 0o700;
@@ -171,11 +172,11 @@ pub enum OpenError {
     Refused(String),
 }
 
-impl From<Unfit> for OpenError {
-    fn from(unfit: Unfit) -> OpenError {
+impl From<UnsupportedDatabase> for OpenError {
+    fn from(unfit: UnsupportedDatabase) -> OpenError {
         match unfit {
-            Unfit::Backend(error) => error.into(),
-            Unfit::Refused(text) => OpenError::Refused(text),
+            UnsupportedDatabase::Backend(error) => error.into(),
+            UnsupportedDatabase::Refused(text) => OpenError::Refused(text),
         }
     }
 }
@@ -191,36 +192,36 @@ fn refuse<T>(text: impl Into<String>) -> Result<T, OpenError> {
 /// See [`OpenError`]. A database that another process has locked is not modified.
 pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Result<Opened, OpenError> {
     let mut notes = Vec::new();
-    prepare_folders(disk, config, &mut notes)?;
-    let had_log = wal::exists(disk, &config.wal_dir())?;
+    prepare_dirs(disk, config, &mut notes)?;
+    let had_wal = wal::exists(disk, &config.wal_dir())?;
     let clean_stop = CleanStop::new(disk, &config.snap_dir(), &config.wal_dir());
-    let is_settled = had_log && clean_stop.is_proven();
-    let (mut database, found) = database::open(disk, config, (had_log, is_settled), &mut notes)?;
+    let is_settled = had_wal && clean_stop.is_proven();
+    let (mut database, scan) = database::open(disk, config, (had_wal, is_settled), &mut notes)?;
     clean_stop.withdraw()?;
     if is_settled {
         takes(Way::CleanStop);
         notes.push(Note::CleanStop);
     }
     let mut initial_peers = Vec::new();
-    if !had_log {
-        sync_folders(disk, config)?;
-        initial_peers = create::log(disk, config, &database)?;
+    if !had_wal {
+        sync_dirs(disk, config)?;
+        initial_peers = create::new_wal(disk, config, &database)?;
         notes.push(Note::Created);
     }
-    let snapshot = found.snapshot.clone();
-    let mut log = found.open(disk, config)?;
+    let snapshot = scan.snapshot.clone();
+    let mut log = scan.open(disk, config)?;
     notes.extend(log.repaired.take().map(Note::LogRepaired));
     let metadata =
         Metadata::decode(log.metadata.clone()).map_err(|e| OpenError::Refused(format!("WAL metadata: {e}")))?;
     let member_id = MemberId(metadata.node_id.unwrap_or(0));
     let cluster_id = ClusterId(metadata.cluster_id.unwrap_or(0));
-    if had_log && log.entries.is_empty() && log.hard_state.term.unwrap_or(0) == 0 {
+    if had_wal && log.entries.is_empty() && log.hard_state.term.unwrap_or(0) == 0 {
         takes(Way::FirstStartCutOff);
     }
     create::finish(config, &mut log, member_id, cluster_id, &database)?;
     replay::check_complete(config, &log, &snapshot, &database)?;
     v2::reconcile(disk, config, &log.entries, &snapshot, &mut database, &mut notes)?;
-    if config.force_new_cluster && had_log {
+    if config.force_new_cluster && had_wal {
         force::new_cluster(config, &mut log, &database, (cluster_id, member_id), &mut notes)?;
     }
     let members_at_commit = replay::check(config, &log, &database, member_id)?.members.len();
@@ -245,18 +246,18 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
         logger: config.raft_log.0.clone(),
     };
     let cluster = Cluster::new(cluster_id, member_id, database.state.clone());
-    let known = Known {
+    let recovered = Recovered {
         file: database::file(disk, config),
         start,
         cluster,
         initial_peers,
         members_at_commit,
     };
-    assemble(config, now, database, log.wal, known, ids, notes)
+    assemble(config, now, database, log.wal, recovered, ids, notes)
 }
 
 /// The state that startup has recovered from the WAL and the database.
-struct Known {
+struct Recovered {
     file: DatabaseFile,
     start: Start,
     cluster: Cluster,
@@ -270,11 +271,11 @@ fn assemble(
     now: Duration,
     mut database: Database,
     wal: Wal,
-    known: Known,
+    recovered: Recovered,
     ids: Arc<RequestIds>,
     mut notes: Vec<Note>,
 ) -> Result<Opened, OpenError> {
-    let cluster = known.cluster;
+    let cluster = recovered.cluster;
     let progress = Arc::new(Progress::default());
     let lessor = Lessor::new(LessorConfig {
         min_ttl_seconds: LessorConfig::min_ttl(config.election_ticks, config.tick),
@@ -293,7 +294,7 @@ fn assemble(
     let applier = Applier::new(Parts {
         writer,
         backend: database.backend.clone(),
-        file: known.file,
+        file: recovered.file,
         leases,
         cluster: cluster.clone(),
         alarms: alarms.clone(),
@@ -302,7 +303,7 @@ fn assemble(
         ids: ids.clone(),
         progress: progress.clone(),
         consistent_index: database.backend.consistent_index(),
-        snapshot: known.start.snapshot,
+        snapshot: recovered.start.snapshot,
         snapshot_count: config.snapshot_count,
         snapshot_bytes: config.snapshot_bytes,
         max_learners: config.max_learners,
@@ -321,9 +322,9 @@ fn assemble(
         auth: auth.clone(),
         member_id: cluster.local_id(),
         cluster_id: cluster.cluster_id(),
-        start: known.start,
-        initial_peers: known.initial_peers,
-        members_at_commit: known.members_at_commit,
+        start: recovered.start,
+        initial_peers: recovered.initial_peers,
+        members_at_commit: recovered.members_at_commit,
         applier,
         duties: Duties::new(duties, cluster.clone(), lessor.clone(), auth, ids.clone(), progress.clone()),
         wal,
@@ -350,10 +351,10 @@ pub fn has_log(disk: &DynDisk, config: &Config) -> Result<bool, OpenError> {
     Ok(wal::exists(disk, &config.wal_dir())?)
 }
 
-fn prepare_folders(disk: &DynDisk, config: &Config, notes: &mut Vec<Note>) -> Result<(), OpenError> {
-    let at = |path: PathBuf| move |error| OpenError::Disk { path, error };
+fn prepare_dirs(disk: &DynDisk, config: &Config, notes: &mut Vec<Note>) -> Result<(), OpenError> {
+    let disk_error = |path: PathBuf| move |error| OpenError::Disk { path, error };
     if let Some(proxy) = Some(config.data_dir.join("proxy")).filter(|path| disk.exists(path).unwrap_or(false))
-        && disk.exists(&config.member_dir()).map_err(at(config.member_dir()))?
+        && disk.exists(&config.member_dir()).map_err(disk_error(config.member_dir()))?
     {
         return refuse(format!(
             "invalid datadir: both member and proxy directory exist. {} is left over from the v2 proxy of etcd 3.5: \
@@ -362,9 +363,9 @@ fn prepare_folders(disk: &DynDisk, config: &Config, notes: &mut Vec<Note>) -> Re
         ));
     }
     let snap_dir = config.snap_dir();
-    make_folder(disk, &snap_dir)?;
+    create_dir_durably(disk, &snap_dir)?;
     if let Some(parent) = config.wal_dir().parent() {
-        make_folder(disk, parent)?;
+        create_dir_durably(disk, parent)?;
     }
     let leftovers = snap::remove_leftovers(disk, &snap_dir)?;
     notes.extend(leftovers.into_iter().map(|name| Note::Swept(snap_dir.join(name))));
@@ -373,30 +374,30 @@ fn prepare_folders(disk: &DynDisk, config: &Config, notes: &mut Vec<Note>) -> Re
 
 /// Creates a directory and its missing parents. Each new directory entry is synced, because acknowledged writes will be
 /// stored under it.
-fn make_folder(disk: &DynDisk, path: &Path) -> Result<(), OpenError> {
-    let at = |error| OpenError::Disk {
+fn create_dir_durably(disk: &DynDisk, path: &Path) -> Result<(), OpenError> {
+    let disk_error = |error| OpenError::Disk {
         path: path.to_path_buf(),
         error,
     };
-    if path == Path::new("") || disk.exists(path).map_err(at)? {
+    if path == Path::new("") || disk.exists(path).map_err(disk_error)? {
         return Ok(());
     }
     let parent = path.parent().unwrap_or(Path::new(""));
-    make_folder(disk, parent)?;
+    create_dir_durably(disk, parent)?;
     match disk.create_dir(path, DIR_MODE) {
         // A path such as `new/..` exists as soon as `new` does.
-        Err(error) if error.kind() == ErrorKind::AlreadyExists && disk.exists(path).map_err(at)? => {}
-        made => made.map_err(at)?,
+        Err(error) if error.kind() == ErrorKind::AlreadyExists && disk.exists(path).map_err(disk_error)? => {}
+        made => made.map_err(disk_error)?,
     }
-    disk.sync_name(path).map_err(at)
+    disk.sync_name(path).map_err(disk_error)
 }
 
 /// Syncs the directory entries of the whole path before anything is written under it. An earlier first startup may have
 /// been killed between creating and syncing them.
-fn sync_folders(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
+fn sync_dirs(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
     let wal_dir = config.wal_dir();
-    for folder in [config.snap_dir(), wal_dir.clone()] {
-        for path in folder.ancestors().filter(|path| *path != Path::new("")) {
+    for dir in [config.snap_dir(), wal_dir.clone()] {
+        for path in dir.ancestors().filter(|path| *path != Path::new("")) {
             let synced = disk.sync_name(path);
             // Directories above the data directory normally existed before, and their file system may not support the
             // sync.

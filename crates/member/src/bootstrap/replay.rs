@@ -21,16 +21,16 @@ pub(super) fn check_complete(
 ) -> Result<(), OpenError> {
     let start = snapshot.index.unwrap_or(0);
     let last = log.entries.last().map_or(start, |entry| entry.index.unwrap_or(0));
-    let held = database.backend.consistent_index().0;
-    if held > last {
+    let applied = database.backend.consistent_index().0;
+    if applied > last {
         return refuse(format!(
-            "{} has applied Raft entries up to index {held}, but the WAL in {} ends at index {last}: {} acknowledged \
+            "{} has applied Raft entries up to index {applied}, but the WAL in {} ends at index {last}: {} acknowledged \
              entries are lost from it (it was truncated or overwritten, or the directory mixes two different copies). \
              Starting would reuse those indexes and silently drop new writes. Put the matching WAL back; or save this \
              database ({}) and restore it into a new data directory with `etcdutl snapshot restore --skip-hash-check`",
             config.db_path().display(),
             config.wal_dir().display(),
-            held - last,
+            applied - last,
             config.db_path().display(),
         ));
     }
@@ -40,8 +40,8 @@ pub(super) fn check_complete(
 /// Fails if this version cannot apply an entry of the WAL, or if its committed entries remove this member. Returns the
 /// membership as of the commit index.
 pub(super) fn check(config: &Config, log: &Opened, database: &Database, member: MemberId) -> Result<State, OpenError> {
-    let held = database.backend.consistent_index().0;
-    for entry in log.entries.iter().filter(|entry| entry.index.unwrap_or(0) > held) {
+    let applied = database.backend.consistent_index().0;
+    for entry in log.entries.iter().filter(|entry| entry.index.unwrap_or(0) > applied) {
         let data = entry.data.clone().unwrap_or_default();
         if entry.r#type.unwrap_or(0) == EntryType::EntryNormal as i32 && !data.is_empty() {
             check_request(entry.index.unwrap_or(0), data)?;
@@ -49,13 +49,17 @@ pub(super) fn check(config: &Config, log: &Opened, database: &Database, member: 
     }
     let commit = log.hard_state.commit.unwrap_or(0);
     let committed = log.entries.partition_point(|entry| entry.index.unwrap_or(0) <= commit);
-    if held > 0 && log.entries[..committed].last().is_some_and(|entry| entry.index.unwrap_or(0) > held) {
+    if applied > 0
+        && log.entries[..committed]
+            .last()
+            .is_some_and(|entry| entry.index.unwrap_or(0) > applied)
+    {
         takes(Way::EntriesRepeated);
     }
-    let members = membership(config, &log.entries[..committed], held, database)?;
+    let members = membership(config, &log.entries[..committed], applied, database)?;
     check_not_removed(&members, member)?;
-    if held == 0 {
-        check_own(config, &members, member)?;
+    if applied == 0 {
+        check_wal_owner(config, &members, member)?;
     }
     Ok(members)
 }
@@ -63,7 +67,7 @@ pub(super) fn check(config: &Config, log: &Opened, database: &Database, member: 
 /// Rejects another member's WAL. If two members on one host share a `--wal-dir`, the one without a database would
 /// assume the other's identity. An operator who has only lost the database would not also change the name and the peer
 /// URLs.
-fn check_own(config: &Config, members: &State, member: MemberId) -> Result<(), OpenError> {
+fn check_wal_owner(config: &Config, members: &State, member: MemberId) -> Result<(), OpenError> {
     // A member that joined has no name until it has published its attributes.
     let is_other = |found: &&Member| {
         let known = found.peer_urls.iter().any(|url| config.peer_urls.contains(url));
@@ -96,11 +100,11 @@ pub(super) fn check_not_removed(members: &State, member: MemberId) -> Result<(),
 pub(super) fn membership(
     config: &Config,
     entries: &[raftpb::Entry],
-    held: u64,
+    applied: u64,
     database: &Database,
 ) -> Result<State, OpenError> {
     let mut state = database.state.clone();
-    carry_on(&mut state, entries, held, config.max_learners)?;
+    apply_conf_changes(&mut state, entries, applied, config.max_learners)?;
     Ok(state)
 }
 
@@ -108,11 +112,16 @@ pub(super) fn membership(
 ///
 /// # Errors
 /// `Refused` if a change cannot be decoded.
-pub fn carry_on(state: &mut State, entries: &[raftpb::Entry], held: u64, max_learners: usize) -> Result<(), OpenError> {
+pub fn apply_conf_changes(
+    state: &mut State,
+    entries: &[raftpb::Entry],
+    applied: u64,
+    max_learners: usize,
+) -> Result<(), OpenError> {
     let conf_change = EntryType::EntryConfChange as i32;
     for entry in entries.iter().filter(|entry| entry.r#type == Some(conf_change)) {
         let index = entry.index.unwrap_or(0);
-        if index <= held {
+        if index <= applied {
             continue;
         }
         let data = entry.data.clone().unwrap_or_default();
@@ -121,7 +130,7 @@ pub fn carry_on(state: &mut State, entries: &[raftpb::Entry], held: u64, max_lea
         let change =
             MemberChange::read(&change).map_err(|text| OpenError::Refused(format!("entry {index}: {text}")))?;
         if change.check(state, max_learners).is_ok() {
-            change.carry_out(state);
+            change.apply(state);
         }
     }
     Ok(())

@@ -14,31 +14,33 @@ use wal::{Wal, WalBatch};
 use world::DynDisk;
 
 use super::create::{cluster_id, conf_entry, own_id};
-use super::initial::first_members;
-use super::{Config, OpenError, make_folder, sync_folders};
+use super::initial::initial_members;
+use super::{Config, OpenError, create_dir_durably, sync_dirs};
 use crate::cluster::{Member, MemberChange, State};
 use crate::snapshot::DiskSnapshot;
+
+pub use crate::deprecated::bootstrap_restore::*;
 
 /// The term of a new cluster's initial entries.
 const FIRST_TERM: Term = Term(1);
 
 /// The new cluster that a restore creates, as one of its members sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Beginning {
+pub struct RestoredCluster {
     pub member_id: MemberId,
     pub cluster_id: ClusterId,
     /// Sorted by ID, and the same on every member.
     pub members: Vec<Member>,
 }
 
-impl Beginning {
+impl RestoredCluster {
     /// The cluster that `--initial-cluster` and its token describe.
     ///
     /// # Errors
     /// `Refused` if `--initial-cluster` is invalid.
-    pub fn of(config: &Config) -> Result<Beginning, OpenError> {
-        let members = first_members(config)?;
-        Ok(Beginning {
+    pub fn of(config: &Config) -> Result<RestoredCluster, OpenError> {
+        let members = initial_members(config)?;
+        Ok(RestoredCluster {
             member_id: own_id(config, &members),
             cluster_id: cluster_id(&members),
             members,
@@ -57,19 +59,19 @@ impl Beginning {
     /// A disk operation failed. The files created so far remain.
     pub fn write(&self, disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
         let wal_dir = config.wal_dir();
-        make_folder(disk, &config.snap_dir())?;
+        create_dir_durably(disk, &config.snap_dir())?;
         if let Some(parent) = wal_dir.parent() {
-            make_folder(disk, parent)?;
+            create_dir_durably(disk, parent)?;
         }
         let snapshot = self.disk_snapshot();
         snapshot.write_file(disk, &config.snap_dir(), &mut |_| {})?;
         let unfinished = unfinished_log(&wal_dir);
-        self.write_log(disk, config, &unfinished, &snapshot)?;
+        self.write_wal(disk, config, &unfinished, &snapshot)?;
         disk.rename(&unfinished, &wal_dir).map_err(|error| OpenError::Disk {
             path: wal_dir.clone(),
             error,
         })?;
-        sync_folders(disk, config)
+        sync_dirs(disk, config)
     }
 
     /// Replaces the WAL that [`RestoredCluster::write`] created with one that has the current cluster ID. A WAL exists
@@ -79,7 +81,7 @@ impl Beginning {
     /// A disk operation failed.
     pub fn rewrite_log(&self, disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
         let (wal_dir, unfinished) = (config.wal_dir(), unfinished_log(&config.wal_dir()));
-        self.write_log(disk, config, &unfinished, &self.disk_snapshot())?;
+        self.write_wal(disk, config, &unfinished, &self.disk_snapshot())?;
         let names = wal::segments(disk, &unfinished)?;
         let replace = || {
             for name in names.iter().map(ToString::to_string) {
@@ -108,7 +110,7 @@ impl Beginning {
         DiskSnapshot::of(&state, index, term)
     }
 
-    fn write_log(&self, disk: &DynDisk, config: &Config, dir: &Path, snapshot: &DiskSnapshot) -> Result<(), OpenError> {
+    fn write_wal(&self, disk: &DynDisk, config: &Config, dir: &Path, snapshot: &DiskSnapshot) -> Result<(), OpenError> {
         let (index, term) = self.applied();
         let metadata = Metadata {
             node_id: Some(self.member_id.0),

@@ -11,7 +11,7 @@ use world::DynDisk;
 use world::recovery::{Way, takes};
 
 use super::database::Database;
-use super::replay::carry_on;
+use super::replay::apply_conf_changes;
 use super::{Config, Note, OpenError, refuse};
 use crate::cluster::{Member, State};
 
@@ -30,13 +30,13 @@ pub(super) fn reconcile(
     if database.state.storage_version.is_some_and(newer) {
         return Ok(());
     }
-    let (mut state, index) = match newest(disk, config, snapshot, notes)? {
+    let (mut state, index) = match newest_membership(disk, config, snapshot, notes)? {
         Some(found) => found,
         None => return Ok(()),
     };
-    let held = database.backend.consistent_index().0;
-    let upto = entries.partition_point(|entry| entry.index.unwrap_or(0) <= held);
-    carry_on(&mut state, &entries[..upto], index, usize::MAX)?;
+    let applied = database.backend.consistent_index().0;
+    let applied_count = entries.partition_point(|entry| entry.index.unwrap_or(0) <= applied);
+    apply_conf_changes(&mut state, &entries[..applied_count], index, usize::MAX)?;
     for voter in state.members.values().filter(|member| !member.is_learner) {
         if let Some(member) = database.state.members.get(&voter.id).filter(|member| member.is_learner) {
             let member = Member {
@@ -57,7 +57,7 @@ pub(super) fn reconcile(
 
 /// The membership in the newest `.snap` file, and its index. If the WAL starts at index 0, that is the empty
 /// membership.
-fn newest(
+fn newest_membership(
     disk: &DynDisk,
     config: &Config,
     snapshot: &walpb::Snapshot,

@@ -177,7 +177,7 @@ impl MemberChange {
 
     /// Applies a change that has passed [`MemberChange::check`] to `state`. Returns the member to store, or `None`
     /// after a removal.
-    pub fn carry_out<'s>(&self, state: &'s mut State) -> Option<&'s Member> {
+    pub fn apply<'s>(&self, state: &'s mut State) -> Option<&'s Member> {
         let id = self.member_id();
         match self {
             MemberChange::Add(member) => {
@@ -259,49 +259,49 @@ mod tests {
     }
 
     #[test]
-    fn the_rules_of_membership() {
+    fn changes_are_validated_against_the_membership() {
         let mut state = State::default();
-        let go = |change: MemberChange, state: &mut State| -> Result<(), ChangeError> {
+        let apply = |change: MemberChange, state: &mut State| -> Result<(), ChangeError> {
             let entry = raftpb::ConfChange::decode(change.to_entry(9)).unwrap();
-            assert_eq!(MemberChange::read(&entry).unwrap(), change, "survives the log");
+            assert_eq!(MemberChange::read(&entry).unwrap(), change, "survives encoding");
             change.check(state, 1)?;
-            change.carry_out(state);
+            change.apply(state);
             Ok(())
         };
-        assert_eq!(go(MemberChange::Add(member(1, "http://a", false)), &mut state), Ok(()));
+        assert_eq!(apply(MemberChange::Add(member(1, "http://a", false)), &mut state), Ok(()));
         assert_eq!(
-            go(MemberChange::Add(member(1, "http://b", false)), &mut state),
+            apply(MemberChange::Add(member(1, "http://b", false)), &mut state),
             Err(ChangeError::Exists)
         );
         assert_eq!(
-            go(MemberChange::Add(member(2, "http://a", false)), &mut state),
+            apply(MemberChange::Add(member(2, "http://a", false)), &mut state),
             Err(ChangeError::PeerUrlExists)
         );
-        assert_eq!(go(MemberChange::Add(member(2, "http://b", true)), &mut state), Ok(()));
+        assert_eq!(apply(MemberChange::Add(member(2, "http://b", true)), &mut state), Ok(()));
         assert_eq!(
-            go(MemberChange::Add(member(3, "http://c", true)), &mut state),
+            apply(MemberChange::Add(member(3, "http://c", true)), &mut state),
             Err(ChangeError::TooManyLearners)
         );
         assert_eq!(state.conf_state().learners, [2]);
-        assert_eq!(go(MemberChange::Promote(1), &mut state), Err(ChangeError::NotLearner));
-        assert_eq!(go(MemberChange::Promote(2), &mut state), Ok(()));
+        assert_eq!(apply(MemberChange::Promote(1), &mut state), Err(ChangeError::NotLearner));
+        assert_eq!(apply(MemberChange::Promote(2), &mut state), Ok(()));
         assert_eq!(state.conf_state().voters, [1, 2]);
         assert_eq!(
-            go(MemberChange::Update(member(2, "http://a", false)), &mut state),
+            apply(MemberChange::Update(member(2, "http://a", false)), &mut state),
             Err(ChangeError::PeerUrlExists)
         );
-        assert_eq!(go(MemberChange::Update(member(2, "http://d", false)), &mut state), Ok(()));
-        assert_eq!(go(MemberChange::Remove(2), &mut state), Ok(()));
-        assert_eq!(go(MemberChange::Remove(2), &mut state), Err(ChangeError::Removed));
-        assert_eq!(go(MemberChange::Remove(7), &mut state), Err(ChangeError::NotFound));
+        assert_eq!(apply(MemberChange::Update(member(2, "http://d", false)), &mut state), Ok(()));
+        assert_eq!(apply(MemberChange::Remove(2), &mut state), Ok(()));
+        assert_eq!(apply(MemberChange::Remove(2), &mut state), Err(ChangeError::Removed));
+        assert_eq!(apply(MemberChange::Remove(7), &mut state), Err(ChangeError::NotFound));
         assert_eq!(
-            go(MemberChange::Add(member(2, "http://e", false)), &mut state),
+            apply(MemberChange::Add(member(2, "http://e", false)), &mut state),
             Err(ChangeError::Removed)
         );
     }
 
     #[test]
-    fn ids_that_differ_are_no_change() {
+    fn mismatched_member_ids_are_rejected() {
         let change = raftpb::ConfChange {
             node_id: Some(4),
             context: Some(Bytes::from_static(br#"{"id":5,"peerURLs":[]}"#)),

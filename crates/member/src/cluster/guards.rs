@@ -147,8 +147,8 @@ mod tests {
     /// Member 1 checks. `v` is a connected voter, `V` one that has not started, `d` one that is down, `l` a learner and
     /// `x` a learner that is down.
     fn with<T>(text: &str, check: impl FnOnce(Guards<'_>, &ReplicationStatus) -> T) -> T {
-        let member = |(place, kind): (usize, char)| Member {
-            id: place as u64 + 1,
+        let member = |(position, kind): (usize, char)| Member {
+            id: position as u64 + 1,
             name: if kind == 'V' { String::new() } else { "m".to_owned() },
             is_learner: "lx".contains(kind),
             ..Member::default()
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_that_has_not_started_counts() {
+    fn a_new_voter_raises_the_quorum_before_it_starts() {
         for (text, spare) in [("v", None), ("vv", Some(0)), ("vvv", Some(0)), ("vvvv", Some(1)), ("vvd", None)] {
             assert_eq!(with(text, |guards, _| guards.spare_voters_after_add()), spare, "{text}");
         }

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_of_the_reference() {
+    fn ids_match_etcds() {
         let one = member_id(&["http://127.0.0.1:23801".into()], "tok", None);
         let two = member_id(&["http://127.0.0.1:23802".into()], "tok", None);
         assert_eq!((one.0, two.0), (0x4036b1db24775ea0, 0x2737ecedbf2a9065));

@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_as_go_writes_it() {
+    fn json_matches_etcds() {
         let mut member = Member {
             id: 9670281527894873006,
             peer_urls: vec!["http://127.0.0.1:14002".into()],

@@ -136,7 +136,7 @@ impl Cluster {
         with(&self.inner.state.read())
     }
 
-    pub(crate) fn change<R>(&self, with: impl FnOnce(&mut State) -> R) -> R {
+    pub(crate) fn update<R>(&self, with: impl FnOnce(&mut State) -> R) -> R {
         with(&mut self.inner.state.write())
     }
 

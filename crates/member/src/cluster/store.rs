@@ -28,7 +28,7 @@ pub enum LoadError {
 /// The database cannot be read, or holds a value that is not in etcd's format.
 pub fn load(view: &ReadView) -> Result<State, LoadError> {
     let mut state = State::default();
-    each(view, Bucket::Members, |key, value| {
+    for_each_entry(view, Bucket::Members, |key, value| {
         let member = Member::from(StoredMember::decode(key, value)?);
         if schema::decode_member_id(Bucket::Members, key)? != member.id() {
             return Err(malformed("members", key, format!("holds member {:x}", member.id)));
@@ -36,7 +36,7 @@ pub fn load(view: &ReadView) -> Result<State, LoadError> {
         state.members.insert(member.id, member);
         Ok(())
     })?;
-    each(view, Bucket::MembersRemoved, |key, _| {
+    for_each_entry(view, Bucket::MembersRemoved, |key, _| {
         state.removed.insert(schema::decode_member_id(Bucket::MembersRemoved, key)?.0);
         Ok(())
     })?;
@@ -63,14 +63,14 @@ pub(crate) fn storage_version(view: &ReadView) -> Result<Option<Version>, Backen
     Ok(schema::detect(view)?.map(|found| Version::new(found.major, found.minor, 0)))
 }
 
-fn each(
+fn for_each_entry(
     view: &ReadView,
     bucket: Bucket,
-    mut take: impl FnMut(&[u8], &[u8]) -> Result<(), LoadError>,
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), LoadError>,
 ) -> Result<(), LoadError> {
     let mut result = Ok(());
     view.scan(bucket, b"", b"", &mut |key, value| {
-        result = take(key, value);
+        result = visit(key, value);
         if result.is_ok() {
             ControlFlow::Continue(())
         } else {

@@ -21,18 +21,18 @@ impl Version {
         // The string is a compile-time constant, and a test checks the result.
         api::SERVER_VERSION
             .parse::<Version>()
-            .map(Version::whole_minor)
+            .map(Version::without_patch)
             .unwrap_or(Version::new(3, 7, 0))
     }
 
     /// This version with patch 0, which is the form of cluster and storage versions.
-    pub fn whole_minor(self) -> Version {
+    pub fn without_patch(self) -> Version {
         Version { patch: 0, ..self }
     }
 
     /// Whether major and minor are equal.
     pub fn same_minor(self, other: Version) -> bool {
-        self.whole_minor() == other.whole_minor()
+        self.without_patch() == other.without_patch()
     }
 }
 
@@ -51,21 +51,21 @@ impl FromStr for Version {
     type Err = NotAVersion;
 
     fn from_str(text: &str) -> Result<Version, NotAVersion> {
-        let refuse = || NotAVersion(text.to_string());
+        let invalid = || NotAVersion(text.to_string());
         let core = text.split(['-', '+']).next().unwrap_or(text);
         let mut parts = core.split('.');
         let mut number = || {
-            let part = parts.next().ok_or_else(refuse)?;
+            let part = parts.next().ok_or_else(invalid)?;
             let digits = !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
             if digits {
-                part.parse::<u32>().map_err(|_| refuse())
+                part.parse::<u32>().map_err(|_| invalid())
             } else {
-                Err(refuse())
+                Err(invalid())
             }
         };
         let version = Version::new(number()?, number()?, number()?);
         if parts.next().is_some() {
-            return Err(refuse());
+            return Err(invalid());
         }
         Ok(version)
     }
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_and_prints() {
+    fn versions_parse_print_and_compare() {
         assert_eq!("3.7.1".parse(), Ok(Version::new(3, 7, 1)));
         assert_eq!("3.6.0-alpha.0+git".parse(), Ok(Version::new(3, 6, 0)));
         for bad in ["", "3", "3.7", "3.7.x", "3.7.1.2", "v3.7.1", "3..1"] {

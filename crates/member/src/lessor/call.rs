@@ -113,7 +113,7 @@ impl LeaseCall {
             Event::Answered(outcome) => Step::Done(Ok(outcome)),
             Event::Failed => self.retry(),
             Event::Continue if self.leader.is_none() => self.attempt(now, member),
-            Event::Continue => self.answer(now, member),
+            Event::Continue => self.serve_locally(now, member),
         }
     }
 
@@ -136,7 +136,7 @@ impl LeaseCall {
         }
     }
 
-    fn answer(&mut self, now: Duration, member: &Handles) -> Step {
+    fn serve_locally(&mut self, now: Duration, member: &Handles) -> Step {
         let result = match self.query {
             Query::TimeToLive { keys } => time_to_live(member, self.id, keys, now).map(Outcome::Alive),
             Query::Renew => {

@@ -33,7 +33,7 @@ pub(super) struct Lease {
     deadline: AtomicU64,
     revoked: AtomicBool,
     /// The lease has expired here, and its revocation was proposed.
-    ran_out: AtomicBool,
+    revocation_proposed: AtomicBool,
     keys: Mutex<BTreeSet<Arc<[u8]>>>,
 }
 
@@ -46,7 +46,7 @@ impl Lease {
             checkpoint_in_flight: AtomicBool::new(false),
             deadline: AtomicU64::new(NEVER),
             revoked: AtomicBool::new(false),
-            ran_out: AtomicBool::new(false),
+            revocation_proposed: AtomicBool::new(false),
             keys: Mutex::default(),
         }
     }
@@ -59,7 +59,7 @@ impl Lease {
         self.deadline.store(deadline, Ordering::Release);
     }
 
-    pub fn never_expires(&self) {
+    pub fn clear_deadline(&self) {
         self.set_deadline(NEVER);
     }
 
@@ -111,7 +111,7 @@ impl Lease {
     }
 
     /// Seconds left, rounded up.
-    pub fn remaining_seconds_up(&self, now: Duration) -> i64 {
+    pub fn remaining_seconds_ceil(&self, now: Duration) -> i64 {
         self.remaining(now).as_nanos().div_ceil(1_000_000_000) as i64
     }
 
@@ -123,12 +123,12 @@ impl Lease {
         self.revoked.store(true, Ordering::Release);
     }
 
-    pub fn has_run_out(&self) -> bool {
-        self.ran_out.load(Ordering::Relaxed)
+    pub fn is_revocation_proposed(&self) -> bool {
+        self.revocation_proposed.load(Ordering::Relaxed)
     }
 
-    pub fn run_out(&self) {
-        self.ran_out.store(true, Ordering::Relaxed);
+    pub fn mark_revocation_proposed(&self) {
+        self.revocation_proposed.store(true, Ordering::Relaxed);
     }
 
     pub fn attach(&self, key: Arc<[u8]>) {

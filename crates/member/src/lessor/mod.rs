@@ -94,7 +94,7 @@ struct Inner {
     expired: AtomicU64,
     shards: Box<[Shard]>,
     /// Leases granted since the last scan. Separate from `expiries`, so that the applier never waits for a scan.
-    fresh: Mutex<Vec<Arc<Lease>>>,
+    newly_granted: Mutex<Vec<Arc<Lease>>>,
     /// Leases by deadline. Renewals do not update it: an entry that comes due too early is pushed again with the
     /// lease's current deadline.
     expiries: Mutex<Queue>,
@@ -112,7 +112,7 @@ impl Lessor {
                 count: AtomicUsize::new(0),
                 expired: AtomicU64::new(0),
                 shards: (0..SHARDS).map(|_| RwLock::default()).collect(),
-                fresh: Mutex::default(),
+                newly_granted: Mutex::default(),
                 expiries: Mutex::default(),
                 checkpoints: Mutex::default(),
             }),
@@ -214,7 +214,7 @@ impl Lessor {
     pub fn demote(&self) {
         self.inner.primary.store(false, Ordering::SeqCst);
         for shard in &self.inner.shards {
-            shard.read().values().for_each(|lease| lease.never_expires());
+            shard.read().values().for_each(|lease| lease.clear_deadline());
         }
         self.inner.expiries.lock().clear();
         self.inner.checkpoints.lock().clear();
@@ -226,9 +226,9 @@ impl Lessor {
         if !self.is_primary() {
             return Vec::new();
         }
-        let fresh = std::mem::take(&mut *self.inner.fresh.lock());
+        let newly_granted = std::mem::take(&mut *self.inner.newly_granted.lock());
         let mut expiries = self.inner.expiries.lock();
-        for lease in fresh {
+        for lease in newly_granted {
             expiries.push(lease.deadline(), lease);
         }
         expiries.drop_revoked_beyond(self.len());
@@ -236,7 +236,7 @@ impl Lessor {
         while found.len() < limit {
             let Some(lease) = expiries.pop_due(now) else { break };
             if lease.is_expired(now) {
-                lease.run_out();
+                lease.mark_revocation_proposed();
                 found.push(lease.id);
                 expiries.push(lease::nanos(now + self.inner.config.revoke_retry), lease);
             } else if lease.deadline() != lease::NEVER {
@@ -256,7 +256,7 @@ impl Lessor {
         let mut due = Vec::new();
         while due.len() < limit {
             let Some(lease) = queue.pop_due(now) else { break };
-            let left = lease.remaining_seconds_up(now);
+            let left = lease.remaining_seconds_ceil(now);
             // A lease that was just renewed, or has expired, gets no checkpoint and leaves the queue. Only an applied
             // checkpoint or a promotion schedules it again.
             if left < lease.ttl && left > 0 {

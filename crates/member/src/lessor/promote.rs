@@ -15,7 +15,7 @@ impl Lessor {
     pub fn promote(&self, now: Duration, extend: Duration) {
         // Set the flag before the iteration: a concurrent grant then either sees the flag or is visited.
         self.inner.primary.store(true, Ordering::SeqCst);
-        self.inner.fresh.lock().clear();
+        self.inner.newly_granted.lock().clear();
         let mut leases: Vec<Arc<Lease>> = Vec::with_capacity(self.len());
         for shard in &self.inner.shards {
             leases.extend(shard.read().values().cloned());

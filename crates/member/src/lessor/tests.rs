@@ -21,18 +21,14 @@ fn leader() -> (Lessor, LeaseWriter) {
 }
 
 #[test]
-fn the_least_ttl_is_go_s() {
+fn the_minimum_ttl_matches_etcds() {
     assert_eq!(LessorConfig::min_ttl(10, Duration::from_millis(100)), 2);
-    assert_eq!(
-        LessorConfig::min_ttl(3, Duration::from_millis(100)),
-        1,
-        "4 ticks, the half is cut off"
-    );
+    assert_eq!(LessorConfig::min_ttl(3, Duration::from_millis(100)), 1, "4 ticks, rounded down");
     assert_eq!(LessorConfig::min_ttl(10, Duration::from_millis(1000)), 15);
 }
 
 #[test]
-fn grants_as_go_checks_them() {
+fn grants_are_validated_as_in_etcd() {
     let (lessor, mut writer) = leader();
     let mut batch = Batch::new();
     let mut grant = |id, ttl| writer.grant(LeaseId(id), ttl, SECOND, &mut batch);
@@ -40,15 +36,15 @@ fn grants_as_go_checks_them() {
     assert_eq!(grant(1, 9_000_000_001), Err(LeaseError::TtlTooLarge));
     assert_eq!(grant(1, 9_000_000_000), Ok(9_000_000_000));
     assert_eq!(grant(1, 10), Err(LeaseError::Exists));
-    assert_eq!(grant(-5, 0), Ok(2), "raised to the least");
-    assert_eq!(lessor.leases(), [LeaseId(-5), LeaseId(1)], "the next to run out first");
+    assert_eq!(grant(-5, 0), Ok(2), "raised to the minimum");
+    assert_eq!(lessor.leases(), [LeaseId(-5), LeaseId(1)], "earliest deadline first");
     let info = lessor.lookup(LeaseId(-5), SECOND + SECOND / 2, false).unwrap();
     assert_eq!((info.granted_ttl, info.remaining), (2, 1));
     assert_eq!(lessor.lookup(LeaseId(9), SECOND, false), Err(LeaseError::NotFound));
 }
 
 #[test]
-fn expiry_waits_for_renewals_and_asks_again() {
+fn renewals_delay_expiry_and_revocations_are_retried() {
     let (lessor, mut writer) = leader();
     let mut batch = Batch::new();
     for id in 1..=3 {
@@ -59,11 +55,11 @@ fn expiry_waits_for_renewals_and_asks_again() {
     assert!(lessor.expired(9 * SECOND, 500).is_empty());
     assert_eq!(lessor.expired(10 * SECOND, 1), [LeaseId(1)]);
     assert_eq!(lessor.expired(10 * SECOND, 500), [LeaseId(3)]);
-    assert!(lessor.expired(11 * SECOND, 500).is_empty(), "its revocation is on the way");
+    assert!(lessor.expired(11 * SECOND, 500).is_empty(), "its revocation is in flight");
     assert_eq!(lessor.renew(LeaseId(1), 11 * SECOND), Err(LeaseError::Expired));
-    assert_eq!(lessor.expired(15 * SECOND, 500), [LeaseId(2)], "the renewed one runs out later");
+    assert_eq!(lessor.expired(15 * SECOND, 500), [LeaseId(2)], "the renewed one expires later");
     assert_eq!(writer.revoke(LeaseId(3), &mut batch), Ok(vec![]));
-    assert_eq!(lessor.expired(17 * SECOND, 500), [LeaseId(1)], "asked again, the revoked one not");
+    assert_eq!(lessor.expired(17 * SECOND, 500), [LeaseId(1)], "returned again, unless revoked");
     assert_eq!(writer.revoke(LeaseId(3), &mut batch), Err(LeaseError::NotFound));
     lessor.demote();
     assert_eq!(lessor.renew(LeaseId(2), SECOND), Err(LeaseError::NotPrimary));
@@ -71,7 +67,7 @@ fn expiry_waits_for_renewals_and_asks_again() {
 }
 
 #[test]
-fn keys_go_with_their_lease() {
+fn a_revocation_returns_the_attached_keys() {
     let (lessor, mut writer) = leader();
     let mut batch = Batch::new();
     for id in [1, 2] {
@@ -92,14 +88,14 @@ fn keys_go_with_their_lease() {
 }
 
 #[test]
-fn a_new_leader_extends_and_spreads() {
+fn promotion_extends_leases_and_spreads_their_expiry() {
     let lessor = Lessor::new(config(false));
     let mut writer = LeaseWriter::new(lessor.clone());
     let mut batch = Batch::new();
     for id in 1..=3000 {
         writer.grant(LeaseId(id), 10, Duration::ZERO, &mut batch).unwrap();
     }
-    assert!(lessor.expired(1000 * SECOND, 500).is_empty(), "a follower counts nothing");
+    assert!(lessor.expired(1000 * SECOND, 500).is_empty(), "a follower expires no lease");
     let extend = SECOND;
     lessor.promote(100 * SECOND, extend);
     assert!(lessor.expired(110 * SECOND + SECOND / 2, 5000).is_empty());
@@ -113,7 +109,7 @@ fn a_new_leader_extends_and_spreads() {
 }
 
 #[test]
-fn checkpoints_record_what_is_left() {
+fn checkpoints_record_the_remaining_ttl() {
     let lessor = Lessor::new(config(true));
     lessor.promote(Duration::ZERO, Duration::ZERO);
     let mut writer = LeaseWriter::new(lessor.clone());
@@ -132,7 +128,7 @@ fn checkpoints_record_what_is_left() {
     assert_eq!(
         lessor.lookup(LeaseId(1), 700 * SECOND, false).unwrap().remaining,
         700,
-        "a new leader goes on from the checkpoint"
+        "a new leader continues from the checkpoint"
     );
     writer.checkpoint(LeaseId(1), 0, true, 701 * SECOND, &mut batch);
     assert_eq!(lessor.renew(LeaseId(1), 701 * SECOND), Ok(1000));
@@ -140,7 +136,7 @@ fn checkpoints_record_what_is_left() {
 }
 
 #[test]
-fn revoked_leases_do_not_pile_up() {
+fn revoked_leases_do_not_accumulate_in_the_queue() {
     let (lessor, mut writer) = leader();
     let mut batch = Batch::new();
     for round in 0..20_000 {
@@ -154,7 +150,7 @@ fn revoked_leases_do_not_pile_up() {
 }
 
 #[test]
-fn restored_leases_wait_for_a_leader() {
+fn restored_leases_do_not_expire_before_promotion() {
     let lessor = Lessor::new(config(false));
     let mut writer = LeaseWriter::new(lessor.clone());
     writer.restore(api::pb::leasepb::Lease {

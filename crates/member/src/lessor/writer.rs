@@ -47,11 +47,11 @@ impl LeaseWriter {
     pub fn clear(&mut self) {
         self.keys.clear();
         for shard in &self.lessor.inner.shards {
-            let gone = std::mem::take(&mut *shard.write());
-            self.lessor.inner.count.fetch_sub(gone.len(), Ordering::Relaxed);
-            gone.values().for_each(|lease| lease.revoke());
+            let removed = std::mem::take(&mut *shard.write());
+            self.lessor.inner.count.fetch_sub(removed.len(), Ordering::Relaxed);
+            removed.values().for_each(|lease| lease.revoke());
         }
-        self.lessor.inner.fresh.lock().clear();
+        self.lessor.inner.newly_granted.lock().clear();
         self.lessor.inner.expiries.lock().clear();
         self.lessor.inner.checkpoints.lock().clear();
     }
@@ -85,7 +85,7 @@ impl LeaseWriter {
         if self.lessor.is_primary() {
             lease.refresh(now, Duration::ZERO);
             self.lessor.schedule_checkpoint(&lease, now);
-            self.lessor.inner.fresh.lock().push(lease);
+            self.lessor.inner.newly_granted.lock().push(lease);
         }
         Ok(ttl)
     }
@@ -101,7 +101,7 @@ impl LeaseWriter {
         self.lessor
             .inner
             .expired
-            .fetch_add(u64::from(lease.has_run_out()), Ordering::Relaxed);
+            .fetch_add(u64::from(lease.is_revocation_proposed()), Ordering::Relaxed);
         let keys = lease.keys();
         for key in &keys {
             self.keys.remove(&key[..]);
@@ -111,10 +111,10 @@ impl LeaseWriter {
     }
 
     /// Records a lease's remaining TTL, and stores it in the database if `persist` is set. An unknown lease is ignored.
-    pub fn checkpoint(&mut self, id: LeaseId, remaining_ttl: i64, keep: bool, now: Duration, batch: &mut Batch) {
+    pub fn checkpoint(&mut self, id: LeaseId, remaining_ttl: i64, persist: bool, now: Duration, batch: &mut Batch) {
         let Some(lease) = self.lessor.get(id) else { return };
         lease.set_checkpointed(remaining_ttl);
-        if keep {
+        if persist {
             batch.put(Bucket::Lease, schema::lease_key(id), lease.encode());
         }
         if self.lessor.is_primary() {

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn keeps_the_period() {
+    fn periodic_mode_retains_the_period() {
         // The samples reach back a little further than the period: 66 minutes for an hour.
         assert_eq!(run(Mode::Periodic(HOUR), 3, 100), [(60, 1), (120, 91), (180, 191)]);
         assert_eq!(run(Mode::Periodic(HOUR / 2), 1, 100), [(30, 1), (60, 46)]);
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn keeps_the_revisions() {
+    fn revision_mode_retains_the_revision_count() {
         let (keep, interval) = (60, HOUR / 2);
         assert_eq!(run(Mode::Revision { keep, interval }, 2, 100), [(60, 41), (90, 91), (120, 141)]);
     }

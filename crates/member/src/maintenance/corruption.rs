@@ -12,7 +12,7 @@ use crate::cluster::Version;
 use crate::handles::Handles;
 
 /// From this cluster version on, all releases compute the same hash. Older ones differ in what a compaction deletes.
-const HASHED_ALIKE_FROM: Version = Version::new(3, 6, 0);
+const IDENTICAL_HASHES_FROM: Version = Version::new(3, 6, 0);
 
 /// Another member's hash up to the requested revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,7 +105,7 @@ impl CorruptionCheck {
             Event::Hashed(hash) => match self.hashes.pop_front() {
                 None => {
                     self.hashes.push_back(hash);
-                    self.ask(member)
+                    self.query_peers(member)
                 }
                 Some(before) => Step::Done {
                     compared: Some(self.responses.iter().filter(|(_, hash)| hash.is_some()).count()),
@@ -125,19 +125,19 @@ impl CorruptionCheck {
     fn start(&mut self, member: &Handles) -> Step {
         self.hashes.clear();
         self.compared = 0;
-        let hash_alike = member.cluster.version().is_some_and(|version| version >= HASHED_ALIKE_FROM);
+        let hashes_are_comparable = member.cluster.version().is_some_and(|version| version >= IDENTICAL_HASHES_FROM);
         match self.kind {
             Kind::Full if member.leads() => return Step::HashLocal,
-            Kind::Compaction { forced } if member.leads() && (forced || hash_alike) => {
+            Kind::Compaction { forced } if member.leads() && (forced || hashes_are_comparable) => {
                 let newest_first = member.store.compaction_hashes().into_iter();
                 self.hashes.extend(newest_first.filter(|hash| hash.revision > self.settled));
             }
             _ => {}
         }
-        self.ask(member)
+        self.query_peers(member)
     }
 
-    fn ask(&mut self, member: &Handles) -> Step {
+    fn query_peers(&mut self, member: &Handles) -> Step {
         // With no key left at a revision, etcd's format hashes the compacted revisions too, except in the hash of a
         // compaction to that very revision. Healthy members then differ.
         let is_ambiguous = |hash: &mut HashKv| hash.compact_revision > 0 && !member.store.had_keys_at(hash.revision);
@@ -158,8 +158,8 @@ impl CorruptionCheck {
             return self.done(None);
         };
         self.compared += 1;
-        let Some(members) = dissenters(member.member_id, hash, responses) else {
-            return self.ask(member);
+        let Some(members) = mismatched_members(member.member_id, hash, responses) else {
+            return self.query_peers(member);
         };
         self.settled = hash.revision;
         let reason = "Detected compaction hash mismatch";
@@ -201,7 +201,7 @@ fn first_mismatch(local: MemberId, before: HashKv, after: HashKv, responses: &Re
 }
 
 /// The members whose hash differs from the majority's. `None` if all comparable hashes agree, but some are missing.
-fn dissenters(local: MemberId, own: HashKv, responses: &Responses) -> Option<Vec<MemberId>> {
+fn mismatched_members(local: MemberId, own: HashKv, responses: &Responses) -> Option<Vec<MemberId>> {
     let mut by_hash = BTreeMap::from([(own.hash, vec![local])]);
     for (id, peer) in responses {
         if let Some(peer) = peer.filter(|peer| peer.compact_revision == own.compact_revision) {
@@ -232,7 +232,7 @@ mod tests {
         }
     }
 
-    fn told(id: u64, hash: u32, revision: i64, compact_revision: i64) -> (MemberId, Option<PeerHash>) {
+    fn response(id: u64, hash: u32, revision: i64, compact_revision: i64) -> (MemberId, Option<PeerHash>) {
         let hash = PeerHash {
             hash,
             compact_revision,
@@ -242,14 +242,14 @@ mod tests {
     }
 
     #[test]
-    fn the_majority_is_right() {
-        let peer = |id, hash| told(id, hash, 12, 5);
+    fn members_that_differ_from_the_majority_are_reported() {
+        let peer = |id, hash| response(id, hash, 12, 5);
         let silent = (MemberId(3), None);
         for (responses, expected) in [
             (vec![], Some(vec![])),
             (vec![peer(2, 7), peer(3, 7)], Some(vec![])),
             (vec![peer(2, 7), silent], None),
-            (vec![peer(2, 7), told(3, 8, 12, 4)], None),
+            (vec![peer(2, 7), response(3, 8, 12, 4)], None),
             (vec![peer(2, 7), peer(3, 8)], Some(vec![3])),
             (vec![peer(2, 8), peer(3, 8)], Some(vec![1])),
             (vec![peer(2, 8)], Some(vec![0])),
@@ -258,19 +258,31 @@ mod tests {
             (vec![peer(2, 7), peer(3, 8), peer(4, 8)], Some(vec![0])),
         ] {
             let expected = expected.map(|ids: Vec<u64>| ids.into_iter().map(MemberId).collect());
-            assert_eq!(dissenters(LOCAL, own(7, 10, 5), &responses), expected, "{responses:?}");
+            assert_eq!(mismatched_members(LOCAL, own(7, 10, 5), &responses), expected, "{responses:?}");
         }
     }
 
     #[test]
-    fn impossible_states_are_found() {
+    fn a_full_check_detects_inconsistent_hashes_and_revisions() {
         let (before, after) = (own(7, 10, 5), own(9, 12, 5));
-        let odd = |after, told| first_mismatch(LOCAL, before, after, &told).map(|found| found.members[0].0);
-        assert_eq!(odd(after, vec![told(2, 7, 10, 5), told(3, 7, 12, 5), (MemberId(4), None)]), None);
-        assert_eq!(odd(after, vec![told(2, 7, 13, 5)]), Some(2), "ahead of the leader");
-        assert_eq!(odd(after, vec![told(2, 7, 10, 6)]), Some(2), "compacted further than the leader");
-        assert_eq!(odd(after, vec![told(2, 7, 10, 5), told(3, 8, 10, 5)]), Some(3));
-        assert_eq!(odd(after, vec![told(2, 8, 10, 4)]), None, "compacted less: nothing to compare");
-        assert_eq!(odd(own(8, 10, 5), vec![]), Some(1), "two hashes of one revision");
+        let mismatched =
+            |after, responses| first_mismatch(LOCAL, before, after, &responses).map(|found| found.members[0].0);
+        assert_eq!(
+            mismatched(after, vec![response(2, 7, 10, 5), response(3, 7, 12, 5), (MemberId(4), None)]),
+            None
+        );
+        assert_eq!(mismatched(after, vec![response(2, 7, 13, 5)]), Some(2), "ahead of the leader");
+        assert_eq!(
+            mismatched(after, vec![response(2, 7, 10, 6)]),
+            Some(2),
+            "compacted further than the leader"
+        );
+        assert_eq!(mismatched(after, vec![response(2, 7, 10, 5), response(3, 8, 10, 5)]), Some(3));
+        assert_eq!(
+            mismatched(after, vec![response(2, 8, 10, 4)]),
+            None,
+            "compacted less: nothing to compare"
+        );
+        assert_eq!(mismatched(own(8, 10, 5), vec![]), Some(1), "two hashes of one revision");
     }
 }

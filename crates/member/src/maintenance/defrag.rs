@@ -200,7 +200,7 @@ mod tests {
     const MB: u64 = 1 << 20;
 
     #[test]
-    fn the_churn_of_a_steady_workload_is_left_alone() {
+    fn little_free_space_is_not_reclaimed() {
         assert!(!is_worthwhile(100 * MB, 20 * MB, MB, false));
         assert!(is_worthwhile(100 * MB, 90 * MB, MB, false));
         assert!(!is_worthwhile(MB, MB / 2, MB, false));

@@ -45,7 +45,7 @@ pub struct Ticket {
     wake: Wake,
     /// It has waited for half of its time, and now goes before later writes of any size.
     pub is_overdue: bool,
-    places: SmallVec<[(Arc<Table>, usize); 1]>,
+    queued_in: SmallVec<[(Arc<Table>, usize); 1]>,
 }
 
 fn lane(amounts: [u64; 2]) -> usize {
@@ -90,7 +90,7 @@ impl Flight {
     }
 
     /// `account` identifies the quota that this flight belongs to.
-    pub fn enqueue(&mut self, amounts: [u64; 2], ticket: &mut Ticket, place: (&Arc<Table>, usize)) {
+    pub fn enqueue(&mut self, amounts: [u64; 2], ticket: &mut Ticket, account: (&Arc<Table>, usize)) {
         let waiter = Waiter {
             wake: ticket.wake.clone(),
             is_overdue: ticket.is_overdue,
@@ -98,7 +98,7 @@ impl Flight {
         // What a write adds can change while it waits.
         let was_in_other = self.waiting[1 - lane(amounts)].remove(&ticket.number).is_some();
         if self.waiting[lane(amounts)].insert(ticket.number, waiter).is_none() && !was_in_other {
-            ticket.places.push((place.0.clone(), place.1));
+            ticket.queued_in.push((account.0.clone(), account.1));
         }
     }
 
@@ -114,13 +114,13 @@ impl Ticket {
             number,
             wake,
             is_overdue: false,
-            places: SmallVec::new(),
+            queued_in: SmallVec::new(),
         }
     }
 
     /// Lets later writes pass. The ticket keeps its rank in case it has to wait again.
     pub(super) fn leave(&mut self) {
-        for (table, quota) in self.places.drain(..) {
+        for (table, quota) in self.queued_in.drain(..) {
             let mut flight = table.accounts[quota].flight.lock();
             flight.waiting.iter_mut().for_each(|lane| _ = lane.remove(&self.number));
             flight.wake_first();

@@ -116,7 +116,7 @@ impl Table {
             key: KEY.into(),
             ..RangeRequest::default()
         };
-        let found = writer.store().range(&request).and_then(mvcc::RangeAnswer::into_message);
+        let found = writer.store().range(&request).and_then(mvcc::RangeResult::into_message);
         let (lease, parsed) = match found.map(|mut found| found.kvs.pop()) {
             Ok(Some(stored)) => (stored.lease, Settings::parse(&stored.value)),
             Ok(None) => (0, Ok(Settings::default())),

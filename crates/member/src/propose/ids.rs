@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn layout_and_carry() {
+    fn the_counter_carries_into_the_timestamp() {
         let ids = RequestIds::new(MemberId(0x1234_5678), 0x00AB_CDEF_0123);
         assert_eq!(ids.next(), 0x5678_ABCD_EF01_2301);
         for _ in 0..254 {
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn wraps_inside_its_48_bits() {
+    fn the_suffix_wraps_within_48_bits() {
         let ids = RequestIds::new(MemberId(0xFFFF), 0xFF_FFFF_FFFF);
         for _ in 0..255 {
             ids.next();

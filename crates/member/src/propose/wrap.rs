@@ -24,7 +24,7 @@ pub fn wrap(header: &RequestHeader, body: Body, raw: &[u8]) -> Bytes {
         put_header(&mut out, header, header_len);
         put_field(&mut out, tag, raw);
     }
-    assert_eq!(out.len(), capacity, "the length was counted wrong");
+    assert_eq!(out.len(), capacity, "wrapped_len disagrees with the encoding");
     out.freeze()
 }
 
@@ -53,7 +53,7 @@ mod tests {
     use api::pb::membershippb::ClusterVersionSetRequest;
 
     #[test]
-    fn equals_the_full_encoding() {
+    fn framing_equals_the_protobuf_encoding() {
         let header = RequestHeader {
             id: 0xAE13_0000_0000_0001,
             username: "root".into(),

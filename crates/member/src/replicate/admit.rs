@@ -32,7 +32,7 @@ impl Replicator {
         let is_open = self.is_admitting();
         let (mut admitted, mut exempt) = (Vec::with_capacity(writes.len()), Vec::new());
         for write in writes {
-            if self.is_going() {
+            if self.is_stopping() {
                 self.refuse_one(write.id(), Refusal::Stopped, effects);
             } else if write.deadline <= self.now {
                 // Dropped: the caller's own timer reports the timeout.
@@ -44,7 +44,7 @@ impl Replicator {
                 self.enqueue(write, effects);
             }
         }
-        self.hand_over(admitted, effects);
+        self.append_or_forward(admitted, effects);
         self.propose_unless(self.is_backlog_full(), exempt, effects);
     }
 
@@ -54,7 +54,7 @@ impl Replicator {
             return;
         }
         // Under sustained overload the oldest write is always about to expire: admitting it would waste the work.
-        let completion = self.now + self.backlog.window.latency().min(self.every.tick);
+        let completion = self.now + self.backlog.window.latency().min(self.intervals.tick);
         let mut admitted = Vec::new();
         while self.queue.next_cost().is_some_and(|cost| self.fits(cost)) {
             let write = self.queue.pop().filter(|write| match write.content {
@@ -63,14 +63,14 @@ impl Replicator {
             });
             admitted.extend(write.map(|write| self.admit(write)));
         }
-        self.hand_over(admitted, effects);
+        self.append_or_forward(admitted, effects);
     }
 
     /// Moves the writes of a forwarded proposal into the queue if the leader's backlog is large. A Quorate follower
     /// limits itself before that; etcd and earlier releases do not. Fenced writes also wait there during a leadership
     /// transfer, which may fail.
     pub(super) fn queue_forwarded(&mut self, message: &mut Message, effects: &mut Effects) {
-        let (from, fence, is_transferring) = (message.from(), message.term(), !self.has_open_leader());
+        let (from, fence, is_transferring) = (message.from(), message.term(), !self.has_accepting_leader());
         let is_congested = self.backlog.bytes() >= self.write_budget / 4
             || self.unapplied() > MAX_UNAPPLIED
             || self.queue.has_identity(from);
@@ -89,7 +89,7 @@ impl Replicator {
                     identity: from,
                     connection: 0,
                 },
-                deadline: self.now + self.every.tick * self.every.request as u32,
+                deadline: self.now + self.intervals.tick * self.intervals.request as u32,
                 submitted: self.now,
                 content: match fence {
                     0 => Content::Forwarded(proposal),
@@ -107,15 +107,15 @@ impl Replicator {
 
     pub(super) fn release_lost_writes(&mut self) {
         // A stall inflates the measured latency, and no caller waits beyond the request timeout.
-        let expected = (2 * self.backlog.window.latency()).min(self.every.tick * self.every.request as u32);
-        let timeout = expected.max(self.every.tick * self.every.election);
+        let expected = (2 * self.backlog.window.latency()).min(self.intervals.tick * self.intervals.request as u32);
+        let timeout = expected.max(self.intervals.tick * self.intervals.election);
         if let Some(admitted_by) = self.now.checked_sub(timeout) {
             self.backlog.window.release_lost(admitted_by);
         }
     }
 
     fn is_admitting(&self) -> bool {
-        self.may_go(std::iter::empty())
+        self.can_propose(std::iter::empty())
             && self.backlog.bytes() < self.write_budget / 2
             && self.unapplied() <= MAX_UNAPPLIED
     }

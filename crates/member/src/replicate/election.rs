@@ -134,8 +134,8 @@ impl Replicator {
     /// Whether the leader was lost so recently that callers should wait for its successor.
     pub(super) fn is_failing_over(&self) -> bool {
         let elections = &self.elections;
-        let limit = self.every.election + self.every.election.div_ceil(2);
-        self.fast_failover && elections.leader != 0 && elections.silent_ticks < limit && !self.is_going()
+        let limit = self.intervals.election + self.intervals.election.div_ceil(2);
+        self.fast_failover && elections.leader != 0 && elections.silent_ticks < limit && !self.is_stopping()
     }
 
     fn may_stagger(&self) -> bool {
@@ -149,11 +149,11 @@ impl Replicator {
             return self.elections.heard(self.term(), self.now);
         }
         self.elections.silent_ticks = self.elections.silent_ticks.saturating_add(1);
-        if self.elections.silent_ticks == self.every.election {
+        if self.elections.silent_ticks == self.intervals.election {
             let heard_at = self.elections.heard_at;
             self.elections.pending.get_or_insert((ElectionCause::LeaderTimeout, heard_at));
             // The other followers tick at other moments, and ignore pre-votes until a full timeout has passed.
-            self.stagger(self.now.max(heard_at + self.every.tick * self.every.election), effects);
+            self.stagger(self.now.max(heard_at + self.intervals.tick * self.intervals.election), effects);
         }
     }
 
@@ -178,7 +178,7 @@ impl Replicator {
         let Some(rank) = voters.iter().position(|id| *id == self.member.0) else {
             return;
         };
-        let spacing = self.every.tick / RANKS_PER_TICK;
+        let spacing = self.intervals.tick / RANKS_PER_TICK;
         self.elections.candidacy = Some(Candidacy {
             next_campaign: start + spacing * rank as u32,
             round: spacing * RANKS_PER_TICK.max(voters.len() as u32),
@@ -227,7 +227,7 @@ impl Replicator {
             MessageType::MsgPreVote if is_better && !own.yielded_to.contains(&from) => {
                 own.yielded_to.push(from);
                 own.has_yielded = true;
-                own.next_campaign = own.next_campaign.max(self.now + own.round + self.every.tick / RANKS_PER_TICK);
+                own.next_campaign = own.next_campaign.max(self.now + own.round + self.intervals.tick / RANKS_PER_TICK);
                 true
             }
             // The sender has lost the leader too, so it would vote for this member now.

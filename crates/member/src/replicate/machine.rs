@@ -13,15 +13,15 @@ use raft::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, RawNode, Ready, Role};
 use world::recovery::{Way, takes};
 
 use super::backlog::Backlog;
+use super::departure::Departure;
 use super::election::Elections;
 use super::entries::{self, committed, entry_kind};
-use super::log::LogWrites;
-use super::parting::Parting;
 use super::reads::Reads;
 use super::retention::Retention;
 use super::retry::Attempts;
-use super::start::{Intervals, check, stored};
+use super::start::{Intervals, check, initial_storage};
 use super::storage::LogStorage;
+use super::wal_writes::WalWrites;
 use super::{Effect, Effects, Input, LogAck, Proposal, ReadContext, Refusal, ReplicationStatus, Start, StartError};
 use crate::admission::FairQueue;
 use crate::limits::{
@@ -34,7 +34,7 @@ use crate::stats::Progress;
 pub struct Replicator {
     pub(super) member: MemberId,
     pub(super) node: RawNode<LogStorage>,
-    pub(super) log: LogWrites,
+    pub(super) wal_writes: WalWrites,
     reads: Reads,
     pub(super) queue: FairQueue,
     pub(super) longest_wait: Option<Duration>,
@@ -49,37 +49,37 @@ pub struct Replicator {
     /// For each batch at the applier: its last index, and the responses that Raft expects once it is applied.
     applying: VecDeque<(u64, Vec<Message>)>,
     /// Proposals that no leader could accept yet, each with its arrival tick. They wait until the request timeout.
-    pub(super) early: VecDeque<(u64, Proposal)>,
+    pub(super) deferred: VecDeque<(u64, Proposal)>,
     pub(super) leader: u64,
     pub(super) role: Role,
     /// While this member leads: the index of the first committed entry of its term. Until it has one, a leader does not
     /// know the cluster's commit index.
-    pub(super) own_first: Option<u64>,
+    pub(super) first_commit_in_term: Option<u64>,
     /// While this is the only member: the last index that another member may have received.
     alone_after: Option<u64>,
     pub(super) commit: u64,
     /// The index and term of the last entry passed to the applier.
-    handed_over: (u64, u64),
+    last_dispatched: (u64, u64),
     pub(super) applied: u64,
     /// The index of the newest snapshot received from a leader.
-    restored: u64,
+    received_snapshot_index: u64,
     /// The process is shutting down.
     leaving: bool,
     /// This member has applied its own removal.
     removed: bool,
     /// The index of the entry that removes this member, or 0.
     pub(super) own_removal: u64,
-    pub(super) parting: Parting,
+    pub(super) departure: Departure,
     /// Members whose removal was already committed at startup, as after `--force-new-cluster`. Raft counts them until
     /// that is applied, but their history may have diverged, so their messages are ignored.
-    pub(super) forgotten: Vec<u64>,
+    pub(super) removed_at_startup: Vec<u64>,
     /// The kinds of invalid peer messages that have been reported for logging.
-    pub(super) told: Vec<&'static str>,
+    pub(super) reported_problems: Vec<&'static str>,
     /// The election timer has been fast-forwarded, which happens once per process.
-    hurried: bool,
+    has_fast_forwarded: bool,
     pub(super) retention: Retention,
     pub(super) ticks: u64,
-    pub(super) every: Intervals,
+    pub(super) intervals: Intervals,
     ids: Arc<RequestIds>,
     pub(super) progress: Arc<Progress>,
 }
@@ -92,15 +92,15 @@ impl Replicator {
     /// The WAL's hard state, snapshot and entries are inconsistent.
     pub fn new(start: Start, progress: Arc<Progress>) -> Result<Replicator, StartError> {
         check(&start)?;
-        let every = Intervals::new(&start);
+        let intervals = Intervals::new(&start);
         let (snapshot_index, snapshot_term) = start.snapshot;
         let hard_state = raftpb::HardState {
             term: Some(start.hard_state.term.unwrap_or(0).max(snapshot_term.0)),
             vote: Some(start.hard_state.vote.unwrap_or(0)),
             commit: Some(start.committed()),
         };
-        let storage = stored(&start, hard_state)?;
-        let forgotten = entries::removed(&start.entries, hard_state.commit());
+        let storage = initial_storage(&start, hard_state)?;
+        let removed_at_startup = entries::removed(&start.entries, hard_state.commit());
         let config = raft::Config {
             election_ticks: u64::from(start.election_ticks),
             heartbeat_ticks: 1,
@@ -124,7 +124,7 @@ impl Replicator {
         Ok(Replicator {
             member: start.member,
             node,
-            log: LogWrites::new(start.hard_state, hard_state.commit()),
+            wal_writes: WalWrites::new(start.hard_state, hard_state.commit()),
             reads: Reads::default(),
             queue: FairQueue::default(),
             longest_wait: None,
@@ -136,25 +136,25 @@ impl Replicator {
             now: Duration::ZERO,
             next_stall_transfer: 0,
             applying: VecDeque::new(),
-            early: VecDeque::new(),
+            deferred: VecDeque::new(),
             leader: 0,
             role: Role::Follower,
-            own_first: None,
+            first_commit_in_term: None,
             alone_after: None,
             commit: hard_state.commit.unwrap_or(0),
-            handed_over: (snapshot_index.0, snapshot_term.0),
+            last_dispatched: (snapshot_index.0, snapshot_term.0),
             applied: snapshot_index.0,
-            restored: snapshot_index.0,
+            received_snapshot_index: snapshot_index.0,
             leaving: false,
             removed: false,
             own_removal: 0,
-            parting: Parting::default(),
-            forgotten,
-            told: Vec::new(),
-            hurried: false,
+            departure: Departure::default(),
+            removed_at_startup,
+            reported_problems: Vec::new(),
+            has_fast_forwarded: false,
             retention: Retention::new(start.catch_up_entries, start.catch_up_bytes),
             ticks: 0,
-            every,
+            intervals,
             ids: start.ids,
             progress,
         })
@@ -170,19 +170,19 @@ impl Replicator {
     pub fn step(&mut self, input: Input, effects: &mut Effects) {
         match input {
             Input::Tick => self.tick(effects),
-            Input::FromPeer(message) => self.take_message(*message, effects),
+            Input::FromPeer(message) => self.handle_message(*message, effects),
             Input::Propose(proposals) => self.propose(proposals, effects),
             Input::Submit(writes) => self.submit(writes, effects),
             Input::Cancel(id) => self.cancel(id),
             Input::DatabaseStalled => self.database_stalled(),
             Input::LogSynced(ack) => self.synced(ack, effects),
             Input::Applied(index, conf_changes) => self.applied(index, &conf_changes, effects),
-            Input::Read(context) | Input::Confirm(context, _) if self.is_going() => {
+            Input::Read(context) | Input::Confirm(context, _) if self.is_stopping() => {
                 effects.push(Effect::RefuseReads(vec![context]))
             }
             Input::Read(context) => self.reads.push(context),
             Input::Confirm(context, leases) => self.confirm(context, &leases),
-            Input::PeerActive => self.hurry(),
+            Input::PeerActive => self.fast_forward_election(),
             Input::PeerUnreachable(member) => self.node.report_unreachable(member.0),
             Input::PeerGone(member) => self.peer_gone(member, effects),
             Input::Wake => self.campaign_if_due(effects),
@@ -193,7 +193,7 @@ impl Replicator {
             Input::TransferLeader(member) => self.node.transfer_leader(member.0),
             Input::Leave => self.leave(effects),
         }
-        self.carry_on(effects);
+        self.drain_ready(effects);
     }
 
     pub(super) fn term(&self) -> u64 {
@@ -207,19 +207,19 @@ impl Replicator {
 
     fn tick(&mut self, effects: &mut Effects) {
         self.ticks += 1;
-        effects.extend(self.reads.tick(self.every.read_retry).map(Effect::ReadLate));
-        let waited = self.log.tick();
-        let stalled = waited >= self.every.election;
-        if waited == self.every.election {
+        effects.extend(self.reads.tick(self.intervals.read_retry).map(Effect::ReadLate));
+        let waited = self.wal_writes.tick();
+        let stalled = waited >= self.intervals.election;
+        if waited == self.intervals.election {
             effects.push(Effect::LogStalled);
         }
-        let try_again = self.ticks.is_multiple_of(u64::from(self.every.election));
-        if self.role == Role::Leader && (stalled && try_again || self.removed && self.has_open_leader()) {
-            self.give_leadership_away();
+        let try_again = self.ticks.is_multiple_of(u64::from(self.intervals.election));
+        if self.role == Role::Leader && (stalled && try_again || self.removed && self.has_accepting_leader()) {
+            self.transfer_leadership();
         }
         // Retry the proposals that could not be sent: the leader may be reachable again.
-        self.propose_early(effects);
-        self.give_up_early(effects);
+        self.propose_deferred(effects);
+        self.expire_deferred(effects);
         self.release_lost_writes();
         self.attempts.expire(self.now);
         self.tick_elections(effects);
@@ -231,18 +231,18 @@ impl Replicator {
             }
         }
         // Write a commit index that no batch has included. This needs no sync.
-        effects.extend(self.log.untold().map(Effect::Append));
+        effects.extend(self.wal_writes.flush_hard_state().map(Effect::Append));
         self.tick_retention(effects);
     }
 
     /// Whether this member was removed or is shutting down, so that clients must use another one.
-    pub(super) fn is_going(&self) -> bool {
+    pub(super) fn is_stopping(&self) -> bool {
         self.leaving || self.removed
     }
 
     /// Transfers leadership to the active voter with the longest Raft log. A leader does so when its disk stalls, or
     /// after its removal, when it would only keep the others from electing a new one.
-    fn give_leadership_away(&mut self) {
+    fn transfer_leadership(&mut self) {
         let status = self.status();
         let healthy = status
             .peers
@@ -257,8 +257,8 @@ impl Replicator {
     fn database_stalled(&mut self) {
         if self.role == Role::Leader && self.ticks >= self.next_stall_transfer {
             // If every disk is stalled, leadership must not move at every tick.
-            self.next_stall_transfer = self.ticks + self.every.request;
-            self.give_leadership_away();
+            self.next_stall_transfer = self.ticks + self.intervals.request;
+            self.transfer_leadership();
         }
     }
 
@@ -266,7 +266,7 @@ impl Replicator {
     /// knows their state.
     fn confirm(&mut self, context: ReadContext, leases: &[LeaseId]) {
         self.reads.push(context);
-        let is_current = self.own_first.is_some_and(|first| first <= self.applied);
+        let is_current = self.first_commit_in_term.is_some_and(|first| first <= self.applied);
         if is_current && !leases.iter().any(|lease| self.progress.is_lease_changing(*lease)) {
             self.reads.skip_apply(context);
         }
@@ -274,22 +274,22 @@ impl Replicator {
 
     /// At startup, advances the election timer once a peer is reachable, so that only about the random part of the
     /// timeout remains. etcd's `--initial-election-tick-advance` does the same.
-    fn hurry(&mut self) {
-        if self.hurried || self.leader != 0 {
+    fn fast_forward_election(&mut self) {
+        if self.has_fast_forwarded || self.leader != 0 {
             return;
         }
-        self.hurried = true;
-        for _ in 2..self.every.election {
+        self.has_fast_forwarded = true;
+        for _ in 2..self.intervals.election {
             self.node.tick();
         }
     }
 
     fn synced(&mut self, ack: LogAck, effects: &mut Effects) {
-        let durable = self.log.synced(ack);
+        let durable = self.wal_writes.synced(ack);
         if let Some(snapshot) = durable.snapshot {
             let metadata = snapshot.metadata.as_ref();
-            self.handed_over = metadata.map_or((0, 0), |m| (m.index.unwrap_or(0), m.term.unwrap_or(0)));
-            self.applied = self.handed_over.0;
+            self.last_dispatched = metadata.map_or((0, 0), |m| (m.index.unwrap_or(0), m.term.unwrap_or(0)));
+            self.applied = self.last_dispatched.0;
             self.progress.set_snapshot_index(self.applied);
             self.progress.note_snapshot_recorded(self.applied);
             effects.push(Effect::InstallSnapshot(snapshot));
@@ -312,7 +312,11 @@ impl Replicator {
     fn applied(&mut self, index: RaftIndex, conf_changes: &[raftpb::ConfChangeV2], effects: &mut Effects) {
         assert!(index.0 <= self.commit, "applied {} of {} committed entries", index.0, self.commit);
         // If Raft has restored a snapshot meanwhile, it already has the membership of a later index.
-        let changes = if index.0 > self.restored { conf_changes } else { &[] };
+        let changes = if index.0 > self.received_snapshot_index {
+            conf_changes
+        } else {
+            &[]
+        };
         let removes = |change: &raftpb::ConfChangeSingle| {
             change.node_id == Some(self.member.0) && change.r#type == Some(ConfChangeType::ConfChangeRemoveNode as i32)
         };
@@ -338,22 +342,22 @@ impl Replicator {
         self.evict_applied();
         if removed {
             self.removed = true;
-            self.turn_away(effects);
+            self.reject_waiting(effects);
         }
         self.settle_writes(index.0, effects);
-        if !self.early.is_empty() {
-            self.propose_early(effects);
+        if !self.deferred.is_empty() {
+            self.propose_deferred(effects);
         }
     }
 
     /// Rejects all queued proposals and reads, so that their clients retry on another member.
-    fn turn_away(&mut self, effects: &mut Effects) {
-        let early: Vec<Proposal> = self.early.drain(..).map(|(_, proposal)| proposal).collect();
-        self.refuse(&early, Refusal::Stopped, effects);
+    fn reject_waiting(&mut self, effects: &mut Effects) {
+        let deferred: Vec<Proposal> = self.deferred.drain(..).map(|(_, proposal)| proposal).collect();
+        self.refuse(&deferred, Refusal::Stopped, effects);
         while let Some(write) = self.queue.pop() {
             self.refuse_one(write.id(), Refusal::Stopped, effects);
         }
-        let reads = self.reads.give_up();
+        let reads = self.reads.take_all();
         if !reads.is_empty() {
             effects.push(Effect::RefuseReads(reads));
         }
@@ -361,37 +365,37 @@ impl Replicator {
 
     fn leave(&mut self, effects: &mut Effects) {
         self.leaving = true;
-        effects.extend(self.log.untold().map(Effect::Append));
-        self.turn_away(effects);
+        effects.extend(self.wal_writes.flush_hard_state().map(Effect::Append));
+        self.reject_waiting(effects);
     }
 
     /// Processes Raft's `Ready`s until none is left, then publishes the new state.
-    fn carry_on(&mut self, effects: &mut Effects) {
+    fn drain_ready(&mut self, effects: &mut Effects) {
         loop {
             self.admit_queued(effects);
-            self.ask_for_reads(effects);
+            self.request_read_index(effects);
             if !self.node.has_ready() {
                 break;
             }
             let ready = self.node.ready();
-            self.take_ready(ready, effects);
+            self.handle_ready(ready, effects);
         }
         self.read_for_lagging(effects);
-        self.part(effects);
+        self.finish_departure(effects);
         self.finish_election(effects);
         self.publish();
     }
 
-    fn ask_for_reads(&mut self, effects: &mut Effects) {
+    fn request_read_index(&mut self, effects: &mut Effects) {
         // Without a leader, reads wait; a new leader gets the request at once. A leader that has committed nothing in
         // its term does not know what earlier terms acknowledged. Raft waits for that commit itself, except if there is
         // only one voter.
-        if self.leader == 0 || !self.knows_commits() {
+        if self.leader == 0 || !self.knows_commit_index() {
             return;
         }
         if self.reads.is_due(self.now) {
             let committed = self.node.basic_status().hard_state.commit();
-            let context = self.reads.ask(self.ids.next(), committed, self.now);
+            let context = self.reads.start_request(self.ids.next(), committed, self.now);
             self.node.read_index(context);
         } else if !self.elections.is_campaigning() {
             // There is only one timer, and the election has priority.
@@ -399,15 +403,15 @@ impl Replicator {
         }
     }
 
-    fn take_ready(&mut self, ready: Ready, effects: &mut Effects) {
+    fn handle_ready(&mut self, ready: Ready, effects: &mut Effects) {
         if let Some(state) = ready.soft_state {
-            self.roles(state, effects);
+            self.update_soft_state(state, effects);
         }
-        let mut ballots = Vec::new();
+        let mut vote_requests = Vec::new();
         for mut message in ready.messages {
             self.announce_fences(&mut message);
             match message.to.unwrap_or(0) {
-                _ if message.r#type == Some(MessageType::MsgVote as i32) => ballots.push(message),
+                _ if message.r#type == Some(MessageType::MsgVote as i32) => vote_requests.push(message),
                 LOCAL_APPEND_THREAD => self.append(message, effects),
                 LOCAL_APPLY_THREAD => {
                     if let Some(message) = self.withhold(message) {
@@ -421,18 +425,18 @@ impl Replicator {
                 _ => effects.send(message),
             }
         }
-        if !ballots.is_empty() {
+        if !vote_requests.is_empty() {
             // Request votes only after the new term is durable. Otherwise the others' votes alone could elect this
             // member. If a power loss then erased the term, they would vote for it again, and one term would have two
             // histories.
             let when_durable = Message {
-                responses: ballots,
+                responses: vote_requests,
                 ..Message::default()
             };
             self.append(when_durable, effects);
         }
         for state in ready.read_states {
-            let confirmed = self.reads.answered(&state.request_ctx, state.index, self.term(), self.now);
+            let confirmed = self.reads.handle_response(&state.request_ctx, state.index, self.term(), self.now);
             if !confirmed.is_empty() {
                 effects.read_at(RaftIndex(self.applied), confirmed);
             }
@@ -442,18 +446,18 @@ impl Replicator {
 
     pub(super) fn release_reads(&mut self, effects: &mut Effects) {
         // A follower may learn of an index before it learns that it is committed.
-        let (index, term) = self.handed_over;
-        for (index, contexts) in self.reads.reached(index, term) {
+        let (index, term) = self.last_dispatched;
+        for (index, contexts) in self.reads.take_ready(index, term) {
             effects.read_at(RaftIndex(index), contexts);
         }
     }
 
-    fn roles(&mut self, state: raft::SoftState, effects: &mut Effects) {
+    fn update_soft_state(&mut self, state: raft::SoftState, effects: &mut Effects) {
         if state.lead == 0 && self.leader != 0 {
             self.leader_lost();
         }
         if state.role != self.role {
-            self.own_first = None;
+            self.first_commit_in_term = None;
             self.reads.require_apply();
         }
         self.role = state.role;
@@ -468,8 +472,8 @@ impl Replicator {
                 self.progress.saw_leader(self.now);
             }
             // A read index response from the previous leader may never arrive.
-            self.reads.again();
-            self.propose_early(effects);
+            self.reads.requeue();
+            self.propose_deferred(effects);
         }
         effects.push(Effect::LeaderChanged(MemberId(self.leader), Term(self.term())));
     }
@@ -477,7 +481,7 @@ impl Replicator {
     fn append(&mut self, request: Message, effects: &mut Effects) {
         if let Some(snapshot) = &request.snapshot {
             self.forget_hidden_writes(snapshot.metadata.as_ref().map_or(u64::MAX, |m| m.term()));
-            self.restored = snapshot.metadata.as_ref().and_then(|m| m.index).unwrap_or(0);
+            self.received_snapshot_index = snapshot.metadata.as_ref().and_then(|m| m.index).unwrap_or(0);
             self.backlog.truncate(0);
             // A snapshot older than the stored one is ignored.
             let _ = self.node.storage_mut().apply_snapshot(snapshot.clone());
@@ -490,8 +494,8 @@ impl Replicator {
             return;
         }
         self.backlog.append(&request.entries);
-        self.look_for_own_removal(&request.entries);
-        match self.log.take(request) {
+        self.track_own_removal(&request.entries);
+        match self.wal_writes.prepare_batch(request) {
             Ok(batch) => effects.push(Effect::Append(batch)),
             Err(responses) => self.deliver(responses, effects),
         }
@@ -514,11 +518,11 @@ impl Replicator {
         let (index, term) = (last.index, last.term);
         let own = entries.iter().find(|entry| entry.term.0 == self.term()).map(|entry| entry.index.0);
         self.commit = self.commit.max(index.0);
-        self.handed_over = (index.0, term.0);
+        self.last_dispatched = (index.0, term.0);
         self.applying.push_back((index.0, request.responses));
         effects.push(Effect::Apply(entries));
-        if self.role == Role::Leader && self.own_first.is_none() && own.is_some() {
-            self.own_first = own;
+        if self.role == Role::Leader && self.first_commit_in_term.is_none() && own.is_some() {
+            self.first_commit_in_term = own;
             effects.push(Effect::BecameLeader(term));
         }
     }
@@ -539,11 +543,11 @@ impl Replicator {
         // voter that is being removed.
         let last_shared = || self.alone_after.unwrap_or_else(|| self.node.last_index());
         self.alone_after = self.node.is_only_member().then(last_shared);
-        let is_current = [self.own_first, self.alone_after]
+        let is_current = [self.first_commit_in_term, self.alone_after]
             .iter()
             .all(|at| at.is_some_and(|at| at <= self.applied));
         self.progress
-            .set_reads_are_local(is_current && !self.is_going() && self.role == Role::Leader);
+            .set_reads_are_local(is_current && !self.is_stopping() && self.role == Role::Leader);
     }
 }
 

@@ -5,12 +5,11 @@
 
 mod admit;
 mod backlog;
+mod departure;
 mod election;
 mod entries;
-mod log;
 mod machine;
 mod outgoing;
-mod parting;
 mod proposals;
 mod reads;
 mod receive;
@@ -20,6 +19,7 @@ mod start;
 mod status;
 mod storage;
 mod wal_reader;
+mod wal_writes;
 
 use std::sync::Arc;
 

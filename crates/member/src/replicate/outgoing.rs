@@ -21,7 +21,7 @@ impl Outgoing {
 
     pub fn push(&mut self, mut message: Message) {
         let size = message.entries.iter().map(|entry| entry.data().len() as u64).sum();
-        let before = |messages: &[Message]| {
+        let last_similar = |messages: &[Message]| {
             messages
                 .iter()
                 .rposition(|other| other.to == message.to && other.r#type == message.r#type)
@@ -29,13 +29,13 @@ impl Outgoing {
         match message.r#type() {
             // The latest response to a leader supersedes the earlier ones.
             MessageType::MsgAppResp => {
-                if let Some(at) = before(&self.messages) {
+                if let Some(at) = last_similar(&self.messages) {
                     self.messages[at] = message;
                     return;
                 }
             }
             MessageType::MsgApp => {
-                if let Some(at) = before(&self.messages)
+                if let Some(at) = last_similar(&self.messages)
                     && self.sizes[at] + size <= MAX_MESSAGE_BYTES
                     && continues(&self.messages[at], &message)
                 {
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn appends_that_follow_each_other_are_one() {
+    fn consecutive_appends_are_merged() {
         let sent = sent([
             append(1, (7, 2), &[], 6),
             append(2, (7, 2), &[(8, 3)], 6),
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn appends_stay_apart_where_one_is_missing_between_them_or_they_are_large() {
+    fn noncontiguous_or_large_appends_are_not_merged() {
         let elsewhere = [append(1, (7, 2), &[(8, 3)], 6), append(1, (9, 3), &[(10, 3)], 6)];
         assert_eq!(sent(elsewhere.clone()), elsewhere);
         let other_term = [append(1, (7, 2), &[(8, 2)], 6), append(1, (8, 3), &[(9, 3)], 6)];
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_answer_to_each_member_is_sent() {
+    fn only_the_last_append_response_to_each_peer_is_sent() {
         let sent = sent([
             message(MessageType::MsgAppResp, 1, 4),
             message(MessageType::MsgAppResp, 2, 4),

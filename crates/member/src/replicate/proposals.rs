@@ -22,42 +22,43 @@ impl Replicator {
     }
 
     pub(super) fn propose_unless(&mut self, is_overloaded: bool, mut proposals: Vec<Proposal>, effects: &mut Effects) {
-        let refusal = if self.is_going() {
+        let refusal = if self.is_stopping() {
             Some(Refusal::Stopped)
-        } else if is_overloaded || self.early.len() as u64 > MAX_UNAPPLIED_URGENT {
+        } else if is_overloaded || self.deferred.len() as u64 > MAX_UNAPPLIED_URGENT {
             Some(Refusal::TooManyRequests)
         } else {
             None
         };
-        let may_go = self.may_go(proposals.iter().map(|proposal| proposal.kind));
-        if !may_go || self.role != Role::Leader {
+        let can_propose = self.can_propose(proposals.iter().map(|proposal| proposal.kind));
+        if !can_propose || self.role != Role::Leader {
             proposals.retain(|proposal| !proposal.of_leader);
         }
         if let Some(refusal) = refusal {
             self.refuse(&proposals, refusal, effects);
-        } else if may_go {
-            self.hand_over(proposals, effects);
+        } else if can_propose {
+            self.append_or_forward(proposals, effects);
         } else {
-            self.early.extend(proposals.into_iter().map(|proposal| (self.ticks, proposal)));
+            self.deferred.extend(proposals.into_iter().map(|proposal| (self.ticks, proposal)));
         }
     }
 
     /// Whether there is a leader that accepts proposals. One that is transferring leadership does not.
-    pub(super) fn has_open_leader(&self) -> bool {
+    pub(super) fn has_accepting_leader(&self) -> bool {
         let status = self.node.basic_status();
         // Within a step, Raft may have lost its leader before `update_soft_state` has run.
         self.leader != 0 && status.soft_state.lead == self.leader && status.lead_transferee == 0
     }
 
     /// Whether the leader can accept these proposals now, and this member will stay to learn their results.
-    pub(super) fn may_go(&self, kinds: impl Iterator<Item = EntryKind>) -> bool {
-        self.has_open_leader() && !self.is_parting() && !self.is_too_early(kinds)
+    pub(super) fn can_propose(&self, kinds: impl Iterator<Item = EntryKind>) -> bool {
+        self.has_accepting_leader() && !self.is_departing() && !self.would_drop_conf_change(kinds)
     }
 
     /// Whether these include a membership change that Raft would silently drop. A new leader accepts none until it has
     /// applied the entries that it inherited.
-    pub(super) fn is_too_early(&self, mut kinds: impl Iterator<Item = EntryKind>) -> bool {
-        let is_settled = self.role != Role::Leader || self.own_first.is_some_and(|first| first <= self.applied);
+    pub(super) fn would_drop_conf_change(&self, mut kinds: impl Iterator<Item = EntryKind>) -> bool {
+        let is_settled =
+            self.role != Role::Leader || self.first_commit_in_term.is_some_and(|first| first <= self.applied);
         !is_settled && kinds.any(|kind| kind == EntryKind::ConfChange)
     }
 
@@ -66,55 +67,55 @@ impl Replicator {
         if let fence @ 1.. = message.term() {
             message.entries.retain(|entry| self.attempts.unsent(entry, fence));
         }
-        self.keep(&message.entries);
+        self.defer(&message.entries);
     }
 
     /// A proposal whose caller has left is dropped, unless a leader may have it already.
     pub(super) fn cancel(&mut self, id: ProposalId) {
         self.queue.cancel(id);
         self.attempts.forget(id);
-        if let Some(at) = self.early.iter().position(|(_, proposal)| proposal.id == id) {
-            self.early.remove(at);
+        if let Some(at) = self.deferred.iter().position(|(_, proposal)| proposal.id == id) {
+            self.deferred.remove(at);
             self.backlog.window.release(id);
         }
     }
 
     /// Defers proposals that no leader has appended, as far as the limits allow.
-    pub(super) fn keep(&mut self, entries: &[raftpb::Entry]) {
-        let kept: u64 = self.early.iter().map(|(_, proposal)| proposal.data.len() as u64).sum();
-        let room = if kept < self.write_budget / 2 {
-            (MAX_UNAPPLIED_URGENT as usize).saturating_sub(self.early.len())
+    pub(super) fn defer(&mut self, entries: &[raftpb::Entry]) {
+        let deferred_bytes: u64 = self.deferred.iter().map(|(_, proposal)| proposal.data.len() as u64).sum();
+        let room = if deferred_bytes < self.write_budget / 2 {
+            (MAX_UNAPPLIED_URGENT as usize).saturating_sub(self.deferred.len())
         } else {
             0
         };
         let proposals = entries
             .iter()
             .filter_map(|entry| Some((self.ticks, proposal_of(entry, entry_kind(entry)?))));
-        self.early.extend(proposals.take(room));
+        self.deferred.extend(proposals.take(room));
         // The excess is dropped. Its clients time out at the member that forwarded it, and retry.
         let lost = entries.len().saturating_sub(room) as u64;
         self.progress.set_proposals_failed(self.progress.proposals_failed() + lost);
     }
 
-    pub(super) fn propose_early(&mut self, effects: &mut Effects) {
-        let kinds = self.early.iter().map(|(_, proposal)| proposal.kind);
-        if self.may_go(kinds) {
-            let early = self.early.drain(..).map(|(_, proposal)| proposal).collect();
-            self.hand_over(early, effects);
+    pub(super) fn propose_deferred(&mut self, effects: &mut Effects) {
+        let kinds = self.deferred.iter().map(|(_, proposal)| proposal.kind);
+        if self.can_propose(kinds) {
+            let deferred = self.deferred.drain(..).map(|(_, proposal)| proposal).collect();
+            self.append_or_forward(deferred, effects);
         }
     }
 
     /// Rejects deferred proposals after the request timeout. A client that has timed out must not see its request take
     /// effect under a much later leader.
-    pub(super) fn give_up_early(&mut self, effects: &mut Effects) {
-        let is_late = |(since, _): &(u64, Proposal)| self.ticks - since > self.every.request;
-        let late = self.early.iter().take_while(|proposal| is_late(proposal)).count();
-        let late: Vec<Proposal> = self.early.drain(..late).map(|(_, proposal)| proposal).collect();
-        self.refuse(&late, Refusal::LeaderChanged, effects);
+    pub(super) fn expire_deferred(&mut self, effects: &mut Effects) {
+        let is_expired = |(since, _): &(u64, Proposal)| self.ticks - since > self.intervals.request;
+        let expired = self.deferred.iter().take_while(|proposal| is_expired(proposal)).count();
+        let expired: Vec<Proposal> = self.deferred.drain(..expired).map(|(_, proposal)| proposal).collect();
+        self.refuse(&expired, Refusal::LeaderChanged, effects);
     }
 
     /// Appends proposals to the Raft log, or forwards them to the leader.
-    pub(super) fn hand_over(&mut self, mut proposals: Vec<Proposal>, effects: &mut Effects) {
+    pub(super) fn append_or_forward(&mut self, mut proposals: Vec<Proposal>, effects: &mut Effects) {
         let fence = self.fence();
         let untracked: Vec<Proposal> = proposals
             .extract_if(.., |proposal| !self.attempts.sent(proposal.id, fence))

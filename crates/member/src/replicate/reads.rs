@@ -35,17 +35,17 @@ const MAX_IN_FLIGHT: usize = 2 * READS_PER_ROUND_TRIP as usize;
 const ROUND_TRIP_INERTIA: u32 = 256;
 
 #[derive(Debug)]
-struct Asked {
+struct ReadIndexRequest {
     id: u64,
     contexts: Vec<ReadContext>,
     /// This member's commit index when it sent the request. A valid read index is at least this.
     committed: u64,
-    at: Duration,
+    sent_at: Duration,
 }
 
 /// Reads that have their read index, and wait for it to be committed here.
 #[derive(Debug)]
-struct Known {
+struct IndexedReads {
     index: u64,
     /// The term of the leader that responded. It had committed an entry of its term by then, so the entries up to
     /// `index` include one of that term.
@@ -57,20 +57,20 @@ struct Known {
 pub(super) struct Reads {
     waiting: Vec<ReadContext>,
     /// Oldest first.
-    asked: VecDeque<Asked>,
+    in_flight: VecDeque<ReadIndexRequest>,
     /// The estimated round trip, close to the minimum of the recent ones.
     round_trip: Option<Duration>,
     timer: Duration,
     /// How many ticks reads have waited without any response.
     ticks: u32,
-    known: VecDeque<Known>,
+    indexed: VecDeque<IndexedReads>,
     /// Contexts that only need leadership confirmed.
     skipping_apply: BTreeSet<u64>,
 }
 
 impl Reads {
     pub fn push(&mut self, context: ReadContext) {
-        if self.asked.is_empty() && self.waiting.is_empty() {
+        if self.in_flight.is_empty() && self.waiting.is_empty() {
             self.ticks = 0;
         }
         self.waiting.push(context);
@@ -88,14 +88,14 @@ impl Reads {
 
     /// When the next request may be made, unless a response comes first.
     fn due_at(&self) -> Option<Duration> {
-        if self.waiting.is_empty() || self.asked.len() >= MAX_IN_FLIGHT {
+        if self.waiting.is_empty() || self.in_flight.len() >= MAX_IN_FLIGHT {
             return None;
         }
-        let Some(last) = self.asked.back() else {
+        let Some(last) = self.in_flight.back() else {
             return Some(Duration::ZERO);
         };
         let round_trip = self.round_trip.filter(|time| *time >= READ_PIPELINE_MIN_ROUND_TRIP)?;
-        Some(last.at + (round_trip / READS_PER_ROUND_TRIP).max(READ_PIPELINE_MIN_GAP))
+        Some(last.sent_at + (round_trip / READS_PER_ROUND_TRIP).max(READ_PIPELINE_MIN_GAP))
     }
 
     pub fn is_due(&self, now: Duration) -> bool {
@@ -110,15 +110,15 @@ impl Reads {
 
     /// Starts a request for all waiting reads. `committed` is this member's commit index. Returns the request's context
     /// for Raft: its ID, big-endian.
-    pub fn ask(&mut self, id: u64, committed: u64, now: Duration) -> Bytes {
-        if self.asked.is_empty() {
+    pub fn start_request(&mut self, id: u64, committed: u64, now: Duration) -> Bytes {
+        if self.in_flight.is_empty() {
             self.ticks = 0;
         }
-        self.asked.push_back(Asked {
+        self.in_flight.push_back(ReadIndexRequest {
             id,
             contexts: std::mem::take(&mut self.waiting),
             committed,
-            at: now,
+            sent_at: now,
         });
         Bytes::copy_from_slice(&id.to_be_bytes())
     }
@@ -126,48 +126,49 @@ impl Reads {
     /// Takes the read index from the leader of `term`, for this request and all earlier ones. Ignores a response to an
     /// abandoned request, and one from a leader that has lost committed entries. Returns the reads that need not wait
     /// for the apply.
-    pub fn answered(&mut self, context: &[u8], index: u64, term: u64, now: Duration) -> Vec<ReadContext> {
-        let fits = |asked: &Asked| asked.id.to_be_bytes() == context && asked.committed <= index;
-        let Some(position) = self.asked.iter().position(fits) else {
+    pub fn handle_response(&mut self, context: &[u8], index: u64, term: u64, now: Duration) -> Vec<ReadContext> {
+        let is_match = |request: &ReadIndexRequest| request.id.to_be_bytes() == context && request.committed <= index;
+        let Some(position) = self.in_flight.iter().position(is_match) else {
             return Vec::new();
         };
-        let took = now.saturating_sub(self.asked[position].at);
-        let ceiling = |known| known + known / ROUND_TRIP_INERTIA + Duration::from_micros(1);
-        self.round_trip = Some(self.round_trip.map_or(took, |known| took.min(ceiling(known))));
+        let took = now.saturating_sub(self.in_flight[position].sent_at);
+        let ceiling = |estimate| estimate + estimate / ROUND_TRIP_INERTIA + Duration::from_micros(1);
+        self.round_trip = Some(self.round_trip.map_or(took, |estimate| took.min(ceiling(estimate))));
         self.ticks = 0;
-        let mut contexts: Vec<_> = self.asked.drain(..=position).flat_map(|asked| asked.contexts).collect();
+        let mut contexts: Vec<_> = self.in_flight.drain(..=position).flat_map(|request| request.contexts).collect();
         let confirmed = contexts.extract_if(.., |context| self.skipping_apply.remove(&context.0)).collect();
         if !contexts.is_empty() {
-            self.known.push_back(Known { index, term, contexts });
+            self.indexed.push_back(IndexedReads { index, term, contexts });
         }
         confirmed
     }
 
     /// Takes the reads whose read index the applier has received, in the history of the leader that returned it.
     /// `index` and `term` are those of the last entry passed to the applier.
-    pub fn reached(&mut self, index: u64, term: u64) -> impl Iterator<Item = (u64, Vec<ReadContext>)> {
-        let is_there = move |known: &mut Known| known.index <= index && known.term <= term;
-        std::iter::from_fn(move || self.known.pop_front_if(is_there).map(|known| (known.index, known.contexts)))
+    pub fn take_ready(&mut self, index: u64, term: u64) -> impl Iterator<Item = (u64, Vec<ReadContext>)> {
+        let is_reached = move |reads: &mut IndexedReads| reads.index <= index && reads.term <= term;
+        std::iter::from_fn(move || self.indexed.pop_front_if(is_reached).map(|reads| (reads.index, reads.contexts)))
     }
 
     /// Removes and returns all pending reads, for the caller to reject.
-    pub fn give_up(&mut self) -> Vec<ReadContext> {
-        let known = self.known.drain(..).flat_map(|known| known.contexts);
-        let asked = self.asked.drain(..).flat_map(|asked| asked.contexts);
-        known.chain(asked).chain(self.waiting.drain(..)).collect()
+    pub fn take_all(&mut self) -> Vec<ReadContext> {
+        let indexed = self.indexed.drain(..).flat_map(|indexed| indexed.contexts);
+        let requested = self.in_flight.drain(..).flat_map(|requested| requested.contexts);
+        indexed.chain(requested).chain(self.waiting.drain(..)).collect()
     }
 
     /// Abandons the requests in flight, and queues their reads for the next one.
-    pub fn again(&mut self) {
+    pub fn requeue(&mut self) {
         // Keep the order of arrival.
-        self.waiting.splice(..0, self.asked.drain(..).flat_map(|asked| asked.contexts));
+        self.waiting
+            .splice(..0, self.in_flight.drain(..).flat_map(|request| request.contexts));
         self.round_trip = None;
     }
 
     /// Counts a tick while reads wait. Every `limit` ticks, abandons the requests in flight and returns `Some`, with
     /// the oldest request's ID if there was one.
     pub fn tick(&mut self, limit: u32) -> Option<Option<u64>> {
-        if self.asked.is_empty() && self.waiting.is_empty() {
+        if self.in_flight.is_empty() && self.waiting.is_empty() {
             return None;
         }
         self.ticks += 1;
@@ -175,8 +176,8 @@ impl Reads {
             return None;
         }
         self.ticks = 0;
-        let late = self.asked.front().map(|asked| asked.id);
-        self.again();
+        let late = self.in_flight.front().map(|request| request.id);
+        self.requeue();
         Some(late)
     }
 }
@@ -188,67 +189,63 @@ mod tests {
     const NOW: Duration = Duration::ZERO;
 
     #[test]
-    fn an_old_answer_serves_nobody() {
+    fn a_response_to_an_abandoned_request_is_ignored() {
         let mut reads = Reads::default();
         reads.push(ReadContext(1));
-        let first = reads.ask(7, 0, NOW);
+        let first = reads.start_request(7, 0, NOW);
         reads.push(ReadContext(2));
-        reads.again();
+        reads.requeue();
         assert!(reads.is_due(NOW));
-        let second = reads.ask(8, 0, NOW);
-        reads.answered(&first, 10, 1, NOW);
-        assert_eq!(reads.reached(10, 1).next(), None);
-        reads.answered(&second, 11, 1, NOW);
-        reads.answered(&second, 11, 1, NOW);
-        assert_eq!(reads.reached(10, 1).next(), None, "not there yet");
+        let second = reads.start_request(8, 0, NOW);
+        reads.handle_response(&first, 10, 1, NOW);
+        assert_eq!(reads.take_ready(10, 1).next(), None);
+        reads.handle_response(&second, 11, 1, NOW);
+        reads.handle_response(&second, 11, 1, NOW);
+        assert_eq!(reads.take_ready(10, 1).next(), None, "the read index is not reached");
         assert_eq!(
-            reads.reached(11, 1).collect::<Vec<_>>(),
+            reads.take_ready(11, 1).collect::<Vec<_>>(),
             [(11, vec![ReadContext(1), ReadContext(2)])],
             "once"
         );
     }
 
     #[test]
-    fn a_leader_that_has_lost_entries_is_not_believed() {
+    fn a_read_index_from_a_rolled_back_leader_releases_no_read() {
         let mut reads = Reads::default();
         reads.push(ReadContext(1));
-        let context = reads.ask(7, 20, NOW);
-        reads.answered(&context, 19, 3, NOW);
-        assert_eq!(reads.reached(30, 3).next(), None, "20 was committed before");
-        reads.answered(&context, 21, 3, NOW);
-        assert_eq!(
-            reads.reached(30, 2).next(),
-            None,
-            "what stands at 21 here is not what that leader has there"
-        );
-        assert_eq!(reads.reached(31, 3).count(), 1);
+        let context = reads.start_request(7, 20, NOW);
+        reads.handle_response(&context, 19, 3, NOW);
+        assert_eq!(reads.take_ready(30, 3).next(), None, "20 was committed before");
+        reads.handle_response(&context, 21, 3, NOW);
+        assert_eq!(reads.take_ready(30, 2).next(), None, "entry 21 here differs from the leader's");
+        assert_eq!(reads.take_ready(31, 3).count(), 1);
     }
 
     #[test]
-    fn who_goes_answers_nobody() {
+    fn take_all_returns_reads_in_every_state() {
         let mut reads = Reads::default();
         reads.push(ReadContext(1));
-        let context = reads.ask(7, 0, NOW);
-        reads.answered(&context, 5, 1, NOW);
+        let context = reads.start_request(7, 0, NOW);
+        reads.handle_response(&context, 5, 1, NOW);
         reads.push(ReadContext(2));
-        reads.ask(8, 0, NOW);
+        reads.start_request(8, 0, NOW);
         reads.push(ReadContext(3));
-        assert_eq!(reads.give_up(), [ReadContext(1), ReadContext(2), ReadContext(3)]);
-        assert!(!reads.is_due(NOW) && reads.reached(9, 9).next().is_none());
+        assert_eq!(reads.take_all(), [ReadContext(1), ReadContext(2), ReadContext(3)]);
+        assert!(!reads.is_due(NOW) && reads.take_ready(9, 9).next().is_none());
     }
 
     #[test]
-    fn what_is_not_answered_is_asked_again() {
+    fn a_request_without_a_response_is_retried() {
         let mut reads = Reads::default();
         reads.push(ReadContext(1));
-        reads.ask(7, 0, NOW);
+        reads.start_request(7, 0, NOW);
         assert_eq!(reads.tick(2), None);
         assert!(!reads.is_due(NOW));
         assert_eq!(reads.tick(2), Some(Some(7)));
         assert!(reads.is_due(NOW));
         // There is no leader to send a request to.
         assert_eq!([reads.tick(2), reads.tick(2)], [None, Some(None)]);
-        reads.give_up();
+        reads.take_all();
         assert_eq!([reads.tick(1), reads.tick(1)], [None, None]);
     }
 
@@ -256,11 +253,11 @@ mod tests {
     fn with_round_trip(micros: u64) -> (Reads, Bytes) {
         let mut reads = Reads::default();
         reads.push(ReadContext(0));
-        let context = reads.ask(1, 0, NOW);
-        reads.answered(&context, 1, 1, Duration::from_micros(micros));
-        assert_eq!(reads.reached(1, 1).count(), 1);
+        let context = reads.start_request(1, 0, NOW);
+        reads.handle_response(&context, 1, 1, Duration::from_micros(micros));
+        assert_eq!(reads.take_ready(1, 1).count(), 1);
         reads.push(ReadContext(1));
-        let context = reads.ask(2, 0, Duration::from_millis(100));
+        let context = reads.start_request(2, 0, Duration::from_millis(100));
         reads.push(ReadContext(2));
         (reads, context)
     }
@@ -274,18 +271,18 @@ mod tests {
         let (mut distant, first) = with_round_trip(48_000);
         assert_eq!([distant.timer(ms(101)), distant.timer(ms(102))], [Some(ms(2)), None]);
         assert!(!distant.is_due(ms(102)) && distant.is_due(ms(103)));
-        distant.ask(3, 0, ms(103));
-        distant.answered(&first, 5, 1, ms(148));
-        let released: Vec<_> = distant.reached(9, 1).collect();
+        distant.start_request(3, 0, ms(103));
+        distant.handle_response(&first, 5, 1, ms(148));
+        let released: Vec<_> = distant.take_ready(9, 1).collect();
         assert_eq!(released, [(5, vec![ReadContext(1)])], "the second read came after that request");
     }
 
     #[test]
     fn a_later_response_covers_a_lost_one() {
         let (mut reads, _) = with_round_trip(48_000);
-        let second = reads.ask(3, 0, Duration::from_millis(103));
-        reads.answered(&second, 5, 1, Duration::from_millis(151));
-        assert_eq!(reads.reached(9, 1).next(), Some((5, vec![ReadContext(1), ReadContext(2)])));
+        let second = reads.start_request(3, 0, Duration::from_millis(103));
+        reads.handle_response(&second, 5, 1, Duration::from_millis(151));
+        assert_eq!(reads.take_ready(9, 1).next(), Some((5, vec![ReadContext(1), ReadContext(2)])));
         assert_eq!(reads.tick(1), None);
     }
 
@@ -296,11 +293,11 @@ mod tests {
             let now = Duration::from_secs(id);
             reads.push(ReadContext(id));
             if reads.is_due(now) {
-                reads.ask(id, 0, now);
+                reads.start_request(id, 0, now);
             }
         }
-        assert_eq!(reads.asked.len(), MAX_IN_FLIGHT);
+        assert_eq!(reads.in_flight.len(), MAX_IN_FLIGHT);
         assert_eq!(reads.tick(1), Some(Some(2)));
-        assert_eq!(reads.give_up(), (1..100).map(ReadContext).collect::<Vec<_>>());
+        assert_eq!(reads.take_all(), (1..100).map(ReadContext).collect::<Vec<_>>());
     }
 }

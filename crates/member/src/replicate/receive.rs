@@ -13,7 +13,7 @@ use raft::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, Role, StepError};
 use super::entries::entry_kind;
 use super::{Effect, Effects, Replicator};
 
-const OF_ITSELF: &str =
+const FROM_SELF: &str =
     "it carries this member's own ID as its sender: a copy of the data directory may be running elsewhere";
 const SECOND_LEADER: &str =
     "it claims to lead a term that has another leader: a member's disk may have been rolled back";
@@ -24,23 +24,23 @@ const BEYOND_LOG: &str = "it acknowledges entries that this leader does not have
                           rolled back";
 
 impl Replicator {
-    pub(super) fn take_message(&mut self, mut message: Message, effects: &mut Effects) {
+    pub(super) fn handle_message(&mut self, mut message: Message, effects: &mut Effects) {
         use MessageType::{MsgPreVote, MsgPreVoteResp, MsgTimeoutNow, MsgVote};
         let from = message.from.unwrap_or(0);
         if [LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD].contains(&from) {
             return self.bad_message(from, MALFORMED, effects);
         }
-        if self.forgotten.contains(&from) {
+        if self.removed_at_startup.contains(&from) {
             return;
         }
         let kind = message.r#type.and_then(|kind| MessageType::try_from(kind).ok());
         // A former leader forwards these requests, so they can return to their sender.
-        let is_question = matches!(
+        let is_forwardable = matches!(
             kind,
             Some(MessageType::MsgProp | MessageType::MsgReadIndex | MessageType::MsgTransferLeader)
         );
-        if from == self.member.0 && !is_question {
-            return self.bad_message(from, OF_ITSELF, effects);
+        if from == self.member.0 && !is_forwardable {
+            return self.bad_message(from, FROM_SELF, effects);
         }
         match kind {
             Some(MessageType::MsgProp) => {
@@ -53,9 +53,11 @@ impl Replicator {
                         // Fenced: its origin retries it in a later term.
                         return;
                     }
-                } else if !self.has_open_leader() || self.is_too_early(message.entries.iter().filter_map(entry_kind)) {
+                } else if !self.has_accepting_leader()
+                    || self.would_drop_conf_change(message.entries.iter().filter_map(entry_kind))
+                {
                     // Raft would drop them without notifying the member that forwarded them.
-                    return self.keep(&message.entries);
+                    return self.defer(&message.entries);
                 }
                 let proposed = message.entries.len();
                 self.queue_forwarded(&mut message, effects);
@@ -70,7 +72,7 @@ impl Replicator {
                 return self.bad_message(from, SECOND_LEADER, effects);
             }
             Some(MessageType::MsgApp) if self.is_backlog_full() => return,
-            Some(MessageType::MsgReadIndex) if !self.may_answer_reads() => return,
+            Some(MessageType::MsgReadIndex) if !self.can_serve_read_index() => return,
             Some(MessageType::MsgReadIndex) if self.is_confirmed_by(&message) => {
                 return effects.send(self.read_index_response(message));
             }
@@ -83,11 +85,11 @@ impl Replicator {
             _ => {}
         }
         let term = message.term();
-        let only_commits = kind == Some(MessageType::MsgApp) && self.only_commits(&message);
+        let is_commit_only = kind == Some(MessageType::MsgApp) && self.is_commit_only(&message);
         match self.node.step(message) {
-            Err(error) => self.refused(from, error, effects),
-            Ok(()) if only_commits && self.node.basic_status().hard_state.commit() > self.commit => {
-                self.log.spare_answer()
+            Err(error) => self.handle_step_error(from, error, effects),
+            Ok(()) if is_commit_only && self.node.basic_status().hard_state.commit() > self.commit => {
+                self.wal_writes.suppress_next_response()
             }
             Ok(()) => {}
         }
@@ -102,7 +104,7 @@ impl Replicator {
     /// Whether an append carries only a commit index, and follows entries from the same leader. Its response would
     /// repeat the previous one. If that was lost, the leader sends another append after its next heartbeat, with
     /// entries or with an unchanged commit index, and that one gets a response.
-    fn only_commits(&self, append: &Message) -> bool {
+    fn is_commit_only(&self, append: &Message) -> bool {
         append.entries.is_empty() && append.log_term == append.term && append.index() == self.node.last_index()
     }
 
@@ -115,8 +117,8 @@ impl Replicator {
 
     /// Whether this member may serve peers' read index requests. Raft responds at once if the leader is the only voter.
     /// Before its first commit, such a leader may not know all the writes that it acknowledged before a restart.
-    fn may_answer_reads(&self) -> bool {
-        !self.is_going() && (self.knows_commits() || !self.node.is_only_voter())
+    fn can_serve_read_index(&self) -> bool {
+        !self.is_stopping() && (self.knows_commit_index() || !self.node.is_only_voter())
     }
 
     /// Whether a follower's read index request needs no heartbeats, as in a cluster of three. The follower accepts the
@@ -125,7 +127,7 @@ impl Replicator {
     fn is_confirmed_by(&self, request: &Message) -> bool {
         let from = request.from();
         let is_from_follower = request.term() == 0 && ![0, self.member.0].contains(&from);
-        self.role == Role::Leader && self.knows_commits() && is_from_follower && self.node.is_quorum_with(from)
+        self.role == Role::Leader && self.knows_commit_index() && is_from_follower && self.node.is_quorum_with(from)
     }
 
     fn read_index_response(&self, request: Message) -> Message {
@@ -142,33 +144,33 @@ impl Replicator {
     }
 
     /// False for a leader that has not committed an entry of its term, whose commit index may be stale.
-    pub(super) fn knows_commits(&self) -> bool {
-        self.role != Role::Leader || self.own_first.is_some()
+    pub(super) fn knows_commit_index(&self) -> bool {
+        self.role != Role::Leader || self.first_commit_in_term.is_some()
     }
 
-    fn refused(&mut self, from: u64, error: StepError, effects: &mut Effects) {
+    fn handle_step_error(&mut self, from: u64, error: StepError, effects: &mut Effects) {
         match error {
             StepError::PeerNotFound | StepError::ProposalDropped => {}
             StepError::LocalMessage => self.bad_message(from, LOCAL, effects),
             StepError::Malformed => self.bad_message(from, MALFORMED, effects),
             StepError::BeyondLog => self.bad_message(from, BEYOND_LOG, effects),
             StepError::Conflict { .. } | StepError::Lost { .. } => {
-                effects.push(Effect::Stop(advice(error, self.member)))
+                effects.push(Effect::Stop(divergence_advice(error, self.member)))
             }
         }
     }
 
-    fn bad_message(&mut self, from: u64, what: &'static str, effects: &mut Effects) {
-        let first = !self.told.contains(&what);
+    fn bad_message(&mut self, from: u64, reason: &'static str, effects: &mut Effects) {
+        let first = !self.reported_problems.contains(&reason);
         if first {
-            self.told.push(what);
+            self.reported_problems.push(reason);
         }
-        effects.push(Effect::BadMessage(MemberId(from), first.then_some(what)));
+        effects.push(Effect::BadMessage(MemberId(from), first.then_some(reason)));
     }
 }
 
 /// This member cannot tell which of the two histories is valid, so the advice is to delete nothing.
-fn advice(error: StepError, member: MemberId) -> String {
+fn divergence_advice(error: StepError, member: MemberId) -> String {
     format!(
         "{error}. This member and its leader do not agree on what the cluster has committed: a disk has lost data or \
          was rolled back. Delete nothing: keep a copy of each member's data directory, since one of them may hold \

@@ -73,7 +73,7 @@ impl Replicator {
             self.node.progress().any(|(id, progress)| id == *peer && progress.matched < last)
         });
         self.node.storage_mut().loaded = loaded;
-        if !self.ticks.is_multiple_of(self.every.purge) {
+        if !self.ticks.is_multiple_of(self.intervals.purge) {
             return;
         }
         // Bounded, so that a member that keeps failing its snapshots cannot fill the leader's disk.
@@ -91,7 +91,7 @@ impl Replicator {
 
     pub(super) fn snapshot_sent(&mut self, member: MemberId, received: bool) {
         self.retention.snapshots_in_flight = self.retention.snapshots_in_flight.saturating_sub(1);
-        self.retention.keep_until_tick = self.ticks + self.every.snapshot_grace;
+        self.retention.keep_until_tick = self.ticks + self.intervals.snapshot_grace;
         self.node.report_snapshot(member.0, received);
     }
 
@@ -112,7 +112,7 @@ impl Replicator {
             let last_dropped = index.saturating_sub(self.retention.catch_up_entries);
             self.node.storage_mut().compact(last_dropped);
         }
-        effects.extend(self.log.untold().map(Effect::Append));
+        effects.extend(self.wal_writes.flush_hard_state().map(Effect::Append));
         self.progress.set_snapshot_index(index);
         effects.push(Effect::RecordSnapshot(record));
     }

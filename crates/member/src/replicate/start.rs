@@ -46,7 +46,7 @@ pub(super) fn check(start: &Start) -> Result<(), StartError> {
         return Err(StartError::CommitBeyondLog { commit, last });
     }
     for (entry, expected) in start.entries.iter().zip(snapshot_index.0 + 1..) {
-        assert_eq!(entry.index.unwrap_or(0), expected, "the log has a gap");
+        assert_eq!(entry.index.unwrap_or(0), expected, "the WAL has a gap");
         if entry_kind(entry).is_none() {
             return Err(StartError::UnknownEntryType {
                 index: expected,
@@ -59,7 +59,7 @@ pub(super) fn check(start: &Start) -> Result<(), StartError> {
 
 /// Raft's initial storage: the disk snapshot's index and term, the database's membership, and the entries after the
 /// snapshot.
-pub(super) fn stored(start: &Start, hard_state: raftpb::HardState) -> Result<LogStorage, StartError> {
+pub(super) fn initial_storage(start: &Start, hard_state: raftpb::HardState) -> Result<LogStorage, StartError> {
     let mut storage = LogStorage::new(hard_state);
     let (index, term) = start.snapshot;
     let failed = |error: raft::StorageError| StartError::Raft(error.to_string());

@@ -97,7 +97,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..Default::default() })]
 
     #[test]
-    fn an_entry_equals_its_own_encoding(raw in fields()) {
+    fn an_admitted_entry_is_unchanged_by_reencoding(raw in fields()) {
         let raw = Bytes::from(raw);
         for body in Body::ALL.iter().copied() {
             let Ok(request) = Request::read(body, raw.clone()) else { continue };

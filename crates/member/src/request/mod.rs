@@ -11,7 +11,7 @@ mod v2;
 use bytes::{Buf, Bytes};
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field, string};
 
-use crate::auth::Asker;
+use crate::auth::AuthInfo;
 use crate::propose::HEADER_TAG;
 
 pub use kinds::{AuthRequest, Body, Request};
@@ -23,7 +23,7 @@ pub struct Decoded {
     /// The request ID from the header, or from field 1 in old entries; 0 if there is none.
     pub id: u64,
     /// The caller, as the proposing member authenticated it.
-    pub asker: Asker,
+    pub asker: AuthInfo,
     pub request: Request,
 }
 
@@ -65,15 +65,19 @@ pub fn decode(data: Bytes) -> Result<Decoded, DecodeError> {
         let raw = if v2.first() == Some(&0x08) { v2 } else { data };
         return v2::decode(raw);
     }
-    let (id, asker) = match fields.header {
+    let (id, caller) = match fields.header {
         Some(header) => read_header(header)?,
-        None => (fields.id, Asker::default()),
+        None => (fields.id, AuthInfo::default()),
     };
     let request = match fields.body {
         Some((field, value)) => Request::read(Body::of_field(field).ok_or(DecodeError::UnknownRequest(field))?, value)?,
         None => Request::Nothing,
     };
-    Ok(Decoded { id, asker, request })
+    Ok(Decoded {
+        id,
+        asker: caller,
+        request,
+    })
 }
 
 /// What the replicator needs to know about a request before it is applied.
@@ -159,20 +163,20 @@ fn rank(field: u32) -> usize {
     Body::of_field(field).map_or(usize::MAX, Body::place)
 }
 
-fn read_header(mut header: Bytes) -> Result<(u64, Asker), DecodeError> {
-    let (mut id, mut asker) = (0, Asker::default());
+fn read_header(mut header: Bytes) -> Result<(u64, AuthInfo), DecodeError> {
+    let (mut id, mut caller) = (0, AuthInfo::default());
     while header.has_remaining() {
         let (tag, wire_type) = decode_key(&mut header)?;
         match (tag, wire_type) {
             (1, WireType::Varint) => id = decode_varint(&mut header)?,
             (2, WireType::LengthDelimited) => {
-                string::merge(wire_type, &mut asker.username, &mut header, DecodeContext::default())?
+                string::merge(wire_type, &mut caller.username, &mut header, DecodeContext::default())?
             }
-            (3, WireType::Varint) => asker.revision = decode_varint(&mut header)?,
+            (3, WireType::Varint) => caller.revision = decode_varint(&mut header)?,
             _ => skip_field(wire_type, tag, &mut header, DecodeContext::default())?,
         }
     }
-    Ok((id, asker))
+    Ok((id, caller))
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ fn header(id: u64) -> RequestHeader {
 }
 
 #[test]
-fn a_put_stays_in_its_buffer() {
+fn a_put_is_decoded_without_a_copy() {
     let put = PutRequest {
         key: Bytes::from_static(b"key"),
         value: Bytes::from(vec![1; 100]),
@@ -30,7 +30,7 @@ fn a_put_stays_in_its_buffer() {
 
 /// Every field of `InternalRaftRequest` has a row with the same name and message type.
 #[test]
-fn the_table_is_the_protocols() {
+fn the_table_matches_the_proto_file() {
     let proto = include_str!("../../../../proto/raft_internal.proto");
     let (_, fields) = proto.split_once("message InternalRaftRequest {").unwrap();
     let fields = fields.split_once('}').unwrap().0.lines().filter_map(|line| {
@@ -43,7 +43,7 @@ fn the_table_is_the_protocols() {
         let body = Body::of_field(number).unwrap_or_else(|| panic!("{name} is not in the table"));
         let words = name.split('_').map(|word| word[..1].to_uppercase() + &word[1..]);
         assert_eq!(format!("{body:?}"), words.collect::<String>());
-        assert!(body.message().ends_with(message), "{body:?} is no {message}");
+        assert!(body.message().ends_with(message), "{body:?} is not a {message}");
         let entry = decode(wrap(&header(7), body, &[])).unwrap();
         assert_eq!((entry.id, entry.request.body()), (7, Some(body)));
         assert_eq!(Body::ALL[body.place()], body);
@@ -53,7 +53,7 @@ fn the_table_is_the_protocols() {
 }
 
 #[test]
-fn old_ids_stand_in_field_one() {
+fn a_legacy_id_is_read_from_field_one() {
     let old = InternalRaftRequest {
         id: 9,
         put: Some(PutRequest::default()),
@@ -79,7 +79,7 @@ fn a_field_given_twice_is_merged() {
 }
 
 #[test]
-fn raw_requests_of_3_5() {
+fn v2_requests_of_3_5_are_translated() {
     // {ID: 7, Method: "PUT", Path: "/0/version", Val: "3.5.0", Dir: false}
     let raw = b"\x08\x07\x12\x03PUT\x1a\x0a/0/version\x22\x053.5.0\x28\x00";
     let decoded = decode(Bytes::from_static(raw)).unwrap();
@@ -110,12 +110,12 @@ fn raw_requests_of_3_5() {
 proptest::proptest! {
     /// Corruption from before the checksum was computed must not cause a panic.
     #[test]
-    fn any_bytes_are_read_or_refused(bytes in proptest::collection::vec(0u8.., 0..200)) {
+    fn arbitrary_bytes_cause_no_panic(bytes in proptest::collection::vec(0u8.., 0..200)) {
         let _ = decode(bytes.into());
     }
 
     #[test]
-    fn damaged_requests_are_read_or_refused(at in 0usize..60, byte in 0u8..) {
+    fn corrupt_requests_cause_no_panic(at in 0usize..60, byte in 0u8..) {
         let put = PutRequest { key: Bytes::from_static(b"key"), value: Bytes::from_static(&[9; 40]),
             ..Default::default() };
         let mut data = wrap(&header(7), Body::Put, &put.encode_to_vec()).to_vec();
@@ -127,14 +127,14 @@ proptest::proptest! {
 
 /// As in etcd, a field that a newer member has added next to a known request is ignored.
 #[test]
-fn a_known_request_counts_beside_an_unknown_one() {
+fn an_unknown_field_next_to_a_known_request_is_ignored() {
     let mut data = b"\x62\x00".to_vec();
     data.extend(wrap(&header(1), Body::AuthEnable, &[]));
     assert_eq!(decode(data.into()).unwrap().request.body(), Some(Body::AuthEnable));
 }
 
 #[test]
-fn what_is_no_request_is_an_error() {
+fn malformed_and_unknown_requests_are_errors() {
     for bad in [&b"\xff"[..], b"\x22\x7f", b"\x22\x02\x0a\x09", b"\xfa\xff\x01\x01"] {
         assert!(decode(Bytes::copy_from_slice(bad)).is_err(), "{bad:?}");
     }

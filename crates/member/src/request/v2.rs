@@ -9,7 +9,7 @@ use prost::Message;
 use serde::Deserialize;
 
 use super::{DecodeError, Decoded, Request};
-use crate::auth::Asker;
+use crate::auth::AuthInfo;
 
 /// `etcdserverpb.Request`, as much of it as is needed.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -48,7 +48,7 @@ pub(super) fn decode(raw: Bytes) -> Result<Decoded, DecodeError> {
     };
     Ok(Decoded {
         id: request.id.unwrap_or(0),
-        asker: Asker::default(),
+        asker: AuthInfo::default(),
         request: translated,
     })
 }

@@ -68,8 +68,13 @@ impl DiskSnapshot {
     ///
     /// # Errors
     /// A disk operation failed. The process must exit.
-    pub fn write_file(&self, disk: &DynDisk, snap_dir: &Path, done: &mut dyn FnMut(Saved)) -> Result<(), SnapError> {
-        snap::save_telling(disk, snap_dir, &self.snapshot, done)?;
+    pub fn write_file(
+        &self,
+        disk: &DynDisk,
+        snap_dir: &Path,
+        on_progress: &mut dyn FnMut(Saved),
+    ) -> Result<(), SnapError> {
+        snap::save_with_progress(disk, snap_dir, &self.snapshot, on_progress)?;
         snap::remove_databases_below(disk, snap_dir, self.index().0)?;
         Ok(())
     }

@@ -19,7 +19,7 @@ use wal::{SnapError, Wal, WalBatch, WalError};
 use world::{DynDisk, fail};
 
 use crate::cluster::{self, LoadError};
-use crate::database::{self, DatabaseFile, Unfit};
+use crate::database::{self, DatabaseFile, UnsupportedDatabase};
 
 /// Why a received snapshot cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -45,11 +45,11 @@ pub enum ReceiveError {
     Unfit(String),
 }
 
-impl From<Unfit> for ReceiveError {
-    fn from(unfit: Unfit) -> ReceiveError {
-        match unfit {
-            Unfit::Backend(error) => error.into(),
-            Unfit::Refused(text) => ReceiveError::Unfit(text),
+impl From<UnsupportedDatabase> for ReceiveError {
+    fn from(unsupported: UnsupportedDatabase) -> ReceiveError {
+        match unsupported {
+            UnsupportedDatabase::Backend(error) => error.into(),
+            UnsupportedDatabase::Refused(text) => ReceiveError::Unfit(text),
         }
     }
 }
@@ -88,12 +88,12 @@ impl Incoming {
             ..file.options.clone()
         };
         let (received, _) = Backend::open(&file.disk, &path, options)?;
-        self.fits(&received, &path).map(|_| ())
+        self.validate(&received, &path).map(|_| ())
     }
 
     /// Checks that the database has reached this snapshot's index, and that this version supports it. Returns its
     /// membership.
-    pub(crate) fn fits(&self, received: &Backend, path: &Path) -> Result<cluster::State, ReceiveError> {
+    pub(crate) fn validate(&self, received: &Backend, path: &Path) -> Result<cluster::State, ReceiveError> {
         let (index, held) = (self.index().0, received.consistent_index().0);
         if held < index {
             return Err(ReceiveError::Behind { index, held });
@@ -126,10 +126,10 @@ impl Incoming {
         snap_dir: &Path,
         wal: &mut Wal,
         batch: &WalBatch<'_>,
-        done: &mut dyn FnMut(Saved),
+        on_progress: &mut dyn FnMut(Saved),
     ) -> Result<(), ReceiveError> {
         fail::point("raftBeforeSaveSnap");
-        snap::save_telling(disk, snap_dir, &self.snapshot, done)?;
+        snap::save_with_progress(disk, snap_dir, &self.snapshot, on_progress)?;
         fail::point("raftBeforeWALSaveSnaphot");
         wal.save_received_snapshot(&self.record())?;
         fail::point("raftAfterSaveSnap");

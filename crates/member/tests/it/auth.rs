@@ -21,7 +21,7 @@ fn put(lease: i64) -> pb::PutRequest {
 }
 
 #[test]
-fn leases_end_whoever_may_write_their_keys() {
+fn leases_expire_with_authentication_enabled() {
     let config = Config::single("m0", PathBuf::from("/data"), "http://127.0.0.1:2380", "http://127.0.0.1:2379");
     let mut node = Node::start(&SimDisk::new().dyn_disk(), &config, 1_000_000).expect("starts");
     let root = pb::AuthUserAddRequest {
@@ -39,10 +39,10 @@ fn leases_end_whoever_may_write_their_keys() {
     node.request(Body::AuthEnable, &pb::AuthEnableRequest {}).expect("is enabled");
     assert_eq!(node.request(Body::Put, &put(7)), Err(Error::UserEmpty.into()));
     node.request_as_root(Body::Put, &put(7)).expect("root may");
-    let begun = node.now;
+    let started = node.now;
     while !node.parts.lessor.is_empty() {
-        assert!(node.now < begun + Duration::from_secs(20), "the lease was never revoked");
-        node.tick().expect("goes on");
+        assert!(node.now < started + Duration::from_secs(20), "the lease was never revoked");
+        node.tick().expect("keeps running");
     }
     let range = pb::RangeRequest {
         key: Bytes::from_static(b"k"),
@@ -54,5 +54,5 @@ fn leases_end_whoever_may_write_their_keys() {
         .range(&range)
         .and_then(|found| found.into_message())
         .expect("a range");
-    assert_eq!(found.count, 0, "its key went with it");
+    assert_eq!(found.count, 0, "the lease's key was deleted");
 }

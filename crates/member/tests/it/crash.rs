@@ -139,7 +139,7 @@ fn random_auth_request(below: &mut impl FnMut(u64) -> u64) -> (Body, Vec<u8>) {
 
 /// All the state that requests can change.
 #[derive(Debug, PartialEq)]
-pub struct Picture {
+pub struct MemberState {
     revision: i64,
     hash: u32,
     compact_revision: i64,
@@ -149,13 +149,13 @@ pub struct Picture {
     auth: (StoredAuth, u64),
 }
 
-pub fn picture(node: &mut Node) -> Picture {
+pub fn member_state(node: &mut Node) -> MemberState {
     node.finish_compactions();
     let mut leases: Vec<LeaseId> = node.parts.lessor.leases();
     leases.sort_unstable();
     let keys = |id: LeaseId| node.parts.lessor.lookup(id, node.now, true).expect("listed").keys;
     let hash = node.parts.store.hash_kv(0).expect("a hash");
-    Picture {
+    MemberState {
         revision: hash.revision,
         hash: hash.hash,
         compact_revision: hash.compact_revision,
@@ -173,7 +173,7 @@ struct Run {
     rng: SplitMix,
     disk: SimDisk,
     twin: Node,
-    lives: u64,
+    incarnations: u64,
 }
 
 impl Run {
@@ -184,7 +184,7 @@ impl Run {
             rng: SplitMix(seed),
             disk: SimDisk::new(),
             twin,
-            lives: 0,
+            incarnations: 0,
         }
     }
 
@@ -192,74 +192,74 @@ impl Run {
     fn restart(&mut self) -> Node {
         for attempt in 0..40 {
             self.disk = self.disk.crash(self.rng.next_u64());
-            self.lives += 1;
+            self.incarnations += 1;
             if attempt < 3 && self.rng.next_u64().is_multiple_of(3) {
-                self.cut_within(60);
+                self.power_off_within(60);
             }
-            match Node::start(&self.disk.dyn_disk(), &config(), self.lives << 20) {
+            match Node::start(&self.disk.dyn_disk(), &config(), self.incarnations << 20) {
                 Ok(node) => {
                     self.disk.clear_faults();
                     return node;
                 }
                 Err(error) => assert!(
                     self.disk.is_off(),
-                    "seed {}: life {} does not start: {error}",
+                    "seed {}: incarnation {} does not start: {error}",
                     self.seed,
-                    self.lives
+                    self.incarnations
                 ),
             }
         }
         panic!("seed {}: never came up", self.seed);
     }
 
-    fn cut_within(&mut self, calls: u64) {
+    fn power_off_within(&mut self, calls: u64) {
         let at = self.disk.calls() + 1 + self.rng.next_u64() % calls;
         self.disk.fault_at(at, Fault::PowerCut);
     }
 
     /// Sends requests until the power fails. Returns the request that was in flight.
-    fn live(&mut self, node: &mut Node) -> Option<(Body, Vec<u8>)> {
-        self.cut_within(400);
+    fn run_until_power_loss(&mut self, node: &mut Node) -> Option<(Body, Vec<u8>)> {
+        self.power_off_within(400);
         loop {
             let (body, raw) = random_request(&mut self.rng, self.twin.parts.store.revision());
             match node.try_request(body, &raw) {
-                Ok(answer) => {
-                    let twin = self.twin.try_request(body, &raw).expect("the twin goes on");
-                    assert_eq!(answer, twin, "seed {}: {body:?} is answered differently", self.seed);
+                Ok(response) => {
+                    let twin = self.twin.try_request(body, &raw).expect("the twin keeps running");
+                    assert_eq!(response, twin, "seed {}: {body:?} has a different result", self.seed);
                 }
                 Err(Stopped(_)) => return Some((body, raw)),
             }
-            let went = match self.rng.next_u64() % 10 {
+            let result = match self.rng.next_u64() % 10 {
                 0..2 => node.commit(),
                 2..5 => node.tick(),
                 _ => Ok(()),
             };
-            if went.is_err() {
+            if result.is_err() {
                 return None;
             }
         }
     }
 
-    fn go(mut self, lives: usize) {
+    fn run(mut self, incarnations: usize) {
         let mut node = self.restart();
-        for _ in 0..lives {
-            let under_way = self.live(&mut node);
+        for _ in 0..incarnations {
+            let in_flight = self.run_until_power_loss(&mut node);
             assert!(self.disk.is_off(), "seed {}: stopped with the power on", self.seed);
             drop(node);
             node = self.restart();
-            let found = picture(&mut node);
-            let expected = picture(&mut self.twin);
+            let found = member_state(&mut node);
+            let expected = member_state(&mut self.twin);
             if found == expected {
                 continue;
             }
-            let Some((body, raw)) = under_way else {
+            let Some((body, raw)) = in_flight else {
                 panic!("seed {}: found {found:?}, expected {expected:?}", self.seed)
             };
             // Written but not acknowledged: it may have been applied, and must then persist.
-            let _ = self.twin.try_request(body, &raw).expect("the twin goes on");
+            let _ = self.twin.try_request(body, &raw).expect("the twin keeps running");
             assert_eq!(
                 found,
-                picture(&mut self.twin),
+                member_state(&mut self.twin),
                 "seed {}: after {body:?}; before it {expected:?}",
                 self.seed
             );
@@ -268,12 +268,12 @@ impl Run {
 }
 
 #[test]
-fn acknowledged_writes_survive_power_cuts() {
+fn acknowledged_writes_survive_power_loss() {
     let seeds: Vec<u64> = match std::env::var("MEMBER_CRASH_SEED").ok().and_then(|text| text.parse().ok()) {
         Some(seed) => vec![seed],
         None => (1..=12).collect(),
     };
     for seed in seeds {
-        Run::new(seed).go(12);
+        Run::new(seed).run(12);
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use api::LeaseId;
 use api::pb::etcdserverpb as pb;
 use member::apply::Response;
-use member::auth::AuthAnswer;
+use member::auth::AuthResponse;
 use member::bootstrap::Config;
 use member::propose::Body;
 use prost::Message;
@@ -47,20 +47,20 @@ pub fn disk() -> DynDisk {
 
 /// The directory with the full set of fixtures, if `QUORATE_SHARED` is set.
 fn shared() -> Option<PathBuf> {
-    let folder = PathBuf::from(std::env::var_os("QUORATE_SHARED")?).join("fixtures/data-dirs");
-    assert!(folder.is_dir(), "QUORATE_SHARED is set, and {} is missing", folder.display());
-    Some(folder)
+    let dir = PathBuf::from(std::env::var_os("QUORATE_SHARED")?).join("fixtures/data-dirs");
+    assert!(dir.is_dir(), "QUORATE_SHARED is set, and {} is missing", dir.display());
+    Some(dir)
 }
 
 fn fixture(name: &str, kind: &str) -> PathBuf {
     let selected = data(&format!("data-dirs/{name}.{kind}"));
     match shared() {
-        Some(folder) if !selected.exists() => folder.join(format!("{name}.{kind}")),
+        Some(dir) if !selected.exists() => dir.join(format!("{name}.{kind}")),
         _ => selected,
     }
 }
 
-pub fn is_at_hand(name: &str) -> bool {
+pub fn is_available(name: &str) -> bool {
     fixture(name, "tar.gz").exists()
 }
 
@@ -72,10 +72,10 @@ pub fn unpack(name: &str, to: &Path) -> PathBuf {
         let mut entry = entry.expect("an entry");
         let path = to.join(entry.path().expect("a path"));
         if entry.header().entry_type().is_dir() {
-            fs::create_dir_all(&path).expect("a folder");
+            fs::create_dir_all(&path).expect("a directory");
             continue;
         }
-        fs::create_dir_all(path.parent().expect("a parent")).expect("a folder");
+        fs::create_dir_all(path.parent().expect("a parent")).expect("a directory");
         let mut file = File::create(&path).expect("a file");
         let mut block = vec![0; 64 << 10];
         loop {
@@ -90,7 +90,7 @@ pub fn unpack(name: &str, to: &Path) -> PathBuf {
             }
         }
         let len = file.stream_position().expect("a position");
-        file.set_len(len).expect("cuts");
+        file.set_len(len).expect("sets the length");
     }
     to.join(name)
 }
@@ -122,7 +122,7 @@ fn config(dir: PathBuf, expect: &Value) -> Config {
         && let Some(member) = expect["go_start"]
             .as_object()
             .and_then(|all| all.values().next())
-            .map(|go| &go["members"][0])
+            .map(|etcd| &etcd["members"][0])
     {
         let text = |value: &Value| value.as_str().map(str::to_owned);
         config.name = text(&member["name"]).unwrap_or(config.name);
@@ -135,7 +135,7 @@ fn config(dir: PathBuf, expect: &Value) -> Config {
 }
 
 fn check(name: &str) {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let path = unpack(name, dir.path());
     let expect = expectation(name);
     let (version, kind) = name.split_once('-').expect("version and kind");
@@ -147,68 +147,68 @@ fn check(name: &str) {
         return;
     }
     let mut node = started.unwrap_or_else(|error| panic!("{name}: {error}"));
-    let go = expect["go_start"].get("3.7.1").unwrap_or(&expect["go_start"][version]);
-    assert_eq!(go["starts"], true, "{name}: does Go start on it?");
+    let etcd = expect["go_start"].get("3.7.1").unwrap_or(&expect["go_start"][version]);
+    assert_eq!(etcd["starts"], true, "{name}: does etcd start on it?");
     // The storage version is checked every 4 s.
     for _ in 0..50 {
-        node.tick().expect("goes on");
+        node.tick().expect("keeps running");
     }
-    compare(name, &node, go);
-    if go.get("users").is_some() {
-        compare_auth(name, &mut node, go);
+    compare(name, &node, etcd);
+    if etcd.get("users").is_some() {
+        compare_auth(name, &mut node, etcd);
     }
     if expect["go_start"].get("3.7.1").is_some() {
         let state = node.parts.cluster.state();
         assert_eq!(
             json!(state.version.expect("agreed").to_string()),
-            go["version_endpoint"]["etcdcluster"],
+            etcd["version_endpoint"]["etcdcluster"],
             "{name}"
         );
         assert_eq!(
             json!(state.storage_version.expect("known").to_string()),
-            go["version_endpoint"]["storage"],
+            etcd["version_endpoint"]["storage"],
             "{name}"
         );
     }
     node.stop().expect("stops");
     let again = Node::start(&disk(), &config, 1_900_000_000_000)
         .unwrap_or_else(|error| panic!("{name}, second start: {error}"));
-    check_hash(name, &again, go);
+    check_hash(name, &again, etcd);
 }
 
 /// etcd 3.5 does not report the revision of its hash.
-fn check_hash(name: &str, node: &Node, go: &Value) {
+fn check_hash(name: &str, node: &Node, etcd: &Value) {
     let mut hash = hash(node);
-    if go["hashkv"].get("hash_revision").is_none() {
+    if etcd["hashkv"].get("hash_revision").is_none() {
         hash.as_object_mut().expect("an object").remove("hash_revision");
     }
-    assert_eq!(hash, go["hashkv"], "{name}");
+    assert_eq!(hash, etcd["hashkv"], "{name}");
 }
 
 fn hash(node: &Node) -> Value {
     let hash = node.parts.store.hash_kv(0).expect("a hash");
-    let answer = pb::HashKvResponse {
+    let response = pb::HashKvResponse {
         header: None,
         hash: hash.hash,
         compact_revision: hash.compact_revision,
         hash_revision: hash.revision,
     };
-    value("HashKVResponse", &answer)
+    value("HashKVResponse", &response)
 }
 
-fn compare(name: &str, node: &Node, go: &Value) {
+fn compare(name: &str, node: &Node, etcd: &Value) {
     let parts = &node.parts;
-    assert_eq!(json!(parts.cluster_id.to_string()), go["cluster_id_hex"], "{name}");
-    assert_eq!(json!(parts.member_id.to_string()), go["member_id_hex"], "{name}");
-    assert_eq!(json!(parts.progress.term().0), go["raft_term_now"], "{name}: one election");
-    assert_eq!(json!(parts.store.revision()), go["current_revision"], "{name}");
-    check_hash(name, node, go);
+    assert_eq!(json!(parts.cluster_id.to_string()), etcd["cluster_id_hex"], "{name}");
+    assert_eq!(json!(parts.member_id.to_string()), etcd["member_id_hex"], "{name}");
+    assert_eq!(json!(parts.progress.term().0), etcd["raft_term_now"], "{name}: one election");
+    assert_eq!(json!(parts.store.revision()), etcd["current_revision"], "{name}");
+    check_hash(name, node, etcd);
     let members: Vec<Value> = parts.cluster.members().iter().map(|m| value("Member", &m.to_pb())).collect();
-    assert_eq!(json!(members), go["members"], "{name}");
+    assert_eq!(json!(members), etcd["members"], "{name}");
     let alarms = parts.alarms.list(pb::AlarmType::None);
     let alarms: Vec<Value> = alarms.iter().map(|alarm| value("AlarmMember", alarm)).collect();
-    assert_eq!(json!(alarms), go["alarms"], "{name}");
-    let mut expected = go["leases"].clone();
+    assert_eq!(json!(alarms), etcd["alarms"], "{name}");
+    let mut expected = etcd["leases"].clone();
     for lease in expected.as_array_mut().into_iter().flatten() {
         // etcd returns the keys in map order, so both lists are sorted.
         if let Some(keys) = lease.get_mut("keys").and_then(Value::as_array_mut) {
@@ -226,8 +226,8 @@ fn compare(name: &str, node: &Node, go: &Value) {
         .range(&everything)
         .and_then(|found| found.into_message())
         .expect("a range");
-    assert_eq!(json!(found.count), go["key_count"], "{name}");
-    if let Some(expected) = go.get("kvs").and_then(Value::as_array) {
+    assert_eq!(json!(found.count), etcd["key_count"], "{name}");
+    if let Some(expected) = etcd.get("kvs").and_then(Value::as_array) {
         assert_eq!(found.kvs.len(), expected.len(), "{name}");
         for (kv, expected) in found.kvs.iter().zip(expected) {
             let mut got = value("mvccpb.KeyValue", kv);
@@ -241,28 +241,28 @@ fn compare(name: &str, node: &Node, go: &Value) {
 }
 
 /// Compares the users and roles, as root reads them.
-fn compare_auth(name: &str, node: &mut Node, go: &Value) {
-    let enabled = go["auth_status"]["enabled"] == true;
+fn compare_auth(name: &str, node: &mut Node, etcd: &Value) {
+    let enabled = etcd["auth_status"]["enabled"] == true;
     assert_eq!(node.parts.auth.is_enabled(), enabled, "{name}");
     assert_eq!(
         json!(node.parts.auth.revision().to_string()),
-        go["auth_status"]["authRevision"],
+        etcd["auth_status"]["authRevision"],
         "{name}"
     );
-    for (user, roles) in go["users"].as_object().expect("users") {
+    for (user, roles) in etcd["users"].as_object().expect("users") {
         let get = pb::AuthUserGetRequest { name: user.clone() };
-        let AuthAnswer::Names(found) = auth_answer(node, Body::AuthUserGet, &get) else {
+        let AuthResponse::Names(found) = auth_response(node, Body::AuthUserGet, &get) else {
             panic!("{name}: user {user}")
         };
         assert_eq!(&json!(found), roles, "{name}: user {user}");
     }
     // etcd 3.5 does not list the root role's permissions.
-    let told = |(role, permissions): &(&String, &Value)| {
+    let is_listed = |(role, permissions): &(&String, &Value)| {
         *role != "root" || permissions.as_array().is_some_and(|all| !all.is_empty())
     };
-    for (role, permissions) in go["roles"].as_object().expect("roles").iter().filter(told) {
+    for (role, permissions) in etcd["roles"].as_object().expect("roles").iter().filter(is_listed) {
         let get = pb::AuthRoleGetRequest { role: role.clone() };
-        let AuthAnswer::Permissions(found) = auth_answer(node, Body::AuthRoleGet, &get) else {
+        let AuthResponse::Permissions(found) = auth_response(node, Body::AuthRoleGet, &get) else {
             panic!("{name}: role {role}")
         };
         let found: Vec<Value> = found.iter().map(|permission| value("authpb.Permission", permission)).collect();
@@ -270,9 +270,9 @@ fn compare_auth(name: &str, node: &mut Node, go: &Value) {
     }
 }
 
-fn auth_answer(node: &mut Node, body: Body, request: &impl Message) -> AuthAnswer {
+fn auth_response(node: &mut Node, body: Body, request: &impl Message) -> AuthResponse {
     match node.request_as_root(body, request) {
-        Ok(Response::Auth(_, answer)) => answer,
+        Ok(Response::Auth(_, response)) => response,
         other => panic!("{other:?}"),
     }
 }
@@ -282,17 +282,17 @@ fn leases(node: &Node) -> Value {
     ids.sort_unstable();
     let all = ids.into_iter().map(|id| {
         let info = node.parts.lessor.lookup(id, node.now, true).expect("a lease");
-        let answer = pb::LeaseTimeToLiveResponse {
+        let response = pb::LeaseTimeToLiveResponse {
             id: id.0,
             granted_ttl: info.granted_ttl,
             keys: info.keys,
             ..Default::default()
         };
-        let mut answer = value("LeaseTimeToLiveResponse", &answer);
-        if let Some(keys) = answer.get_mut("keys").and_then(Value::as_array_mut) {
+        let mut response = value("LeaseTimeToLiveResponse", &response);
+        if let Some(keys) = response.get_mut("keys").and_then(Value::as_array_mut) {
             keys.sort_by_key(Value::to_string);
         }
-        answer
+        response
     });
     json!(all.collect::<Vec<_>>())
 }
@@ -301,7 +301,7 @@ fn leases(node: &Node) -> Value {
 fn names() -> BTreeSet<String> {
     std::iter::once(data("data-dirs"))
         .chain(shared())
-        .flat_map(|folder| fs::read_dir(folder).expect("fixtures"))
+        .flat_map(|dir| fs::read_dir(dir).expect("fixtures"))
         .filter_map(|entry| {
             let file = entry.expect("an entry").file_name();
             file.to_str()?.strip_suffix(".tar.gz").map(str::to_owned)
@@ -318,31 +318,31 @@ fn check_all(wanted: impl Fn(&str) -> bool) {
     }
 }
 
-fn is_damaged(name: &str) -> bool {
+fn is_corrupt(name: &str) -> bool {
     name.contains("-wal-") || name.contains("-db-")
 }
 
 #[test]
-fn directories_of_3_5() {
-    check_all(|name| name.starts_with("3.5.") && !is_damaged(name));
+fn directories_of_3_5_match_etcd() {
+    check_all(|name| name.starts_with("3.5.") && !is_corrupt(name));
 }
 
 #[test]
-fn directories_of_3_6() {
-    check_all(|name| name.starts_with("3.6.") && !is_damaged(name));
+fn directories_of_3_6_match_etcd() {
+    check_all(|name| name.starts_with("3.6.") && !is_corrupt(name));
 }
 
 #[test]
-fn directories_of_3_7() {
-    check_all(|name| name.starts_with("3.7.") && !is_damaged(name));
+fn directories_of_3_7_match_etcd() {
+    check_all(|name| name.starts_with("3.7.") && !is_corrupt(name));
 }
 
 #[test]
-fn damaged_logs() {
+fn corrupt_wals_are_repaired_or_refused() {
     check_all(|name| name.contains("-wal-"));
 }
 
 #[test]
-fn damaged_databases() {
+fn corrupt_databases_are_recovered_or_refused() {
     check_all(|name| name.contains("-db-"));
 }

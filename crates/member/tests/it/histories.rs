@@ -55,32 +55,32 @@ fn serve(node: &mut Node, method: &str, request: &Value) -> Result<Value, Status
             let txn: pb::TxnRequest = message("TxnRequest", request);
             mvcc::check::txn(&txn, api::limits::MAX_TXN_OPS as usize)?;
             if mvcc::Store::is_read_only(&txn) {
-                let mut answer = node.parts.store.txn(&txn).map_err(read_error)?;
-                answer.header = header(node, answer.header.map_or(0, |h| h.revision));
-                return Ok(value("TxnResponse", &answer));
+                let mut response = node.parts.store.txn(&txn).map_err(read_error)?;
+                response.header = header(node, response.header.map_or(0, |h| h.revision));
+                return Ok(value("TxnResponse", &response));
             }
             propose(node, Body::Txn, &txn)
         }
         "KV/Range" => {
             let range: pb::RangeRequest = message("RangeRequest", request);
             mvcc::check::range(&range)?;
-            let mut answer = node
+            let mut response = node
                 .parts
                 .store
                 .range(&range)
                 .and_then(|found| found.into_message())
                 .map_err(read_error)?;
-            answer.header = header(node, answer.header.map_or(0, |h| h.revision));
-            Ok(value("RangeResponse", &answer))
+            response.header = header(node, response.header.map_or(0, |h| h.revision));
+            Ok(value("RangeResponse", &response))
         }
         "KV/Compact" => {
-            let answer = propose(
+            let response = propose(
                 node,
                 Body::Compaction,
                 &message::<pb::CompactionRequest>("CompactionRequest", request),
             );
             node.finish_compactions();
-            answer
+            response
         }
         "Lease/LeaseGrant" => propose(
             node,
@@ -106,23 +106,23 @@ fn read(node: &mut Node, method: &str, request: &Value) -> Result<Value, Status>
             Ok(value("LeaseKeepAliveResponse", &pb::LeaseKeepAliveResponse { header, id, ttl }))
         }
         "Lease/LeaseTimeToLive" => {
-            let asked: pb::LeaseTimeToLiveRequest = message("LeaseTimeToLiveRequest", request);
-            let answer = match node.parts.lessor.lookup(LeaseId(asked.id), node.now, asked.keys) {
+            let query: pb::LeaseTimeToLiveRequest = message("LeaseTimeToLiveRequest", request);
+            let response = match node.parts.lessor.lookup(LeaseId(query.id), node.now, query.keys) {
                 Ok(info) => pb::LeaseTimeToLiveResponse {
                     header,
-                    id: asked.id,
+                    id: query.id,
                     ttl: info.remaining,
                     granted_ttl: info.granted_ttl,
                     keys: info.keys,
                 },
                 Err(_) => pb::LeaseTimeToLiveResponse {
                     header,
-                    id: asked.id,
+                    id: query.id,
                     ttl: -1,
                     ..Default::default()
                 },
             };
-            Ok(value("LeaseTimeToLiveResponse", &answer))
+            Ok(value("LeaseTimeToLiveResponse", &response))
         }
         "Lease/LeaseLeases" => {
             let mut ids: Vec<i64> = node.parts.lessor.leases().into_iter().map(|id| id.0).collect();
@@ -131,15 +131,15 @@ fn read(node: &mut Node, method: &str, request: &Value) -> Result<Value, Status>
             Ok(value("LeaseLeasesResponse", &pb::LeaseLeasesResponse { header, leases }))
         }
         "Maintenance/HashKV" => {
-            let asked: pb::HashKvRequest = message("HashKVRequest", request);
-            let hash = node.parts.store.hash_kv(asked.revision).map_err(read_error)?;
-            let answer = pb::HashKvResponse {
+            let query: pb::HashKvRequest = message("HashKVRequest", request);
+            let hash = node.parts.store.hash_kv(query.revision).map_err(read_error)?;
+            let response = pb::HashKvResponse {
                 header,
                 hash: hash.hash,
                 compact_revision: hash.compact_revision,
                 hash_revision: hash.revision,
             };
-            Ok(value("HashKVResponse", &answer))
+            Ok(value("HashKVResponse", &response))
         }
         "Cluster/MemberList" => {
             let mut header = header;
@@ -152,7 +152,7 @@ fn read(node: &mut Node, method: &str, request: &Value) -> Result<Value, Status>
 }
 
 fn read_error(error: mvcc::MvccError) -> Status {
-    error.api().expect("no fault of the database").into()
+    error.api().expect("a client error, not a database failure").into()
 }
 
 fn propose(node: &mut Node, body: Body, request: &impl Message) -> Result<Value, Status> {
@@ -164,41 +164,41 @@ fn propose(node: &mut Node, body: Body, request: &impl Message) -> Result<Value,
         header(node, revision)
     };
     Ok(match node.request(body, request)? {
-        Response::Put(mut answer) => {
-            answer.header = fill(answer.header, node);
-            value("PutResponse", &answer)
+        Response::Put(mut response) => {
+            response.header = fill(response.header, node);
+            value("PutResponse", &response)
         }
-        Response::DeleteRange(mut answer) => {
-            answer.header = fill(answer.header, node);
-            value("DeleteRangeResponse", &answer)
+        Response::DeleteRange(mut response) => {
+            response.header = fill(response.header, node);
+            value("DeleteRangeResponse", &response)
         }
-        Response::Txn(mut answer) => {
-            answer.header = fill(answer.header, node);
-            value("TxnResponse", &answer)
+        Response::Txn(mut response) => {
+            response.header = fill(response.header, node);
+            value("TxnResponse", &response)
         }
-        Response::Compaction(mut answer) => {
-            answer.header = fill(answer.header, node);
-            value("CompactionResponse", &answer)
+        Response::Compaction(mut response) => {
+            response.header = fill(response.header, node);
+            value("CompactionResponse", &response)
         }
-        Response::LeaseGrant(mut answer) => {
-            answer.header = fill(answer.header, node);
-            value("LeaseGrantResponse", &answer)
+        Response::LeaseGrant(mut response) => {
+            response.header = fill(response.header, node);
+            value("LeaseGrantResponse", &response)
         }
-        Response::LeaseRevoke(mut answer) => {
-            answer.header = fill(answer.header, node);
-            value("LeaseRevokeResponse", &answer)
+        Response::LeaseRevoke(mut response) => {
+            response.header = fill(response.header, node);
+            value("LeaseRevokeResponse", &response)
         }
-        Response::Alarm(mut answer) => {
-            answer.header = fill(answer.header, node);
-            value("AlarmResponse", &answer)
+        Response::Alarm(mut response) => {
+            response.header = fill(response.header, node);
+            value("AlarmResponse", &response)
         }
-        other => panic!("answer {other:?}"),
+        other => panic!("unexpected response {other:?}"),
     })
 }
 
 /// Removes the lease IDs. Quorate returns them with `keys_only`, as etcd does up to 3.6, but 3.7 omits them.
-fn without_leases(answer: &mut Value) {
-    match answer {
+fn without_leases(response: &mut Value) {
+    match response {
         Value::Object(fields) => {
             fields.remove("lease");
             fields.values_mut().for_each(without_leases);
@@ -209,7 +209,7 @@ fn without_leases(answer: &mut Value) {
 }
 
 fn run(name: &str) {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let mut node = fresh(&dir);
     for line in lines(&format!("histories/{name}.jsonl.gz")) {
         let method = line["method"].as_str().expect("a method");
@@ -217,15 +217,15 @@ fn run(name: &str) {
             continue;
         }
         let mut got = match serve(&mut node, method, &line["request"]) {
-            Ok(mut answer) => {
-                if let Some(keys) = answer.get_mut("keys").and_then(Value::as_array_mut) {
+            Ok(mut response) => {
+                if let Some(keys) = response.get_mut("keys").and_then(Value::as_array_mut) {
                     // The golden file has them sorted, because etcd returns them in map order.
                     keys.sort_by_key(Value::to_string);
                 }
                 if line["response"]["TTL"] == "#remaining" {
-                    answer["TTL"] = json!("#remaining");
+                    response["TTL"] = json!("#remaining");
                 }
-                json!({ "response": answer })
+                json!({ "response": response })
             }
             Err(status) => {
                 json!({ "error": {"code": status.code as u32, "message": status.message,
@@ -249,16 +249,16 @@ fn run(name: &str) {
 }
 
 #[test]
-fn keys_as_in_go() {
+fn kv_responses_match_etcd() {
     run("kv");
 }
 
 #[test]
-fn leases_as_in_go() {
+fn lease_responses_match_etcd() {
     run("leases");
 }
 
 #[test]
-fn alarms_as_in_go() {
+fn alarm_responses_match_etcd() {
     run("alarms");
 }

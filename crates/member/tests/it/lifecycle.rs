@@ -33,7 +33,7 @@ fn put(node: &mut Node, key: &str, lease: i64) -> Result<i64, api::Status> {
         ..Default::default()
     };
     match node.request(Body::Put, &put)? {
-        Response::Put(answer) => Ok(answer.header.expect("a header").revision),
+        Response::Put(response) => Ok(response.header.expect("a header").revision),
         other => panic!("{other:?}"),
     }
 }
@@ -49,7 +49,7 @@ fn count(node: &Node) -> i64 {
 }
 
 #[test]
-fn a_new_member_writes_what_go_writes() {
+fn a_new_member_writes_the_same_entries_as_etcd() {
     let disk = SimDisk::new();
     let node = Node::start(&disk.dyn_disk(), &config(), 0x014A_C0DE_0000).expect("starts");
     assert!(node.parts.notes.contains(&Note::Created));
@@ -64,14 +64,14 @@ fn a_new_member_writes_what_go_writes() {
     assert_eq!(kinds, [(1, 1), (2, 2), (2, 3), (2, 4)]);
     let first = &log.entries[0];
     assert_eq!(first.r#type, Some(EntryType::EntryConfChange as i32));
-    assert_eq!(first.data.as_ref().map(Bytes::len), Some(91), "as long as Go's");
+    assert_eq!(first.data.as_ref().map(Bytes::len), Some(91), "as long as etcd's");
     assert_eq!(log.entries[1].data, None);
     let request = |at: usize| decode(log.entries[at].data.clone().expect("a request")).expect("a request");
     let ids = (request(2).id, request(3).id);
     assert_eq!(ids.0 >> 48, 0x13ae, "the member's low 16 bits");
     assert_eq!(ids.0 + 1, ids.1);
     assert!(matches!(request(2).request,
-            Request::ClusterMemberAttrSet(set) if set.member_attributes.clone().expect("them").name == "m0"));
+            Request::ClusterMemberAttrSet(set) if set.member_attributes.clone().expect("attributes").name == "m0"));
     assert!(matches!(request(3).request, Request::ClusterVersionSet(set) if set.ver == "3.7.0"));
     assert_eq!(log.hard_state.commit, Some(4));
     let again = Node::start(&disk.dyn_disk(), &config(), 1).expect("starts again");
@@ -79,7 +79,7 @@ fn a_new_member_writes_what_go_writes() {
 }
 
 #[test]
-fn a_log_without_its_first_entry_is_begun_again() {
+fn an_interrupted_bootstrap_is_completed() {
     let disk = SimDisk::new();
     let config = config();
     // Cut the power at each of the first disk calls. The next startup must complete the bootstrap.
@@ -99,7 +99,7 @@ fn a_log_without_its_first_entry_is_begun_again() {
 
 /// By the count alone, ten thousand entries of a megabyte each would lie between two snapshots.
 #[test]
-fn large_requests_come_to_a_disk_snapshot_sooner() {
+fn large_requests_trigger_a_disk_snapshot_by_size() {
     let disk = SimDisk::new();
     let mut config = config();
     config.snapshot_bytes = 100_000;
@@ -114,7 +114,7 @@ fn large_requests_come_to_a_disk_snapshot_sooner() {
 }
 
 #[test]
-fn disk_snapshots_let_the_log_go() {
+fn disk_snapshots_allow_purging_the_wal() {
     let disk = SimDisk::new();
     let mut config = config();
     config.snapshot_count = 20;
@@ -125,12 +125,12 @@ fn disk_snapshots_let_the_log_go() {
     for n in 0..400 {
         put(&mut node, &format!("key{n}"), 0).expect("puts");
     }
-    assert_eq!(node.parts.progress.snapshot_index(), 399, "every 21 entries, as Go counts");
+    assert_eq!(node.parts.progress.snapshot_index(), 399, "every 21 entries, as in etcd");
     for _ in 0..301 {
-        node.tick().expect("goes on");
+        node.tick().expect("keeps running");
     }
     let names = |path: &str| -> Vec<String> {
-        let list = disk.dyn_disk().list(Path::new(path)).expect("a folder");
+        let list = disk.dyn_disk().list(Path::new(path)).expect("a directory");
         list.into_iter().map(|entry| entry.name).collect()
     };
     let snaps: Vec<String> = names("/data/member/snap")
@@ -146,7 +146,7 @@ fn disk_snapshots_let_the_log_go() {
 }
 
 #[test]
-fn leases_end_with_their_keys() {
+fn an_expired_lease_deletes_its_keys() {
     let disk = SimDisk::new();
     let mut node = Node::start(&disk.dyn_disk(), &config(), 1).expect("starts");
     for (id, ttl) in [(7, 5), (8, 100)] {
@@ -158,7 +158,7 @@ fn leases_end_with_their_keys() {
     put(&mut node, "kept", 8).expect("puts");
     let before = node.parts.store.revision();
     for _ in 0..100 {
-        node.tick().expect("goes on");
+        node.tick().expect("keeps running");
     }
     assert_eq!(node.parts.lessor.leases(), [LeaseId(8)]);
     assert_eq!(count(&node), 1);
@@ -167,11 +167,11 @@ fn leases_end_with_their_keys() {
     let node = Node::start(&disk.dyn_disk(), &config(), 2).expect("starts again");
     let left = node.parts.lessor.lookup(LeaseId(8), node.now, true).expect("still there");
     assert_eq!((left.granted_ttl, left.keys.len()), (100, 1));
-    assert!(left.remaining >= 99, "its time begins anew with each leader: {}", left.remaining);
+    assert!(left.remaining >= 99, "each new leader restarts the TTL: {}", left.remaining);
 }
 
 #[test]
-fn checkpoints_outlive_a_restart() {
+fn checkpoints_survive_a_restart() {
     let disk = SimDisk::new();
     let mut config = config();
     config.lease_checkpoint = true;
@@ -179,7 +179,7 @@ fn checkpoints_outlive_a_restart() {
     node.request(Body::LeaseGrant, &pb::LeaseGrantRequest { id: 7, ttl: 1000 })
         .expect("grants");
     for _ in 0..3100 {
-        node.tick().expect("goes on");
+        node.tick().expect("keeps running");
     }
     node.stop().expect("stops");
     let node = Node::start(&disk.dyn_disk(), &config, 2).expect("starts again");
@@ -200,15 +200,15 @@ fn a_full_database_raises_its_alarm() {
     };
     let mut refused = None;
     for _ in 0..40 {
-        let answer = node.request(Body::Put, &big);
+        let response = node.request(Body::Put, &big);
         node.commit().expect("commits");
-        if let Err(error) = answer {
+        if let Err(error) = response {
             refused = Some(error);
             break;
         }
     }
     assert_eq!(refused, Some(Error::NoSpace.into()));
-    assert!(node.parts.alarms.no_space(), "raised before the answer is given");
+    assert!(node.parts.alarms.no_space(), "raised before the response");
     let revision = node.parts.store.revision();
     assert_eq!(put(&mut node, "small", 0), Err(Error::NoSpace.into()));
     assert_eq!(node.parts.store.revision(), revision, "the alarm stops it before any effect");
@@ -223,7 +223,7 @@ fn a_full_database_raises_its_alarm() {
 }
 
 #[test]
-fn an_alarm_ends_when_there_is_room_again() {
+fn nospace_is_cleared_when_there_is_room_again() {
     let mut config = config();
     config.quota_backend_bytes = 400 << 10;
     let mut node = Node::start(&SimDisk::new().dyn_disk(), &config, 1).expect("starts");
@@ -233,16 +233,16 @@ fn an_alarm_ends_when_there_is_room_again() {
         ..Default::default()
     };
     let full = (0..40).find(|key| {
-        let answer = node.request(Body::Put, &big(*key));
+        let response = node.request(Body::Put, &big(*key));
         node.commit().expect("commits");
-        answer.is_err()
+        response.is_err()
     });
-    let pass = |node: &mut Node, seconds: u32| {
+    let advance = |node: &mut Node, seconds: u32| {
         for _ in 0..seconds * 10 {
-            node.tick().expect("goes on");
+            node.tick().expect("keeps running");
         }
     };
-    pass(&mut node, 60);
+    advance(&mut node, 60);
     assert!(node.parts.alarms.no_space(), "without room it stays");
     let delete = pb::DeleteRangeRequest {
         key: Bytes::from_static(b"\0"),
@@ -255,22 +255,22 @@ fn an_alarm_ends_when_there_is_room_again() {
     node.request(Body::Compaction, &compact).expect("so do compactions");
     node.finish_compactions();
     node.commit().expect("commits");
-    while !node.parts.committer.reclaim(64).expect("space comes back").done {}
-    pass(&mut node, 10);
-    assert!(node.parts.alarms.no_space(), "whoever made the room finds it and may lower it");
-    pass(&mut node, 10);
+    while !node.parts.committer.reclaim(64).expect("reclaims space").done {}
+    advance(&mut node, 10);
+    assert!(node.parts.alarms.no_space(), "an operator still has time to disarm it");
+    advance(&mut node, 10);
     assert!(!node.parts.alarms.no_space());
-    node.request(Body::Put, &big(0)).expect("open again");
+    node.request(Body::Put, &big(0)).expect("writes are accepted again");
 }
 
 #[test]
-fn membership_of_one() {
+fn a_single_member_applies_membership_changes() {
     let disk = SimDisk::new();
     let mut node = Node::start(&disk.dyn_disk(), &config(), 1).expect("starts");
     let own = node.parts.member_id.0;
     let mut change = |change: MemberChange| {
         let id = node.parts.ids.next();
-        node.propose(id, EntryKind::ConfChange, change.to_entry(id)).expect("goes on")
+        node.propose(id, EntryKind::ConfChange, change.to_entry(id)).expect("keeps running")
     };
     let other = Member {
         id: 7,
@@ -282,7 +282,7 @@ fn membership_of_one() {
         panic!("a learner costs no quorum, though it can't be reached")
     };
     assert_eq!(members.len(), 2);
-    change(MemberChange::Remove(7)).expect("a learner goes freely");
+    change(MemberChange::Remove(7)).expect("removes the learner");
     assert_eq!(change(MemberChange::Remove(9)), Err(Error::MemberNotFound.into()));
     let moved = Member {
         id: own,
@@ -296,12 +296,12 @@ fn membership_of_one() {
         (members[0].peer_urls[0].as_str(), members[0].name.as_str()),
         ("http://127.0.0.1:15002", "m0")
     );
-    change(MemberChange::Remove(own)).expect("even oneself");
+    change(MemberChange::Remove(own)).expect("removes itself");
     assert!(node.removed_self);
 }
 
 #[test]
-fn starts_that_are_refused() {
+fn invalid_configurations_fail_startup() {
     let refused = |config: &Config| match Node::open(&SimDisk::new().dyn_disk(), config, 1) {
         Err(OpenError::Refused(text)) => text,
         Err(other) => panic!("{other}"),
@@ -317,8 +317,12 @@ fn starts_that_are_refused() {
     twice.initial_cluster.push(("m1".into(), "http://127.0.0.1:14002".into()));
     assert!(refused(&twice).contains("has duplicate url"));
     let disk = SimDisk::new();
-    disk.dyn_disk().create_dir_all(Path::new("/data/member"), 0o700).expect("a folder");
-    disk.dyn_disk().create_dir_all(Path::new("/data/proxy"), 0o700).expect("a folder");
+    disk.dyn_disk()
+        .create_dir_all(Path::new("/data/member"), 0o700)
+        .expect("a directory");
+    disk.dyn_disk()
+        .create_dir_all(Path::new("/data/proxy"), 0o700)
+        .expect("a directory");
     assert!(
         matches!(Node::open(&disk.dyn_disk(), &config(), 1), Err(OpenError::Refused(text)) if text.contains("proxy"))
     );
@@ -335,6 +339,6 @@ fn a_second_process_finds_the_database_locked() {
 }
 
 #[test]
-fn request_timeouts_follow_the_election() {
+fn the_request_timeout_includes_two_election_timeouts() {
     assert_eq!(config().request_timeout(), Duration::from_secs(7));
 }

@@ -2,11 +2,10 @@
 //! power losses.
 
 mod auth;
-mod clusters;
 mod crash;
 mod data_dirs;
-mod folders;
-mod foreign;
+mod etcd_entries;
+mod first_start;
 mod histories;
 mod json;
 mod lifecycle;
@@ -14,3 +13,4 @@ mod node;
 mod restarts;
 mod sets;
 mod snapshots;
+mod wal_dir;

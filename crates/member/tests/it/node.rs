@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::pb::etcdserverpb::RequestHeader;
 use api::pb::raftpb;
 use api::{Status, Term};
-use member::apply::{Answer, ApplyOutcome, Response};
+use member::apply::{ApplyOutcome, RequestResult, Response};
 use member::bootstrap::{self, Config, OpenError, Opened};
 use member::propose::{Body, wrap};
 use member::replicate::{Effect, Effects, EntryKind, Input, Proposal, ProposalId, Replicator, WalReader};
@@ -30,7 +30,7 @@ pub struct Node {
     pub now: Duration,
     effects: Effects,
     outcome: ApplyOutcome,
-    answers: HashMap<u64, Result<Response, Status>>,
+    results: HashMap<u64, Result<Response, Status>>,
     refused: HashMap<u64, Status>,
     compactions: Vec<mvcc::CompactJob>,
     pub term: Option<Term>,
@@ -53,7 +53,7 @@ impl Node {
             now: Duration::ZERO,
             effects: Effects::new(),
             outcome: ApplyOutcome::default(),
-            answers: HashMap::new(),
+            results: HashMap::new(),
             refused: HashMap::new(),
             compactions,
             term: None,
@@ -179,7 +179,7 @@ impl Node {
             | Effect::Elected(_)
             | Effect::WakeAfter(_)
             | Effect::SendSnapshot(_) => {}
-            Effect::BadMessage(from, what) => panic!("{from}: {what:?}"),
+            Effect::BadMessage(from, problem) => panic!("{from}: {problem:?}"),
             Effect::Stop(reason) => return Err(Stopped(reason)),
             Effect::InstallSnapshot(snapshot) => {
                 self.parts
@@ -203,8 +203,8 @@ impl Node {
     }
 
     fn take_outcome_into(&mut self, inputs: &mut VecDeque<Input>) -> Result<(), Stopped> {
-        let answers = std::mem::take(&mut self.outcome.answers);
-        self.give(answers);
+        let results = std::mem::take(&mut self.outcome.answers);
+        self.record_results(results);
         self.compactions.append(&mut self.outcome.compactions);
         self.removed_self |= self.outcome.removed_self;
         let proposals = std::mem::take(&mut self.outcome.proposals);
@@ -221,10 +221,10 @@ impl Node {
         Ok(())
     }
 
-    fn give(&mut self, answers: Vec<Answer>) {
-        for answer in answers {
-            let twice = self.answers.insert(answer.id, answer.result);
-            assert!(twice.is_none(), "request {:x} answered twice", answer.id);
+    fn record_results(&mut self, results: Vec<RequestResult>) {
+        for result in results {
+            let twice = self.results.insert(result.id, result.result);
+            assert!(twice.is_none(), "request {:x} has two results", result.id);
         }
     }
 
@@ -235,7 +235,7 @@ impl Node {
 
     /// Proposes a request, and waits for its result.
     pub fn request(&mut self, body: Body, message: &impl Message) -> Result<Response, Status> {
-        self.try_request(body, &message.encode_to_vec()).expect("the member goes on")
+        self.try_request(body, &message.encode_to_vec()).expect("the member keeps running")
     }
 
     /// As `request`, authenticated as root.
@@ -246,7 +246,7 @@ impl Node {
             auth_revision: self.parts.auth.revision(),
         };
         let data = wrap(&header, body, &message.encode_to_vec());
-        self.propose(header.id, EntryKind::Normal, data).expect("the member goes on")
+        self.propose(header.id, EntryKind::Normal, data).expect("the member keeps running")
     }
 
     /// As `request`, with an encoded message. The outer error is fatal to the member.
@@ -273,8 +273,8 @@ impl Node {
         };
         self.step(Input::Propose(vec![proposal]))?;
         for _ in 0..1000 {
-            if let Some(answer) = self.answers.remove(&id) {
-                return Ok(answer);
+            if let Some(result) = self.results.remove(&id) {
+                return Ok(result);
             }
             if let Some(refusal) = self.refused.remove(&id) {
                 return Ok(Err(refusal));
@@ -287,7 +287,7 @@ impl Node {
     /// Runs all pending compactions to completion.
     pub fn finish_compactions(&mut self) {
         while !self.compactions.is_empty() {
-            self.tick().expect("the member goes on");
+            self.tick().expect("the member keeps running");
         }
     }
 

@@ -15,15 +15,15 @@ use member::replicate::{Committed, EntryKind};
 use prost::Message;
 use serde_json::Value;
 
-use crate::data_dirs::{disk, expectation, is_at_hand, unpack};
+use crate::data_dirs::{disk, expectation, is_available, unpack};
 use crate::json::lines;
 use crate::node::Node;
 
 /// The etcd versions for which a fixture of this kind is available.
 fn versions(kind: &str) -> impl Iterator<Item = &'static str> {
     let all = ["3.5.33", "3.6.14", "3.7.1"].into_iter();
-    let found: Vec<_> = all.filter(|version| is_at_hand(&format!("{version}-set-{kind}"))).collect();
-    assert!(!found.is_empty(), "no recording of {kind}");
+    let found: Vec<_> = all.filter(|version| is_available(&format!("{version}-set-{kind}"))).collect();
+    assert!(!found.is_empty(), "no fixture of kind {kind}");
     found.into_iter()
 }
 
@@ -40,7 +40,7 @@ fn open(config: &Config) -> Result<Opened, OpenError> {
 }
 
 fn number(value: &Value) -> u64 {
-    value.as_u64().unwrap_or_else(|| panic!("{value} is no number"))
+    value.as_u64().unwrap_or_else(|| panic!("{value} is not a number"))
 }
 
 fn id(value: &Value) -> u64 {
@@ -70,8 +70,8 @@ fn members_of(db: &Value) -> Vec<Member> {
 }
 
 /// Checks that a member's initial state matches the recorded description of its files.
-fn compare(name: &str, opened: &Opened, rest: &Value) {
-    let (wal, db) = (&rest["wal"], &rest["db"]);
+fn compare(name: &str, opened: &Opened, recorded: &Value) {
+    let (wal, db) = (&recorded["wal"], &recorded["db"]);
     assert_eq!(opened.member_id.0, id(&wal["metadata"]["node_id"]), "{name}");
     assert_eq!(opened.cluster_id.0, id(&wal["metadata"]["cluster_id"]), "{name}");
     let start = &opened.start;
@@ -110,7 +110,7 @@ fn compare(name: &str, opened: &Opened, rest: &Value) {
         opened.initial_peers.is_empty(),
         "{name}: an old member knows the others from its database"
     );
-    if let Some(hash) = rest["etcdutl_hashkv_of_db"]["hash"].as_u64() {
+    if let Some(hash) = recorded["etcdutl_hashkv_of_db"]["hash"].as_u64() {
         assert_eq!(u64::from(opened.store.hash_kv(0).expect("a hash").hash), hash, "{name}");
     }
 }
@@ -118,18 +118,18 @@ fn compare(name: &str, opened: &Opened, rest: &Value) {
 fn check(kind: &str) {
     for version in versions(kind) {
         let name = format!("{version}-set-{kind}");
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let set = unpack(&name, dir.path());
         let expect = expectation(&name);
         let mut refused = 0;
-        for (member, rest) in expect["at_rest"].as_object().expect("members") {
-            let own = &rest["wal"]["metadata"]["node_id"];
+        for (member, recorded) in expect["at_rest"].as_object().expect("members") {
+            let own = &recorded["wal"]["metadata"]["node_id"];
             let name = format!("{name} {member}");
             match open(&config(set.join(member), member)) {
-                Ok(opened) => compare(&name, &opened, rest),
+                Ok(opened) => compare(&name, &opened, recorded),
                 Err(error) => {
                     assert!(
-                        rest["db"]["members_removed"].as_array().expect("a list").contains(own),
+                        recorded["db"]["members_removed"].as_array().expect("a list").contains(own),
                         "{name}: {error}"
                     );
                     assert!(
@@ -145,22 +145,22 @@ fn check(kind: &str) {
 }
 
 #[test]
-fn members_of_a_plain_cluster() {
+fn members_start_from_etcds_files() {
     check("plain");
 }
 
 #[test]
-fn members_of_a_cluster_with_a_learner() {
+fn members_and_a_learner_start_from_etcds_files() {
     check("learner");
 }
 
 #[test]
-fn members_of_a_cluster_that_removed_one() {
+fn a_removed_member_does_not_start() {
     check("removed");
 }
 
 /// The index, term and content of the membership changes that etcd's `--force-new-cluster` wrote after index `after`.
-fn forced_by_go(version: &str, after: u64) -> Vec<(u64, u64, raftpb::ConfChange)> {
+fn forced_by_etcd(version: &str, after: u64) -> Vec<(u64, u64, raftpb::ConfChange)> {
     let records = lines(&format!("wal/{version}-forced.jsonl.gz"));
     let changes = records
         .iter()
@@ -183,7 +183,7 @@ fn forced_by_go(version: &str, after: u64) -> Vec<(u64, u64, raftpb::ConfChange)
 fn committed(opened: &Opened) -> Vec<Committed> {
     let commit = opened.start.hard_state.commit.unwrap_or(0);
     let entries = opened.start.entries.iter().filter(|entry| entry.index.unwrap_or(0) <= commit);
-    let hand_over = |entry: &raftpb::Entry| Committed {
+    let to_committed = |entry: &raftpb::Entry| Committed {
         index: RaftIndex(entry.index.unwrap_or(0)),
         term: Term(entry.term.unwrap_or(0)),
         kind: if entry.r#type == Some(raftpb::EntryType::EntryConfChange as i32) {
@@ -193,19 +193,19 @@ fn committed(opened: &Opened) -> Vec<Committed> {
         },
         data: entry.data.clone().unwrap_or_default(),
     };
-    entries.map(hand_over).collect()
+    entries.map(to_committed).collect()
 }
 
 #[test]
-fn a_forced_new_cluster_is_the_one_that_go_makes_with_all_that_is_in_the_log() {
+fn a_forced_cluster_matches_etcds_but_keeps_uncommitted_entries() {
     for version in versions("plain") {
         let name = format!("{version}-set-plain");
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let set = unpack(&name, dir.path());
         let expect = expectation(&name);
         let member = expect["info"]["killed_last"].as_str().expect("a name");
-        let rest = &expect["at_rest"][member];
-        let commit = number(&rest["wal"]["last_hard_state"]["commit"]);
+        let recorded = &expect["at_rest"][member];
+        let commit = number(&recorded["wal"]["last_hard_state"]["commit"]);
         let mut config = config(set.join(member), member);
         (config.force_new_cluster, config.others_given_up) = (true, true);
         let opened = open(&config).unwrap_or_else(|error| panic!("{name}: {error}"));
@@ -226,7 +226,7 @@ fn a_forced_new_cluster_is_the_one_that_go_makes_with_all_that_is_in_the_log() {
             .filter(|entry| entry.index > Some(commit + 1))
             .map(read)
             .collect();
-        assert_eq!(written, forced_by_go(version, commit), "{name}");
+        assert_eq!(written, forced_by_etcd(version, commit), "{name}");
         assert_eq!(opened.start.hard_state.commit, Some(commit + 3), "{name}");
         assert_eq!(opened.members_at_commit, 1, "{name}");
 
@@ -252,21 +252,21 @@ fn a_forced_new_cluster_is_the_one_that_go_makes_with_all_that_is_in_the_log() {
         };
         node.request(Body::Put, &put).unwrap_or_else(|error| panic!("{name}: {error:?}"));
         let members: Vec<u64> = node.parts.cluster.members().iter().map(|member| member.id).collect();
-        assert_eq!(members, [id(&rest["wal"]["metadata"]["node_id"])], "{name}");
+        assert_eq!(members, [id(&recorded["wal"]["metadata"]["node_id"])], "{name}");
     }
 }
 
 #[test]
 fn a_learner_becomes_the_voter_of_its_own_forced_cluster() {
     let name = "3.7.1-set-learner";
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let mut config = config(unpack(name, dir.path()).join("m4"), "m4");
     (config.force_new_cluster, config.others_given_up) = (true, true);
     let mut opened = open(&config).expect("opens");
-    let mut done = ApplyOutcome::default();
+    let mut outcome = ApplyOutcome::default();
     opened
         .applier
-        .apply(Duration::ZERO, &committed(&opened), &mut done)
+        .apply(Duration::ZERO, &committed(&opened), &mut outcome)
         .expect("applies");
     let members = opened.cluster.members();
     assert_eq!(
@@ -275,7 +275,7 @@ fn a_learner_becomes_the_voter_of_its_own_forced_cluster() {
     );
     assert_eq!(opened.cluster.removed().len(), 3);
     // Its promotion comes first: there is no moment without a voter.
-    let kinds: Vec<Option<i32>> = done.conf_changes.iter().map(|change| change.changes[0].r#type).collect();
+    let kinds: Vec<Option<i32>> = outcome.conf_changes.iter().map(|change| change.changes[0].r#type).collect();
     let (add, remove) = (
         raftpb::ConfChangeType::ConfChangeAddNode as i32,
         raftpb::ConfChangeType::ConfChangeRemoveNode as i32,
@@ -284,9 +284,9 @@ fn a_learner_becomes_the_voter_of_its_own_forced_cluster() {
 }
 
 #[test]
-fn who_was_removed_cannot_force_a_cluster() {
+fn a_removed_member_cannot_force_a_cluster() {
     let name = "3.7.1-set-removed";
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let member = expectation(name)["info"]["removed"].as_str().expect("a name").to_owned();
     let mut config = config(unpack(name, dir.path()).join(&member), &member);
     (config.force_new_cluster, config.others_given_up) = (true, true);
@@ -296,7 +296,7 @@ fn who_was_removed_cannot_force_a_cluster() {
 
 /// Corrupts the membership in a database of etcd 3.5, as that release's bugs did, and starts on it.
 fn start_on_changed(change: impl Fn(&mut Batch, Member)) -> Result<Vec<Note>, OpenError> {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let config = config(unpack("3.5.33-set-plain", dir.path()).join("m1"), "m1");
     let members = open(&config).expect("opens").cluster.members();
     let (backend, mut committer) =
@@ -313,7 +313,7 @@ fn start_on_changed(change: impl Fn(&mut Batch, Member)) -> Result<Vec<Note>, Op
 }
 
 #[test]
-fn a_database_of_3_5_that_differs_from_its_v2_store() {
+fn a_3_5_database_that_contradicts_its_v2_store_is_repaired_or_refused() {
     let put = |batch: &mut Batch, member: &Member| {
         batch.put(Bucket::Members, schema::member_key(member.id()), member.to_json())
     };
@@ -321,7 +321,7 @@ fn a_database_of_3_5_that_differs_from_its_v2_store() {
         member.is_learner = true;
         put(batch, &member);
     });
-    assert_eq!(promoted.expect("mended"), [Note::PromotedVoter(MemberId(0x62b63c6d19d2cc5f))]);
+    assert_eq!(promoted.expect("repaired"), [Note::PromotedVoter(MemberId(0x62b63c6d19d2cc5f))]);
     let zombie = start_on_changed(|batch, mut member| {
         member.id = 7;
         put(batch, &member);

@@ -18,7 +18,7 @@ use world::os::SplitMix;
 use world::sim::{Fault, SimDisk};
 use world::{DynDisk, OpenMode};
 
-use crate::crash::{picture, random_request};
+use crate::crash::{member_state, random_request};
 use crate::node::{Node, Stopped};
 
 const LEARNER: u64 = 0x1ea2;
@@ -42,7 +42,7 @@ fn leader() -> Node {
     };
     let id = node.parts.ids.next();
     let added = node.propose(id, EntryKind::ConfChange, MemberChange::Add(learner).to_entry(id));
-    added.expect("goes on").expect("is added");
+    added.expect("keeps running").expect("is added");
     node
 }
 
@@ -66,14 +66,14 @@ fn file(disk: &DynDisk, config: &Config) -> DatabaseFile {
     }
 }
 
-fn work(leader: &mut Node, rng: &mut SplitMix, requests: usize) {
+fn send_random_requests(leader: &mut Node, rng: &mut SplitMix, requests: usize) {
     for _ in 0..requests {
         let (body, raw) = random_request(rng, leader.parts.store.revision());
         if matches!(body, Body::Alarm) {
             // A NOSPACE alarm would block the tests' later writes.
             continue;
         }
-        let _ = leader.try_request(body, &raw).expect("the leader goes on");
+        let _ = leader.try_request(body, &raw).expect("the leader keeps running");
     }
     leader.finish_compactions();
 }
@@ -136,15 +136,15 @@ fn receive(
 }
 
 #[test]
-fn a_snapshot_is_of_one_commit() {
+fn a_snapshot_reflects_exactly_one_commit() {
     let (mut leader, mut rng) = (leader(), SplitMix(5));
-    work(&mut leader, &mut rng, 30);
+    send_random_requests(&mut leader, &mut rng, 30);
     let outgoing = take(&mut leader);
     let applied = leader.parts.progress.applied();
     assert_eq!(outgoing.index(), applied);
     let metadata = outgoing.snapshot().metadata.clone().expect("metadata");
     assert_eq!(metadata.term, Some(leader.parts.progress.term().0));
-    let conf_state = metadata.conf_state.expect("who votes");
+    let conf_state = metadata.conf_state.expect("a conf state");
     assert_eq!(
         (conf_state.voters, conf_state.learners),
         (vec![leader.parts.member_id.0], vec![LEARNER])
@@ -168,29 +168,29 @@ fn a_snapshot_is_of_one_commit() {
         backend::Backend::open(&disk.dyn_disk(), Path::new("/db"), backend::Options::default()).expect("opens");
     assert_eq!(backend.consistent_index(), applied);
     // A new snapshot also excludes the entries that the database has not committed yet.
-    let behind = Outgoing::take(&leader.parts.backend).expect("a snapshot");
-    assert_eq!(behind.index(), RaftIndex(applied.0 + 1));
+    let stale = Outgoing::take(&leader.parts.backend).expect("a snapshot");
+    assert_eq!(stale.index(), RaftIndex(applied.0 + 1));
 }
 
 #[test]
-fn every_handle_shows_the_new_state() {
+fn every_handle_sees_the_installed_snapshot() {
     let (mut leader, mut rng) = (leader(), SplitMix(7));
-    work(&mut leader, &mut rng, 40);
+    send_random_requests(&mut leader, &mut rng, 40);
     let (disk, config) = (SimDisk::new(), learner_config(&leader));
     let mut node = Node::open(&disk.dyn_disk(), &config, 1).expect("opens");
     let first = take(&mut leader);
-    receive(&mut node, &disk.dyn_disk(), &config, &leader, &first).expect("goes on");
+    receive(&mut node, &disk.dyn_disk(), &config, &leader, &first).expect("keeps running");
     assert_eq!(node.parts.progress.applied(), first.index());
-    let answer = node
+    let response = node
         .sent
         .iter()
         .find(|message| message.r#type == Some(MessageType::MsgAppResp as i32));
     assert_eq!(
-        answer.and_then(|message| message.index),
+        response.and_then(|message| message.index),
         Some(first.index().0),
-        "the leader is told"
+        "the snapshot is acknowledged"
     );
-    assert_eq!(picture(&mut node), picture(&mut leader));
+    assert_eq!(member_state(&mut node), member_state(&mut leader));
 
     let stream = node.parts.store.watch_hub().open_stream(Arc::new(|| {}));
     let watch = pb::WatchCreateRequest {
@@ -202,18 +202,20 @@ fn every_handle_shows_the_new_state() {
     stream.handle(pb::WatchRequest {
         request_union: Some(create),
     });
-    let hear = |node: &Node| {
-        let mut answers = Vec::new();
-        node.parts.store.watch_hub().pump();
+    let poll_watch = |node: &Node| {
+        let mut responses = Vec::new();
+        node.parts.store.watch_hub().dispatch();
         let header = pb::ResponseHeader::default();
-        while let mvcc::watch::Polled::More = stream.poll(&node.parts.store, &header, &mut answers).expect("history") {}
-        answers
+        while let mvcc::watch::Polled::More = stream.poll(&node.parts.store, &header, &mut responses).expect("history")
+        {
+        }
+        responses
     };
-    hear(&node);
+    poll_watch(&node);
     put(&mut leader, "while it was away");
     let second = take(&mut leader);
-    receive(&mut node, &disk.dyn_disk(), &config, &leader, &second).expect("goes on");
-    assert_eq!(picture(&mut node), picture(&mut leader));
+    receive(&mut node, &disk.dyn_disk(), &config, &leader, &second).expect("keeps running");
+    assert_eq!(member_state(&mut node), member_state(&mut leader));
     let (own, other) = (&node.parts, &leader.parts);
     assert_eq!(own.cluster.members(), other.cluster.members());
     assert_eq!(own.cluster.version(), other.cluster.version());
@@ -222,7 +224,7 @@ fn every_handle_shows_the_new_state() {
         own.backend.view().hash().expect("a hash"),
         other.backend.view().hash().expect("a hash")
     );
-    let seen: Vec<i64> = hear(&node).iter().map(|answer| answer.revision).collect();
+    let seen: Vec<i64> = poll_watch(&node).iter().map(|response| response.revision).collect();
     let revision = node.parts.store.revision();
     assert_eq!(seen.last(), Some(&revision), "the watcher has seen what it missed");
 
@@ -233,8 +235,8 @@ fn every_handle_shows_the_new_state() {
         kind: EntryKind::Normal,
         data: wrapped_put(&leader, "behind"),
     };
-    let mut done = member::apply::ApplyOutcome::default();
-    node.parts.applier.apply(Duration::ZERO, &[entry], &mut done).expect("applies");
+    let mut outcome = member::apply::ApplyOutcome::default();
+    node.parts.applier.apply(Duration::ZERO, &[entry], &mut outcome).expect("applies");
     node.commit().expect("commits");
     assert_eq!(node.parts.backend.committed_index(), RaftIndex(second.index().0 + 1));
     drop(node);
@@ -259,57 +261,57 @@ fn wrapped_put(leader: &Node, key: &str) -> Bytes {
 /// After a power loss at any disk call, the member starts with its old state or with the snapshot. It has the snapshot
 /// if it acknowledged it, and can otherwise receive it again.
 #[test]
-fn receiving_survives_power_cuts() {
+fn receiving_a_snapshot_survives_power_loss() {
     let (mut leader, mut rng) = (leader(), SplitMix(11));
-    work(&mut leader, &mut rng, 40);
+    send_random_requests(&mut leader, &mut rng, 40);
     let config = learner_config(&leader);
-    let (first, before) = (take(&mut leader), picture(&mut leader));
-    work(&mut leader, &mut rng, 40);
-    let (second, after) = (take(&mut leader), picture(&mut leader));
-    let begin = || {
+    let (first, before) = (take(&mut leader), member_state(&mut leader));
+    send_random_requests(&mut leader, &mut rng, 40);
+    let (second, after) = (take(&mut leader), member_state(&mut leader));
+    let set_up = || {
         let disk = SimDisk::new();
         let mut node = Node::open(&disk.dyn_disk(), &config, 1).expect("opens");
-        receive(&mut node, &disk.dyn_disk(), &config, &leader, &first).expect("goes on");
+        receive(&mut node, &disk.dyn_disk(), &config, &leader, &first).expect("keeps running");
         node.sent.clear();
         (disk, node)
     };
-    let (whole, mut node) = begin();
-    let from = whole.calls();
-    receive(&mut node, &whole.dyn_disk(), &config, &leader, &second).expect("goes on");
-    assert_eq!(picture(&mut node), after);
+    let (intact, mut node) = set_up();
+    let from = intact.calls();
+    receive(&mut node, &intact.dyn_disk(), &config, &leader, &second).expect("keeps running");
+    assert_eq!(member_state(&mut node), after);
     let (mut old, mut new) = (0, 0);
-    for at in from + 1..=whole.calls() {
-        let (disk, mut node) = begin();
+    for at in from + 1..=intact.calls() {
+        let (disk, mut node) = set_up();
         assert_eq!(disk.calls(), from);
         disk.fault_at(at, Fault::PowerCut);
         assert!(
             receive(&mut node, &disk.dyn_disk(), &config, &leader, &second).is_err(),
             "call {at}"
         );
-        let told = !node.sent.is_empty();
+        let was_acknowledged = !node.sent.is_empty();
         drop(node);
         let disk = disk.crash(at);
         let mut node = Node::open(&disk.dyn_disk(), &config, 2).unwrap_or_else(|error| panic!("call {at}: {error}"));
         node.tick().unwrap_or_else(|error| panic!("call {at}: {error:?}"));
-        let found = picture(&mut node);
+        let found = member_state(&mut node);
         if found == after {
             new += 1;
             continue;
         }
         assert_eq!(found, before, "call {at}");
-        assert!(!told, "call {at}: the leader was told of what is lost");
+        assert!(!was_acknowledged, "call {at}: an acknowledged snapshot was lost");
         old += 1;
         receive(&mut node, &disk.dyn_disk(), &config, &leader, &second)
             .unwrap_or_else(|error| panic!("call {at}: {error:?}"));
-        assert_eq!(picture(&mut node), after, "call {at}");
+        assert_eq!(member_state(&mut node), after, "call {at}");
     }
     assert!(old > 5 && new > 2, "{old} ended before the snapshot, {new} with it");
 }
 
 #[test]
-fn a_bad_image_costs_nothing() {
+fn a_missing_stale_or_corrupt_image_is_rejected() {
     let (mut leader, mut rng) = (leader(), SplitMix(3));
-    work(&mut leader, &mut rng, 20);
+    send_random_requests(&mut leader, &mut rng, 20);
     let (disk, config) = (SimDisk::new(), learner_config(&leader));
     let node = Node::open(&disk.dyn_disk(), &config, 1).expect("opens");
     let outgoing = take(&mut leader);
@@ -329,7 +331,7 @@ fn a_bad_image_costs_nothing() {
     assert!(incoming.check(&file).is_ok());
     // Corrupt every page after the two meta pages.
     for page in 2..outgoing.image_size() / 4096 {
-        disk.rot(&path, page * 4096 + 8, 0xff);
+        disk.flip_bits(&path, page * 4096 + 8, 0xff);
     }
     assert!(matches!(incoming.check(&file), Err(ReceiveError::Backend(_))));
     drop(node);

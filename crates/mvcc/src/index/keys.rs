@@ -34,12 +34,12 @@ pub(super) struct SortedKeys {
 }
 
 /// The first eight bytes as a big-endian integer, padded with zeros. Heads that differ compare like their strings.
-fn head(rest: &[u8]) -> u64 {
-    match rest.first_chunk::<8>() {
+fn head(suffix: &[u8]) -> u64 {
+    match suffix.first_chunk::<8>() {
         Some(chunk) => u64::from_be_bytes(*chunk),
         None => {
             let mut padded = [0; 8];
-            padded[..rest.len()].copy_from_slice(rest);
+            padded[..suffix.len()].copy_from_slice(suffix);
             u64::from_be_bytes(padded)
         }
     }
@@ -71,17 +71,17 @@ impl SortedKeys {
         &self.bytes[..self.prefix_len]
     }
 
-    fn rest(&self, at: usize) -> &[u8] {
+    fn suffix(&self, at: usize) -> &[u8] {
         let Span { offset, len } = self.spans[at];
         &self.bytes[offset as usize..][..len as usize]
     }
 
     /// Returns the position of `key`, or else its insertion position, like `slice::binary_search`.
     pub(super) fn search(&self, key: &[u8]) -> Result<usize, usize> {
-        let Some(rest) = key.strip_prefix(self.prefix()) else {
+        let Some(suffix) = key.strip_prefix(self.prefix()) else {
             return Err(if key < self.prefix() { 0 } else { self.len });
         };
-        let head = head(rest);
+        let head = head(suffix);
         let mut low = self.heads_below(head).min(self.len);
         if low == self.len || self.heads[low] != head {
             return Err(low);
@@ -89,7 +89,7 @@ impl SortedKeys {
         let mut high = low + self.heads[low..self.len].partition_point(|h| *h == head);
         while low < high {
             let middle = low.midpoint(high);
-            match self.rest(middle).cmp(rest) {
+            match self.suffix(middle).cmp(suffix) {
                 Ordering::Less => low = middle + 1,
                 Ordering::Equal => return Ok(middle),
                 Ordering::Greater => high = middle,
@@ -123,7 +123,7 @@ impl SortedKeys {
         scratch.extend_from_slice(self.prefix());
         for at in range {
             scratch.truncate(self.prefix_len);
-            scratch.extend_from_slice(self.rest(at));
+            scratch.extend_from_slice(self.suffix(at));
             if !visit(at, scratch) {
                 return false;
             }
@@ -132,12 +132,12 @@ impl SortedKeys {
     }
 
     pub(super) fn key(&self, at: usize) -> Vec<u8> {
-        [self.prefix(), self.rest(at)].concat()
+        [self.prefix(), self.suffix(at)].concat()
     }
 
     /// Inserts `key` at the position that [`SortedKeys::search`] returned. The list must not be full.
     pub(super) fn insert(&mut self, at: usize, key: &[u8]) {
-        assert!(self.len < CAPACITY, "more keys than a node holds");
+        assert!(self.len < CAPACITY, "node is full");
         if self.len == 0 {
             *self = SortedKeys {
                 prefix_len: key.len(),
@@ -149,18 +149,18 @@ impl SortedKeys {
         if common < self.prefix_len {
             *self = self.rebuilt(0..self.len, common);
         }
-        let rest = &key[common..];
-        if self.bytes.capacity() - self.bytes.len() < rest.len() {
+        let suffix = &key[common..];
+        if self.bytes.capacity() - self.bytes.len() < suffix.len() {
             // Grow in small steps: doubling would leave a third of the memory unused.
-            self.bytes.reserve_exact(rest.len().max(self.bytes.len() / 8));
+            self.bytes.reserve_exact(suffix.len().max(self.bytes.len() / 8));
         }
         // The request size limit keeps keys far below 4 GiB.
         let offset = u32::try_from(self.bytes.len()).expect("keys of a node exceed 4 GiB");
-        let len = u32::try_from(rest.len()).expect("key exceeds 4 GiB");
-        self.bytes.extend_from_slice(rest);
+        let len = u32::try_from(suffix.len()).expect("key exceeds 4 GiB");
+        self.bytes.extend_from_slice(suffix);
         self.heads.copy_within(at..self.len, at + 1);
         self.spans.copy_within(at..self.len, at + 1);
-        self.heads[at] = head(rest);
+        self.heads[at] = head(suffix);
         self.spans[at] = Span { offset, len };
         self.len += 1;
     }
@@ -173,14 +173,14 @@ impl SortedKeys {
         self.len -= 1;
         self.heads[self.len] = u64::MAX;
         if self.garbage * 2 > self.bytes.len() {
-            *self = self.tight(0..self.len);
+            *self = self.with_longest_prefix(0..self.len);
         }
     }
 
     /// Splits off the keys from `at` on. Each half gets its longest common prefix.
     pub(super) fn split_off(&mut self, at: usize) -> SortedKeys {
-        let right = self.tight(at..self.len);
-        *self = self.tight(0..at);
+        let right = self.with_longest_prefix(at..self.len);
+        *self = self.with_longest_prefix(0..at);
         right
     }
 
@@ -194,37 +194,40 @@ impl SortedKeys {
     }
 
     /// Copies `range`, with its longest common prefix.
-    fn tight(&self, range: Range<usize>) -> SortedKeys {
+    fn with_longest_prefix(&self, range: Range<usize>) -> SortedKeys {
         if range.is_empty() {
             return SortedKeys::default();
         }
-        let more = common_len(self.rest(range.start), self.rest(range.end - 1));
-        self.rebuilt(range, self.prefix_len + more)
+        let extra = common_len(self.suffix(range.start), self.suffix(range.end - 1));
+        self.rebuilt(range, self.prefix_len + extra)
     }
 
     /// A copy of `range` with a prefix of `prefix_len` bytes, which the keys must share.
     fn rebuilt(&self, range: Range<usize>, prefix_len: usize) -> SortedKeys {
         // The bytes that move from the suffixes to the prefix, or the other way.
         let cut = prefix_len.saturating_sub(self.prefix_len);
-        let back = &self.prefix()[prefix_len.min(self.prefix_len)..];
-        let rests: usize = self.spans[range.clone()].iter().map(|s| s.len as usize + back.len() - cut).sum();
+        let moved_prefix = &self.prefix()[prefix_len.min(self.prefix_len)..];
+        let suffix_bytes: usize = self.spans[range.clone()]
+            .iter()
+            .map(|s| s.len as usize + moved_prefix.len() - cut)
+            .sum();
         let mut new = SortedKeys {
             len: range.len(),
             prefix_len,
-            bytes: Vec::with_capacity(prefix_len + rests),
+            bytes: Vec::with_capacity(prefix_len + suffix_bytes),
             ..SortedKeys::default()
         };
         new.bytes.extend_from_slice(&self.prefix()[..prefix_len.min(self.prefix_len)]);
-        new.bytes.extend_from_slice(&self.rest(range.start)[..cut]);
+        new.bytes.extend_from_slice(&self.suffix(range.start)[..cut]);
         for (to, from) in range.enumerate() {
             let offset = new.bytes.len();
-            new.bytes.extend_from_slice(back);
-            new.bytes.extend_from_slice(&self.rest(from)[cut..]);
-            let rest = &new.bytes[offset..];
-            new.heads[to] = head(rest);
+            new.bytes.extend_from_slice(moved_prefix);
+            new.bytes.extend_from_slice(&self.suffix(from)[cut..]);
+            let suffix = &new.bytes[offset..];
+            new.heads[to] = head(suffix);
             new.spans[to] = Span {
                 offset: offset as u32,
-                len: rest.len() as u32,
+                len: suffix.len() as u32,
             };
         }
         new
@@ -242,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn search_among_keys_that_share_heads() {
+    fn search_distinguishes_keys_with_equal_heads() {
         let mut keys = SortedKeys::default();
         let mut model: Vec<Vec<u8>> = vec![
             b"".to_vec(),
@@ -285,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn separators_lie_between() {
+    fn separator_is_the_shortest_key_in_between() {
         assert_eq!(separator(b"abc", b"abd"), b"abd");
         assert_eq!(separator(b"abc", b"b123"), b"b");
         assert_eq!(separator(b"a", b"a\0\0"), b"a\0");

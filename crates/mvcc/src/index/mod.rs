@@ -4,8 +4,8 @@
 //! revision of a key to fetch. There is one writer and many readers; a long read releases the lock after each bounded
 //! slice of keys. The index holds no values, and never accesses the database.
 
+mod generations;
 mod keys;
-mod lives;
 mod recent;
 #[cfg(test)]
 mod tests;
@@ -19,9 +19,11 @@ use parking_lot::RwLock;
 
 use crate::usage::Sizes;
 
-use recent::Recent;
+use recent::RecentChanges;
 use tree::{Tree, Visit, Walk};
 use versions::Versions;
+
+pub use crate::deprecated::index::*;
 
 /// Keys that a walk visits before it releases the lock.
 const SLICE_KEYS: usize = 512;
@@ -80,7 +82,7 @@ pub struct KeyRevision {
 
 /// The effect of a put on its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Entered {
+pub struct PutOutcome {
     /// `create_revision` of the new key-value pair.
     pub created: i64,
     /// `version` of the new key-value pair.
@@ -145,7 +147,7 @@ struct State {
     tree: Tree,
     /// The highest main revision in the index.
     newest: i64,
-    recent: Recent,
+    recent: RecentChanges,
 }
 
 /// The key index. All methods take `&self`, but only one writer at a time may put or delete. Compaction may run
@@ -161,19 +163,25 @@ impl KeyIndex {
     }
 
     /// Records a put. `revision` must be greater than all earlier revisions of the key.
-    pub fn put(&self, key: &[u8], revision: Revision, leased: bool) -> Entered {
+    pub fn put(&self, key: &[u8], revision: Revision, leased: bool) -> PutOutcome {
         self.put_sized(key, revision, leased, 0).0
     }
 
     /// As [`KeyIndex::put`], with the length of the key plus its value. Also returns the previous length.
-    pub(crate) fn put_sized(&self, key: &[u8], revision: Revision, leased: bool, size: u32) -> (Entered, Option<u32>) {
+    pub(crate) fn put_sized(
+        &self,
+        key: &[u8],
+        revision: Revision,
+        leased: bool,
+        size: u32,
+    ) -> (PutOutcome, Option<u32>) {
         let mut state = self.state.write();
-        let (entered, previous_size) = state.tree.put(key, revision, leased, size);
+        let (outcome, previous_size) = state.tree.put(key, revision, leased, size);
         state.newest = state.newest.max(revision.main);
-        if entered.previous.is_none() {
-            state.recent.born(revision.main, key);
+        if outcome.previous.is_none() {
+            state.recent.record_create(revision.main, key);
         }
-        (entered, previous_size)
+        (outcome, previous_size)
     }
 
     /// The length of the key plus its newest value, if the key exists.
@@ -196,7 +204,7 @@ impl KeyIndex {
         let mut state = self.state.write();
         let before = state.tree.tombstone(key, revision)?;
         state.newest = state.newest.max(revision.main);
-        state.recent.died(revision.main, key);
+        state.recent.record_delete(revision.main, key);
         Ok(before)
     }
 
@@ -283,7 +291,7 @@ impl KeyIndex {
             let state = self.state.read();
             let live_only = at.is_some_and(|at| at >= state.newest);
             match slice(&state, &from, end, live_only) {
-                Walk::From(next) => from = next.into(),
+                Walk::Resume(next) => from = next.into(),
                 Walk::Done | Walk::Stopped => return,
             }
         }
@@ -298,8 +306,8 @@ impl KeyIndex {
             if at >= state.newest {
                 return newest;
             }
-            if let Some(gained) = state.recent.gained_since(at, range) {
-                return newest.checked_add_signed(-gained).expect("more keys born than live");
+            if let Some(net_created) = state.recent.net_created_since(at, range) {
+                return newest.checked_add_signed(-net_created).expect("more keys created than exist");
             }
         }
         self.revisions(range, at, 0, &mut |_| ControlFlow::Continue(())) as u64
@@ -323,7 +331,7 @@ impl KeyIndex {
     pub fn compact_step(&self, compaction: &mut Compaction, max_keys: usize) -> bool {
         let Compaction { revision, next, kept } = compaction;
         let Some(from) = next.take() else { return true };
-        if let Walk::From(key) = self.state.write().tree.compact(&from, *revision, max_keys, &mut |r| kept.push(r)) {
+        if let Walk::Resume(key) = self.state.write().tree.compact(&from, *revision, max_keys, &mut |r| kept.push(r)) {
             *next = Some(key);
         }
         next.is_none()
@@ -363,7 +371,7 @@ impl KeyIndex {
         let mut state = self.state.write();
         for (key, revision, stored, size) in entries {
             state.newest = state.newest.max(revision.main);
-            let previous = state.tree.change(key, &mut |versions| {
+            let previous = state.tree.modify(key, &mut |versions| {
                 let Some(versions) = versions else {
                     let mut versions = Versions::restored(revision, stored);
                     versions.set_size(size);
@@ -380,7 +388,7 @@ impl KeyIndex {
             account(key, Sizes::of_record(size, matches!(stored, Stored::Tombstone), previous));
         }
         let newest = state.newest;
-        state.recent.begin(newest);
+        state.recent.reset(newest);
     }
 
     /// The number of keys, including deleted ones that are not yet compacted.

@@ -13,12 +13,12 @@ use api::Revision;
 
 use super::keys::{CAPACITY, SortedKeys, separator};
 use super::versions::Versions;
-use super::{Entered, NoSuchKey, Until};
+use super::{NoSuchKey, PutOutcome, Until};
 
 /// The maximum number of keys in a leaf, or of children in an inner node. A node has one more just before it splits.
-const WIDTH: usize = CAPACITY - 1;
+const MAX_WIDTH: usize = CAPACITY - 1;
 /// Compaction merges two adjacent nodes if their combined width is at most this.
-const MERGED: usize = WIDTH * 3 / 4;
+const MAX_MERGED_WIDTH: usize = MAX_WIDTH * 3 / 4;
 
 #[derive(Debug)]
 pub(super) struct Tree {
@@ -57,12 +57,12 @@ struct Inner {
 
 /// Updates a key's versions in place. For a key that is not in the tree, it gets `None`, and may return versions to
 /// insert.
-type Act<'a, T> = dyn FnMut(Option<&mut Versions>) -> (T, Option<Versions>) + 'a;
+type UpdateFn<'a, T> = dyn FnMut(Option<&mut Versions>) -> (T, Option<Versions>) + 'a;
 
 /// The result of an update, with the changes that the parent nodes must apply.
-struct Mend<T> {
+struct Fixup<T> {
     result: T,
-    live: i64,
+    live_delta: i64,
     added: bool,
     split: Option<(Vec<u8>, Child)>,
 }
@@ -75,7 +75,7 @@ pub(super) enum Walk {
     /// The visitor stopped, or the range ended inside a leaf.
     Stopped,
     /// The budget is spent. Resume from this key.
-    From(Vec<u8>),
+    Resume(Vec<u8>),
 }
 
 impl Default for Tree {
@@ -110,8 +110,8 @@ impl Tree {
     }
 
     /// Also returns the size that the key had.
-    pub(super) fn put(&mut self, key: &[u8], revision: Revision, leased: bool, size: u32) -> (Entered, Option<u32>) {
-        self.change(key, &mut |versions| match versions {
+    pub(super) fn put(&mut self, key: &[u8], revision: Revision, leased: bool, size: u32) -> (PutOutcome, Option<u32>) {
+        self.modify(key, &mut |versions| match versions {
             Some(versions) => {
                 let previous = versions.live_size();
                 versions.set_size(size);
@@ -120,27 +120,27 @@ impl Tree {
             None => {
                 let mut versions = Versions::first(revision, leased);
                 versions.set_size(size);
-                let entered = Entered {
+                let outcome = PutOutcome {
                     created: revision.main,
                     version: 1,
                     previous: None,
                 };
-                ((entered, None), Some(versions))
+                ((outcome, None), Some(versions))
             }
         })
     }
 
     pub(super) fn tombstone(&mut self, key: &[u8], revision: Revision) -> Result<Revision, NoSuchKey> {
-        self.change(key, &mut |versions| {
+        self.modify(key, &mut |versions| {
             (versions.ok_or(NoSuchKey).and_then(|v| v.tombstone(revision)), None)
         })
     }
 
     /// Runs `update` on the key's versions, and inserts the key if `update` returns new ones.
-    pub(super) fn change<T>(&mut self, key: &[u8], act: &mut Act<'_, T>) -> T {
-        let mend = self.root.change(key, act);
-        self.len += usize::from(mend.added);
-        if let Some((key, right)) = mend.split {
+    pub(super) fn modify<T>(&mut self, key: &[u8], update: &mut UpdateFn<'_, T>) -> T {
+        let fixup = self.root.modify(key, update);
+        self.len += usize::from(fixup.added);
+        if let Some((key, right)) = fixup.split {
             let mut separators = SortedKeys::default();
             separators.insert(0, &key);
             let live = self.root.live + right.live;
@@ -154,7 +154,7 @@ impl Tree {
                 node: Node::Inner(Box::new(inner)),
             };
         }
-        mend.result
+        fixup.result
     }
 
     /// Counts the keys of a range that exist at the newest revision.
@@ -179,7 +179,7 @@ impl Tree {
         let mut visitor = Visitor {
             end,
             live_only,
-            left: budget,
+            remaining: budget,
             scratch: Vec::new(),
             visit,
         };
@@ -190,7 +190,7 @@ impl Tree {
     pub(super) fn compact(&mut self, from: &[u8], at: i64, budget: usize, kept: &mut dyn FnMut(Revision)) -> Walk {
         let mut compactor = Compactor {
             at,
-            left: budget,
+            remaining: budget,
             removed: 0,
             kept,
         };
@@ -210,7 +210,7 @@ impl Tree {
 struct Visitor<'a, 'v> {
     end: Option<&'a [u8]>,
     live_only: bool,
-    left: usize,
+    remaining: usize,
     scratch: Vec<u8>,
     visit: Visit<'v>,
 }
@@ -223,23 +223,23 @@ pub(super) enum Visit<'a> {
 
 struct Compactor<'a> {
     at: i64,
-    left: usize,
+    remaining: usize,
     removed: usize,
     kept: &'a mut dyn FnMut(Revision),
 }
 
 impl Child {
-    fn change<T>(&mut self, key: &[u8], act: &mut Act<'_, T>) -> Mend<T> {
-        let mut mend = match &mut self.node {
-            Node::Leaf(leaf) => leaf.change(key, act),
-            Node::Inner(inner) => inner.change(key, act),
+    fn modify<T>(&mut self, key: &[u8], update: &mut UpdateFn<'_, T>) -> Fixup<T> {
+        let mut fixup = match &mut self.node {
+            Node::Leaf(leaf) => leaf.modify(key, update),
+            Node::Inner(inner) => inner.modify(key, update),
         };
-        self.live = self.live.checked_add_signed(mend.live).expect("live keys below zero");
-        if let Some((_, right)) = &mut mend.split {
-            right.live = right.node.counted();
+        self.live = self.live.checked_add_signed(fixup.live_delta).expect("live key count underflows");
+        if let Some((_, right)) = &mut fixup.split {
+            right.live = right.node.count_live();
             self.live -= right.live;
         }
-        mend
+        fixup
     }
 
     fn count(&self, from: Option<&[u8]>, end: Option<&[u8]>) -> u64 {
@@ -272,8 +272,8 @@ impl Child {
                     if i > first && visitor.end.is_some_and(|end| inner.begins_at_or_above(i, end)) {
                         return Walk::Done;
                     }
-                    if i > first && visitor.left == 0 {
-                        return Walk::From(inner.separators.key(i - 1));
+                    if i > first && visitor.remaining == 0 {
+                        return Walk::Resume(inner.separators.key(i - 1));
                     }
                     if visitor.live_only && child.live == 0 {
                         continue;
@@ -300,8 +300,8 @@ impl Child {
         let mut walk = Walk::Done;
         let mut end = first;
         while end < inner.children.len() {
-            if end > first && compactor.left == 0 {
-                walk = Walk::From(inner.separators.key(end - 1));
+            if end > first && compactor.remaining == 0 {
+                walk = Walk::Resume(inner.separators.key(end - 1));
                 break;
             }
             walk = inner.children[end].compact(if end == first { from } else { None }, compactor);
@@ -310,13 +310,13 @@ impl Child {
                 break;
             }
         }
-        inner.tidy(first, end);
+        inner.rebalance(first, end);
         walk
     }
 }
 
 impl Node {
-    fn counted(&self) -> u64 {
+    fn count_live(&self) -> u64 {
         match self {
             Node::Leaf(leaf) => leaf.versions().iter().filter(|v| v.live()).count() as u64,
             Node::Inner(inner) => inner.children.iter().map(|child| child.live).sum(),
@@ -345,27 +345,27 @@ impl Leaf {
         &self.versions[..self.keys.len()]
     }
 
-    fn change<T>(&mut self, key: &[u8], act: &mut Act<'_, T>) -> Mend<T> {
+    fn modify<T>(&mut self, key: &[u8], update: &mut UpdateFn<'_, T>) -> Fixup<T> {
         let at = match self.keys.search(key) {
             Ok(at) => {
                 let versions = &mut self.versions[at];
                 let before = versions.live();
-                let (result, _) = act(Some(versions));
+                let (result, _) = update(Some(versions));
                 let live = i64::from(versions.live()) - i64::from(before);
-                return Mend {
+                return Fixup {
                     result,
-                    live,
+                    live_delta: live,
                     added: false,
                     split: None,
                 };
             }
             Err(at) => at,
         };
-        let (result, fresh) = act(None);
-        let Some(versions) = fresh else {
-            return Mend {
+        let (result, new_versions) = update(None);
+        let Some(versions) = new_versions else {
+            return Fixup {
                 result,
-                live: 0,
+                live_delta: 0,
                 added: false,
                 split: None,
             };
@@ -375,10 +375,10 @@ impl Leaf {
         let len = self.keys.len();
         self.versions[at..len].rotate_right(1);
         self.versions[at] = versions;
-        let split = (len > WIDTH).then(|| self.split(at));
-        Mend {
+        let split = (len > MAX_WIDTH).then(|| self.split(at));
+        Fixup {
             result,
-            live,
+            live_delta: live,
             added: true,
             split,
         }
@@ -405,21 +405,21 @@ impl Leaf {
     }
 
     fn between(&self, from: Option<&[u8]>, end: Option<&[u8]>) -> std::ops::Range<usize> {
-        let place = |key| self.keys.search(key).unwrap_or_else(|at| at);
-        let start = from.map_or(0, place);
-        start..end.map_or(self.keys.len(), place).max(start)
+        let position = |key| self.keys.search(key).unwrap_or_else(|at| at);
+        let start = from.map_or(0, position);
+        start..end.map_or(self.keys.len(), position).max(start)
     }
 
     fn visit(&self, from: Option<&[u8]>, visitor: &mut Visitor<'_, '_>) -> Walk {
         let range = self.between(from, visitor.end);
         let at_end = range.end < self.keys.len();
-        visitor.left = visitor.left.saturating_sub(range.len());
+        visitor.remaining = visitor.remaining.saturating_sub(range.len());
         let Visitor { scratch, visit, .. } = visitor;
-        let whole = match visit {
+        let visited_all = match visit {
             Visit::Keys(visit) => self.keys.visit(range, scratch, |at, key| visit(key, &self.versions[at])),
             Visit::Versions(visit) => self.versions[range].iter().all(visit),
         };
-        match (whole, at_end) {
+        match (visited_all, at_end) {
             // The visitor stopped or the range ends in this leaf, so skip the later leaves.
             (false, _) | (true, true) => Walk::Stopped,
             (true, false) => Walk::Done,
@@ -427,7 +427,7 @@ impl Leaf {
     }
 
     fn compact(&mut self, from: Option<&[u8]>, compactor: &mut Compactor<'_>) {
-        compactor.left = compactor.left.saturating_sub(self.keys.len());
+        compactor.remaining = compactor.remaining.saturating_sub(self.keys.len());
         // Keys before `from` were compacted by an earlier slice, before this leaf was merged or split.
         let mut at = self.between(from, None).start;
         while at < self.keys.len() {

@@ -5,31 +5,31 @@
 
 use api::Revision;
 
-use super::lives::{Life, Lives};
-use super::{Entered, KeyRevision, NoSuchKey, Stored};
+use super::generations::{Generation, Generations};
+use super::{KeyRevision, NoSuchKey, PutOutcome, Stored};
 
 /// The bit of a packed sub revision that marks a put with a lease.
 const LEASED: u32 = 1 << 31;
 
 /// A revision and its lease flag, in 12 bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Packed {
+pub(super) struct PackedRevision {
     high: u32,
     low: u32,
     /// Includes the [`LEASED`] bit.
     sub: u32,
 }
 
-impl Packed {
-    fn new(revision: Revision, leased: bool) -> Packed {
+impl PackedRevision {
+    fn new(revision: Revision, leased: bool) -> PackedRevision {
         assert!(revision.main >= 0, "negative revision");
         // A transaction cannot make 2^31 changes: the request size is limited, and each change takes memory.
         let sub = u32::try_from(revision.sub).ok().filter(|sub| *sub < LEASED);
         let sub = sub.expect("sub revision exceeds 2^31");
-        Packed::at(revision.main, if leased { sub | LEASED } else { sub })
+        PackedRevision::from_parts(revision.main, if leased { sub | LEASED } else { sub })
     }
-    fn at(main: i64, sub: u32) -> Packed {
-        Packed {
+    fn from_parts(main: i64, sub: u32) -> PackedRevision {
+        PackedRevision {
             high: (main >> 32) as u32,
             low: main as u32,
             sub,
@@ -45,7 +45,7 @@ impl Packed {
         }
     }
     /// The state of a key whose last change is this revision.
-    pub fn found(self, created: i64, version: i64) -> KeyRevision {
+    pub fn key_revision(self, created: i64, version: i64) -> KeyRevision {
         KeyRevision {
             modified: self.revision(),
             created,
@@ -57,14 +57,14 @@ impl Packed {
 
 /// An older revision. `main` is its distance from the newest main revision, and `sub` includes the [`LEASED`] bit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Back {
+pub(super) struct RelativeRevision {
     main: u32,
     sub: u32,
 }
 
-impl Back {
-    fn from(self, newest: Packed) -> Packed {
-        Packed::at(newest.main() - i64::from(self.main), self.sub)
+impl RelativeRevision {
+    fn resolve(self, newest: PackedRevision) -> PackedRevision {
+        PackedRevision::from_parts(newest.main() - i64::from(self.main), self.sub)
     }
 }
 
@@ -77,13 +77,17 @@ pub(super) enum Versions {
         count: u8,
         closed: bool,
         version: u32,
-        created_back: u32,
-        newest: Packed,
-        older: [Back; 2],
+        created_offset: u32,
+        newest: PackedRevision,
+        older: [RelativeRevision; 2],
         size: u32,
     },
     /// The general form. `head` caches the newest state, which most reads ask for.
-    Many { head: Head, size: u32, lives: Box<Lives> },
+    Boxed {
+        head: Head,
+        size: u32,
+        generations: Box<Generations>,
+    },
 }
 
 /// The newest state of a key.
@@ -92,8 +96,8 @@ pub(super) struct Head {
     pub closed: bool,
     /// 0 if the version or the offset does not fit in 32 bits. Both must then be read from the generations.
     pub version: u32,
-    pub created_back: u32,
-    pub newest: Packed,
+    pub created_offset: u32,
+    pub newest: PackedRevision,
 }
 
 impl Versions {
@@ -102,22 +106,22 @@ impl Versions {
         count: 1,
         closed: true,
         version: 0,
-        created_back: 0,
-        newest: Packed { high: 0, low: 0, sub: 0 },
-        older: [Back { main: 0, sub: 0 }; 2],
+        created_offset: 0,
+        newest: PackedRevision { high: 0, low: 0, sub: 0 },
+        older: [RelativeRevision { main: 0, sub: 0 }; 2],
         size: 0,
     };
 
     /// A key's first put.
     pub(super) fn first(revision: Revision, leased: bool) -> Versions {
-        let newest = Packed::new(revision, leased);
+        let newest = PackedRevision::new(revision, leased);
         Versions::Inline {
             count: 1,
             closed: false,
             version: 1,
-            created_back: 0,
+            created_offset: 0,
             newest,
-            older: [Back::default(); 2],
+            older: [RelativeRevision::default(); 2],
             size: 0,
         }
     }
@@ -129,16 +133,19 @@ impl Versions {
             // The rest of its generation is compacted.
             Stored::Tombstone => (0, 1, false, true),
         };
-        let life = Life {
+        let generation = Generation {
             created,
             version,
-            revisions: vec![Packed::new(revision, leased)],
+            revisions: vec![PackedRevision::new(revision, leased)],
         };
-        let lives = Lives { lives: vec![life], closed };
-        let mut versions = Versions::Many {
-            head: lives.head(),
+        let generations = Generations {
+            list: vec![generation],
+            closed,
+        };
+        let mut versions = Versions::Boxed {
+            head: generations.head(),
             size: 0,
-            lives: Box::new(lives),
+            generations: Box::new(generations),
         };
         versions.shrink();
         versions
@@ -147,25 +154,25 @@ impl Versions {
     pub(super) fn live(&self) -> bool {
         match self {
             Versions::Inline { closed, .. } => !closed,
-            Versions::Many { head, .. } => !head.closed,
+            Versions::Boxed { head, .. } => !head.closed,
         }
     }
 
     /// The length of the key plus its value, if the key exists.
     pub(super) fn live_size(&self) -> Option<u32> {
-        let (Versions::Inline { size, .. } | Versions::Many { size, .. }) = self;
+        let (Versions::Inline { size, .. } | Versions::Boxed { size, .. }) = self;
         self.live().then_some(*size)
     }
 
     pub(super) fn set_size(&mut self, new: u32) {
-        let (Versions::Inline { size, .. } | Versions::Many { size, .. }) = self;
+        let (Versions::Inline { size, .. } | Versions::Boxed { size, .. }) = self;
         *size = new;
     }
 
     pub(super) fn newest(&self) -> Revision {
         match self {
             Versions::Inline { newest, .. } => newest.revision(),
-            Versions::Many { head, .. } => head.newest.revision(),
+            Versions::Boxed { head, .. } => head.newest.revision(),
         }
     }
 
@@ -176,44 +183,47 @@ impl Versions {
                 count,
                 closed,
                 version,
-                created_back,
+                created_offset,
                 newest,
                 older,
                 ..
             } => {
                 let main = newest.main();
-                let created = main - i64::from(*created_back);
+                let created = main - i64::from(*created_offset);
                 if main <= at {
-                    return (!closed).then(|| newest.found(created, i64::from(*version)));
+                    return (!closed).then(|| newest.key_revision(created, i64::from(*version)));
                 }
-                let mut older = older[..usize::from(*count) - 1].iter().map(|back| back.from(*newest)).enumerate();
+                let mut older = older[..usize::from(*count) - 1]
+                    .iter()
+                    .map(|offset| offset.resolve(*newest))
+                    .enumerate();
                 let (i, modified) = older.find(|(_, revision)| revision.main() <= at)?;
-                Some(modified.found(created, i64::from(*version) - 1 - i as i64))
+                Some(modified.key_revision(created, i64::from(*version) - 1 - i as i64))
             }
-            Versions::Many { head, lives, .. } => {
+            Versions::Boxed { head, generations, .. } => {
                 let main = head.newest.main();
                 if main > at || (head.version == 0 && !head.closed) {
-                    return lives.get(at);
+                    return generations.get(at);
                 }
-                let created = main - i64::from(head.created_back);
-                (!head.closed).then(|| head.newest.found(created, i64::from(head.version)))
+                let created = main - i64::from(head.created_offset);
+                (!head.closed).then(|| head.newest.key_revision(created, i64::from(head.version)))
             }
         }
     }
 
-    pub(super) fn put(&mut self, revision: Revision, leased: bool) -> Entered {
+    pub(super) fn put(&mut self, revision: Revision, leased: bool) -> PutOutcome {
         let before = self.newest();
         assert!(revision > before, "put at {revision:?}, which is not above {before:?}");
         if self.live() {
-            let (created, version) = self.push(Packed::new(revision, leased));
-            return Entered {
+            let (created, version) = self.push(PackedRevision::new(revision, leased));
+            return PutOutcome {
                 created,
                 version,
                 previous: Some(before),
             };
         }
-        self.widely(|lives| lives.rise(Packed::new(revision, leased)));
-        Entered {
+        self.modify_boxed(|generations| generations.begin_generation(PackedRevision::new(revision, leased)));
+        PutOutcome {
             created: revision.main,
             version: 1,
             previous: None,
@@ -226,54 +236,54 @@ impl Versions {
         }
         let before = self.newest();
         assert!(revision > before, "tombstone at {revision:?}, which is not above {before:?}");
-        self.push(Packed::new(revision, false));
+        self.push(PackedRevision::new(revision, false));
         match self {
             Versions::Inline { closed, .. } => *closed = true,
-            Versions::Many { .. } => self.widely(|lives| lives.closed = true),
+            Versions::Boxed { .. } => self.modify_boxed(|generations| generations.closed = true),
         }
         Ok(before)
     }
 
     /// Adds a revision to the open generation. Returns the create revision and the new version.
-    fn push(&mut self, revision: Packed) -> (i64, i64) {
+    fn push(&mut self, revision: PackedRevision) -> (i64, i64) {
         if let Versions::Inline {
             count,
             version,
-            created_back,
+            created_offset,
             newest,
             older,
             ..
         } = self
         {
             let step = revision.main() - newest.main();
-            let further = |back: u32| u32::try_from(i64::from(back) + step).ok();
+            let shifted = |offset: u32| u32::try_from(i64::from(offset) + step).ok();
             if let (true, Some(next_version), Some(first), Some(second), Some(created)) = (
                 *count < 3,
                 version.checked_add(1),
-                further(0),
-                further(older[0].main),
-                further(*created_back),
+                shifted(0),
+                shifted(older[0].main),
+                shifted(*created_offset),
             ) {
                 *older = [
-                    Back {
+                    RelativeRevision {
                         main: first,
                         sub: newest.sub,
                     },
-                    Back {
+                    RelativeRevision {
                         main: second,
                         sub: older[0].sub,
                     },
                 ];
                 *newest = revision;
-                (*count, *version, *created_back) = (*count + 1, next_version, created);
+                (*count, *version, *created_offset) = (*count + 1, next_version, created);
                 return (revision.main() - i64::from(created), i64::from(next_version));
             }
         }
-        self.widely(|lives| {
-            let life = lives.lives.last_mut().expect("a key has a life");
-            life.revisions.push(revision);
-            life.version += 1;
-            (life.created, life.version)
+        self.modify_boxed(|generations| {
+            let generation = generations.list.last_mut().expect("a key has a generation");
+            generation.revisions.push(revision);
+            generation.version += 1;
+            (generation.created, generation.version)
         })
     }
 
@@ -297,8 +307,8 @@ impl Versions {
                     kept(newest.revision());
                     return true;
                 }
-                for (i, back) in older[..usize::from(*count) - 1].iter().enumerate() {
-                    let revision = back.from(*newest).revision();
+                for (i, offset) in older[..usize::from(*count) - 1].iter().enumerate() {
+                    let revision = offset.resolve(*newest).revision();
                     if revision.main <= at {
                         *count = i as u8 + 2;
                         kept(revision);
@@ -307,12 +317,12 @@ impl Versions {
                 }
                 true
             }
-            Versions::Many { .. } => {
-                let left = self.widely(|lives| lives.compact(at, kept));
-                if left {
+            Versions::Boxed { .. } => {
+                let survives = self.modify_boxed(|generations| generations.compact(at, kept));
+                if survives {
                     self.shrink();
                 }
-                left
+                survives
             }
         }
     }
@@ -322,14 +332,20 @@ impl Versions {
         match self {
             // `get` returns `None` for a tombstone at or below `at`, as required here.
             Versions::Inline { .. } => self.get(at).map(|found| found.modified),
-            Versions::Many { lives, .. } => lives.keep(at),
+            Versions::Boxed { generations, .. } => generations.keep(at),
         }
     }
 
     /// The revisions from main revision `from` on. Of several in one main revision, only the last is returned.
     pub(super) fn since(&self, from: i64) -> Vec<Revision> {
         let mut found: Vec<Revision> = Vec::new();
-        for revision in self.decoded().lives.iter().flat_map(|life| &life.revisions).map(|r| r.revision()) {
+        for revision in self
+            .to_generations()
+            .list
+            .iter()
+            .flat_map(|generation| &generation.revisions)
+            .map(|r| r.revision())
+        {
             if revision.main < from {
                 continue;
             }
@@ -342,95 +358,96 @@ impl Versions {
     }
 
     pub(super) fn equal(&self, other: &Versions) -> bool {
-        self.decoded() == other.decoded()
+        self.to_generations() == other.to_generations()
     }
 
     /// A copy in the general form.
-    fn decoded(&self) -> Lives {
+    fn to_generations(&self) -> Generations {
         match self {
             Versions::Inline {
                 count,
                 closed,
                 version,
-                created_back,
+                created_offset,
                 newest,
                 older,
                 ..
             } => {
                 let mut revisions = vec![*newest];
-                revisions.extend(older[..usize::from(*count) - 1].iter().map(|back| back.from(*newest)));
+                revisions.extend(older[..usize::from(*count) - 1].iter().map(|offset| offset.resolve(*newest)));
                 revisions.reverse();
-                let life = Life {
-                    created: newest.main() - i64::from(*created_back),
+                let generation = Generation {
+                    created: newest.main() - i64::from(*created_offset),
                     version: i64::from(*version),
                     revisions,
                 };
-                Lives {
-                    lives: vec![life],
+                Generations {
+                    list: vec![generation],
                     closed: *closed,
                 }
             }
-            Versions::Many { lives, .. } => Lives {
-                lives: lives
-                    .lives
+            Versions::Boxed { generations, .. } => Generations {
+                list: generations
+                    .list
                     .iter()
-                    .map(|l| Life {
+                    .map(|l| Generation {
                         created: l.created,
                         version: l.version,
                         revisions: l.revisions.clone(),
                     })
                     .collect(),
-                closed: lives.closed,
+                closed: generations.closed,
             },
         }
     }
 
     /// Converts to the boxed form if necessary, applies `change`, and refreshes the cached head.
-    fn widely<T>(&mut self, change: impl FnOnce(&mut Lives) -> T) -> T {
+    fn modify_boxed<T>(&mut self, change: impl FnOnce(&mut Generations) -> T) -> T {
         if let Versions::Inline { size, .. } = *self {
-            let lives = self.decoded();
-            *self = Versions::Many {
-                head: lives.head(),
+            let generations = self.to_generations();
+            *self = Versions::Boxed {
+                head: generations.head(),
                 size,
-                lives: Box::new(lives),
+                generations: Box::new(generations),
             };
         }
-        let Versions::Many { head, lives, .. } = self else {
-            unreachable!("widened above")
+        let Versions::Boxed { head, generations, .. } = self else {
+            unreachable!("converted above")
         };
-        let result = change(lives);
-        if !lives.lives.is_empty() {
-            *head = lives.head();
+        let result = change(generations);
+        if !generations.list.is_empty() {
+            *head = generations.head();
         }
         result
     }
 
     /// Converts to the inline form if the revisions fit.
     fn shrink(&mut self) {
-        let Versions::Many { lives, size, .. } = self else { return };
-        let ([life], closed) = (lives.lives.as_slice(), lives.closed) else {
+        let Versions::Boxed { generations, size, .. } = self else { return };
+        let ([generation], closed) = (generations.list.as_slice(), generations.closed) else {
             return;
         };
-        let Some((newest, rest)) = life.revisions.split_last() else {
+        let Some((newest, rest)) = generation.revisions.split_last() else {
             return;
         };
         if rest.len() > 2 {
             return;
         }
-        let back = |main: i64| u32::try_from(newest.main() - main).ok();
-        let mut older = [Back::default(); 2];
+        let offset = |main: i64| u32::try_from(newest.main() - main).ok();
+        let mut older = [RelativeRevision::default(); 2];
         for (slot, revision) in older.iter_mut().zip(rest.iter().rev()) {
-            let Some(main) = back(revision.main()) else { return };
-            *slot = Back { main, sub: revision.sub };
+            let Some(main) = offset(revision.main()) else { return };
+            *slot = RelativeRevision { main, sub: revision.sub };
         }
-        let (Ok(version), Some(created_back)) = (u32::try_from(life.version), back(life.created)) else {
+        let (Ok(version), Some(created_offset)) = (u32::try_from(generation.version), offset(generation.created))
+        else {
             return;
         };
         *self = Versions::Inline {
-            count: life.revisions.len() as u8,
+            count: generation.revisions.len() as u8,
             closed,
             version,
-            created_back,
+            created_offset,
             newest: *newest,
             older,
             size: *size,

@@ -21,7 +21,7 @@ const IDLE_SWEEPS_OVER_BUDGET: u32 = 3;
 /// Sweeps after which even a reading client loses a pinned view, because the database file grows meanwhile.
 const PINNED_SWEEPS: u32 = 600;
 
-struct Held {
+struct CursorState {
     plan: Arc<Plan>,
     revision: i64,
     backend: Backend,
@@ -30,7 +30,7 @@ struct Held {
     pinned_sweeps: u32,
 }
 
-type Slot = Mutex<Option<Held>>;
+type Slot = Mutex<Option<CursorState>>;
 
 /// The open cursors of a store.
 #[derive(Default)]
@@ -46,8 +46,8 @@ impl Cursors {
     /// Must be called before a compaction to `revision` deletes from the database.
     pub fn pin_before(&self, revision: i64) {
         for slot in self.open() {
-            if let Some(held) = slot.lock().as_mut().filter(|held| held.revision < revision) {
-                held.pinned.get_or_insert_with(|| held.backend.view());
+            if let Some(state) = slot.lock().as_mut().filter(|state| state.revision < revision) {
+                state.pinned.get_or_insert_with(|| state.backend.view());
             }
         }
     }
@@ -77,11 +77,11 @@ impl RangeCursor {
     pub fn read(&self, offset: usize, bytes: usize) -> Result<Vec<Bytes>, MvccError> {
         loop {
             // The view is taken under the lock, so it either is the pinned one or precedes the compaction's deletes.
-            let held = self.slot.lock().as_mut().map(|held| {
-                held.idle_sweeps = 0;
-                (held.plan.clone(), held.pinned.clone().unwrap_or_else(|| held.backend.view()))
+            let state = self.slot.lock().as_mut().map(|state| {
+                state.idle_sweeps = 0;
+                (state.plan.clone(), state.pinned.clone().unwrap_or_else(|| state.backend.view()))
             });
-            match held {
+            match state {
                 Some((plan, view)) => return plan.read(view.keys()?, offset, bytes),
                 None => drop(self.plan(|_| 0)?),
             }
@@ -100,9 +100,9 @@ impl RangeCursor {
             };
             let (plan, chunks) = Plan::new(reader, &self.request, ResponseHeader { revision, ..self.header }, &first)?;
             let len = plan.len();
-            *self.slot.lock() = Some(Held {
+            *self.slot.lock() = Some(CursorState {
                 plan: Arc::new(plan),
-                revision: reader.at(self.request.revision)?,
+                revision: reader.resolve_revision(self.request.revision)?,
                 backend: core.backend.pinned(),
                 pinned: None,
                 idle_sweeps: 0,
@@ -144,10 +144,10 @@ impl Store {
         let memory: usize = open.iter().filter_map(|slot| Some(slot.lock().as_ref()?.plan.memory())).sum();
         let limit = if memory > budget { IDLE_SWEEPS_OVER_BUDGET } else { IDLE_SWEEPS };
         for slot in open {
-            slot.lock().take_if(|held| {
-                held.idle_sweeps += 1;
-                held.pinned_sweeps += u32::from(held.pinned.is_some());
-                held.idle_sweeps > limit || held.pinned_sweeps > PINNED_SWEEPS
+            slot.lock().take_if(|state| {
+                state.idle_sweeps += 1;
+                state.pinned_sweeps += u32::from(state.pinned.is_some());
+                state.idle_sweeps > limit || state.pinned_sweeps > PINNED_SWEEPS
             });
         }
     }

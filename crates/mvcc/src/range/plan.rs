@@ -9,7 +9,7 @@ use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 
-use super::{PIECE_BYTES, Reader};
+use super::{CHUNK_BYTES, Reader};
 use crate::{MvccError, kv};
 
 /// The field `RangeResponse.kvs`.
@@ -44,7 +44,7 @@ impl Plan {
         header: ResponseHeader,
         first: impl Fn(usize) -> usize,
     ) -> Result<(Plan, Vec<Bytes>), MvccError> {
-        let (found, answer) = reader.select(request)?;
+        let (found, result) = reader.select(request)?;
         let count = found.len();
         let pairs = match request.keys_only {
             true => Pairs::Encoded(reader.fetch(found, true)?),
@@ -57,13 +57,13 @@ impl Plan {
         let mut plan = Plan {
             head: head.encode_to_vec(),
             pairs,
-            tail: answer.end().encode_to_vec(),
+            tail: result.trailer().encode_to_vec(),
             boundaries: vec![Boundary::default()],
         };
         let values = plan.pairs.values(reader.keys, 0..count)?;
         let (mut offset, mut chunk_start) = (plan.head.len(), 0);
         for (pair, value) in values.iter().enumerate() {
-            if offset - chunk_start >= PIECE_BYTES {
+            if offset - chunk_start >= CHUNK_BYTES {
                 plan.boundaries.push(Boundary { pair, offset });
                 chunk_start = offset;
             }

@@ -16,37 +16,37 @@ use std::sync::atomic::Ordering;
 use parking_lot::MutexGuard;
 
 use super::event::SharedEvent;
-use super::hub::{Filters, Lists, Place, State, WatchHub, Watcher};
+use super::hub::{FilteredLists, Filters, State, SyncState, WatchHub, Watcher};
 use super::queue::{self, Queue};
 use super::router::{Router, Target};
-use super::{History, HistoryError, WatchAnswer};
+use super::{History, HistoryError, RawWatchResponse};
 
 /// The maximum number of passes per stream. They run round-robin. A watcher that needs another one waits until one
 /// ends.
-const MOST_PASSES: usize = 4;
+const MAX_PASSES: usize = 4;
 /// Revisions per read of the watch history.
-const MOST_REVISIONS: usize = 1000;
+const MAX_READ_REVISIONS: usize = 1000;
 /// Bytes of events per read of the watch history, rounded up to a whole transaction. It is also the minimum target for
 /// the matching events of a step.
-const MOST_BYTES: usize = 64 << 10;
+const MAX_READ_BYTES: usize = 64 << 10;
 /// A step's target grows with its watchers. Otherwise each of many watchers would get a nearly empty response.
-const BYTES_EACH: usize = 4 << 10;
-const MOST_READS: usize = 32;
+const STEP_BYTES_PER_WATCHER: usize = 4 << 10;
+const MAX_READS_PER_STEP: usize = 32;
 /// Watchers handled before other threads get the hub's lock.
-const MOST_AT_ONCE: usize = 1000;
+const WATCHERS_PER_LOCK: usize = 1000;
 
 /// Identifies one catch-up of a watcher. It becomes stale if the watcher is cancelled, catches up, or falls behind
 /// again.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Joined {
+pub(super) struct Ticket {
     pub watcher: u32,
-    pub time: u64,
+    pub sequence: u64,
 }
 
 /// A watcher in a pass.
 #[derive(Debug)]
-struct Member {
-    joined: Joined,
+struct PassMember {
+    ticket: Ticket,
     target: Target,
     next: i64,
     filters: Filters,
@@ -57,22 +57,22 @@ struct Pass {
     /// Every member has received its events before this revision.
     at: i64,
     /// May include watchers that have been cancelled since.
-    members: Vec<Member>,
+    members: Vec<PassMember>,
     /// How many members, from the front, have returned to the hub's router.
-    released: usize,
+    resynced: usize,
     /// Maps keys to indexes into `members`.
     router: Router,
 }
 
 /// The lagging watchers of a stream.
 #[derive(Debug, Default)]
-pub(super) struct Behind {
+pub(super) struct CatchUp {
     /// Watchers that fell behind since the last step.
-    pub joined: Vec<Joined>,
+    pub arrivals: Vec<Ticket>,
     /// How many were cancelled while catching up.
-    pub left: usize,
+    pub departures: usize,
     passes: VecDeque<Pass>,
-    waiting: Vec<Member>,
+    waiting: Vec<PassMember>,
 }
 
 /// The events that a step has read, each with a group of the pass's router. An event appears once per matching group.
@@ -90,90 +90,93 @@ struct Batch {
 impl WatchHub {
     /// Runs one catch-up step for a stream.
     pub(super) fn catch_up(&self, stream: u32, history: &dyn History) -> Result<(), HistoryError> {
-        let mut behind = std::mem::take(&mut self.state.lock().streams.at_mut(stream).behind);
-        self.admit(&mut behind);
-        if let Some(mut pass) = behind.passes.pop_front() {
+        let mut catch_up = std::mem::take(&mut self.state.lock().streams.at_mut(stream).catch_up);
+        self.assign_passes(&mut catch_up);
+        if let Some(mut pass) = catch_up.passes.pop_front() {
             self.step(&mut pass, history)?;
-            if pass.released < pass.members.len() {
-                behind.passes.push_back(pass);
+            if pass.resynced < pass.members.len() {
+                catch_up.passes.push_back(pass);
             }
         }
         let mut state = self.state.lock();
-        let stream = &mut state.streams.at_mut(stream).behind;
-        behind.joined.append(&mut stream.joined);
-        behind.left += stream.left;
-        *stream = behind;
+        let stream = &mut state.streams.at_mut(stream).catch_up;
+        catch_up.arrivals.append(&mut stream.arrivals);
+        catch_up.departures += stream.departures;
+        *stream = catch_up;
         Ok(())
     }
 
     /// Assigns newly lagging watchers to passes. Rebuilds the passes if more than half of their members were cancelled.
-    fn admit(&self, behind: &mut Behind) {
-        let joined = std::mem::take(&mut behind.joined);
+    fn assign_passes(&self, catch_up: &mut CatchUp) {
+        let joined = std::mem::take(&mut catch_up.arrivals);
         let mut members = Vec::with_capacity(joined.len());
         let mut state = self.state.lock();
         for (at, joined) in joined.into_iter().enumerate() {
             members.extend(state.member(joined));
-            breathe(&mut state, at);
+            yield_lock(&mut state, at);
         }
-        if behind.left > behind.passes.iter().map(|pass| pass.members.len()).sum::<usize>() / 2 {
-            behind.left = 0;
-            for (at, member) in behind.passes.drain(..).flat_map(Pass::into_members).enumerate() {
-                if state.is_behind(member.joined) {
+        if catch_up.departures > catch_up.passes.iter().map(|pass| pass.members.len()).sum::<usize>() / 2 {
+            catch_up.departures = 0;
+            for (at, member) in catch_up.passes.drain(..).flat_map(Pass::into_members).enumerate() {
+                if state.is_behind(member.ticket) {
                     members.push(member);
                 }
-                breathe(&mut state, at);
+                yield_lock(&mut state, at);
             }
         }
         drop(state);
-        behind.begin(members);
+        catch_up.assign(members);
     }
 
     fn step(&self, pass: &mut Pass, history: &dyn History) -> Result<(), HistoryError> {
-        if self.is_overtaken(pass) {
+        if self.cancel_compacted(pass) {
             return Ok(());
         }
-        let enough = (pass.members.len() * BYTES_EACH).clamp(MOST_BYTES, queue::MOST_BYTES);
+        let target_bytes = (pass.members.len() * STEP_BYTES_PER_WATCHER).clamp(MAX_READ_BYTES, queue::MAX_BYTES);
         let mut batch = Batch::default();
-        for _ in 0..MOST_READS {
+        for _ in 0..MAX_READS_PER_STEP {
             let from = pass.at.max(batch.upto + 1);
             self.read(from, pass, history, &mut batch)?;
-            if batch.size >= enough || batch.upto >= batch.head {
+            if batch.size >= target_bytes || batch.upto >= batch.head {
                 break;
             }
         }
         // A compaction is announced before it deletes anything, so the batch is complete unless one has passed the
         // start of it.
-        if self.is_overtaken(pass) {
+        if self.cancel_compacted(pass) {
             return Ok(());
         }
-        self.hand_out(pass, &mut batch);
+        self.enqueue(pass, &mut batch);
         pass.at = batch.upto + 1;
-        self.release(pass);
+        self.resync(pass);
         Ok(())
     }
 
     /// If a compaction has passed this pass's position, cancels the watchers that need compacted events, restarts the
     /// pass at the compact revision, and returns true.
-    fn is_overtaken(&self, pass: &mut Pass) -> bool {
+    fn cancel_compacted(&self, pass: &mut Pass) -> bool {
         let compact_revision = self.compact_revision();
         if pass.at >= compact_revision {
             return false;
         }
         let members = std::mem::take(&mut pass.members);
-        let (stay, gone): (Vec<_>, Vec<_>) = members.into_iter().partition(|member| member.next >= compact_revision);
+        let (stay, compacted): (Vec<_>, Vec<_>) =
+            members.into_iter().partition(|member| member.next >= compact_revision);
         let mut state = self.state.lock();
-        for (at, member) in gone.into_iter().enumerate() {
-            breathe(&mut state, at);
-            let Some(watcher) = state.behind(member.joined) else { continue };
+        for (at, member) in compacted.into_iter().enumerate() {
+            yield_lock(&mut state, at);
+            let Some(watcher) = state.lagging_watcher(member.ticket) else {
+                continue;
+            };
             // The stream is being polled, so it needs no wakeup.
-            watcher.queue.push(WatchAnswer {
+            watcher.queue.push(RawWatchResponse {
                 watch_id: watcher.id,
                 canceled: true,
                 compact_revision,
-                ..WatchAnswer::default()
+                ..RawWatchResponse::default()
             });
-            watcher.place = Place::Compacted;
-            self.one_less_behind(&watcher.queue);
+            watcher.sync_state = SyncState::Compacted;
+            self.decrement_lagging(&watcher.queue);
             let stream = watcher.stream;
             state.streams.at_mut(stream).compacted += 1;
         }
@@ -183,18 +186,18 @@ impl WatchHub {
 
     /// Adds the matching events from revision `from` on to `batch`, with one read of the watch history or the database.
     fn read(&self, from: i64, pass: &Pass, history: &dyn History, batch: &mut Batch) -> Result<(), HistoryError> {
-        let log = self.log.lock();
-        let begin = log.begin();
-        batch.head = log.head();
-        if from <= begin {
-            drop(log);
-            let piece = self.past.read(from, begin, history)?;
-            piece.matching(from, &pass.router, &mut |group, event| batch.add(group, event));
-            batch.upto = piece.upto;
+        let event_log = self.event_log.lock();
+        let evicted_to = event_log.evicted_to();
+        batch.head = event_log.head();
+        if from <= evicted_to {
+            drop(event_log);
+            let chunk = self.chunk_cache.read(from, evicted_to, history)?;
+            chunk.matching(from, &pass.router, &mut |group, event| batch.add(group, event));
+            batch.upto = chunk.upto;
             return Ok(());
         }
-        let txns = log.read(from, MOST_REVISIONS, MOST_BYTES);
-        drop(log);
+        let txns = event_log.read(from, MAX_READ_REVISIONS, MAX_READ_BYTES);
+        drop(event_log);
         for event in txns.iter().flat_map(|txn| &txn.events) {
             pass.router.groups_of(&event.event.key, &mut |group| batch.add(group, event));
         }
@@ -204,58 +207,62 @@ impl WatchHub {
     }
 
     /// Queues the events of a batch for their watchers.
-    fn hand_out(&self, pass: &Pass, batch: &mut Batch) {
+    fn enqueue(&self, pass: &Pass, batch: &mut Batch) {
         // The sort is stable, so each group's events stay in revision order.
         batch.matched.sort_by_key(|(group, _)| *group);
         let mut state = self.state.lock();
         let mut served = 0;
         for run in batch.matched.chunk_by(|a, b| a.0 == b.0) {
-            let mut lists = Lists::default();
-            let mut cut = None;
+            let mut lists = FilteredLists::default();
+            let mut last_skipped = None;
             for member in pass.router.members(run[0].0) {
                 let member = &pass.members[*member as usize];
-                let seen = run.partition_point(|(_, event)| event.revision < member.next);
-                if cut != Some(seen) {
-                    lists.begin(run[seen..].iter().map(|(_, event)| event));
-                    cut = Some(seen);
+                let skipped = run.partition_point(|(_, event)| event.revision < member.next);
+                if last_skipped != Some(skipped) {
+                    lists.reset(run[skipped..].iter().map(|(_, event)| event));
+                    last_skipped = Some(skipped);
                 }
-                if let (Some(list), Some(watcher)) = (lists.passing(member.filters), state.behind(member.joined)) {
+                if let (Some(list), Some(watcher)) =
+                    (lists.passing(member.filters), state.lagging_watcher(member.ticket))
+                {
                     watcher.idle = false;
                     self.counters.pending_events.fetch_add(list.len() as u64, Ordering::Relaxed);
-                    watcher.queue.push_anyway(watcher.item(list, batch.head));
+                    watcher.queue.push_catch_up(watcher.item(list, batch.head));
                 }
                 served += 1;
-                breathe(&mut state, served);
+                yield_lock(&mut state, served);
             }
         }
     }
 
     /// Once the pass has caught up, returns its watchers to the hub's router, a bounded number per step.
-    fn release(&self, pass: &mut Pass) {
+    fn resync(&self, pass: &mut Pass) {
         let mut state = self.state.lock();
         if pass.at <= state.routed {
             return;
         }
-        for member in pass.members[pass.released..].iter().take(MOST_AT_ONCE) {
-            pass.released += 1;
-            let Some(watcher) = state.behind(member.joined) else { continue };
+        for member in pass.members[pass.resynced..].iter().take(WATCHERS_PER_LOCK) {
+            pass.resynced += 1;
+            let Some(watcher) = state.lagging_watcher(member.ticket) else {
+                continue;
+            };
             watcher.next = member.next.max(pass.at);
-            watcher.place = Place::Synced;
-            self.one_less_behind(&watcher.queue);
-            state.router.insert(&member.target, member.joined.watcher);
+            watcher.sync_state = SyncState::Synced;
+            self.decrement_lagging(&watcher.queue);
+            state.router.insert(&member.target, member.ticket.watcher);
         }
     }
 
     /// Updates the counters when a watcher has caught up or was cancelled.
-    pub(super) fn one_less_behind(&self, queue: &Queue) {
-        queue.behind.fetch_sub(1, Ordering::SeqCst);
+    pub(super) fn decrement_lagging(&self, queue: &Queue) {
+        queue.lagging.fetch_sub(1, Ordering::SeqCst);
         self.counters.slow_watchers.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// Periodically lets other threads take the hub's lock during a loop over many watchers.
-pub(super) fn breathe(state: &mut MutexGuard<'_, State>, done: usize) {
-    if done % MOST_AT_ONCE == MOST_AT_ONCE - 1 {
+pub(super) fn yield_lock(state: &mut MutexGuard<'_, State>, done: usize) {
+    if done % WATCHERS_PER_LOCK == WATCHERS_PER_LOCK - 1 {
         MutexGuard::bump(state);
     }
 }
@@ -269,31 +276,31 @@ impl Batch {
 
 impl State {
     /// Marks a watcher as lagging. It catches up from its `next` revision.
-    pub(super) fn join(&mut self, number: u32) {
-        self.joins += 1;
+    pub(super) fn start_catch_up(&mut self, number: u32) {
+        self.catch_up_sequence += 1;
         let watcher = self.watchers.at_mut(number);
-        watcher.place = Place::Behind(self.joins);
-        let joined = Joined {
+        watcher.sync_state = SyncState::Behind(self.catch_up_sequence);
+        let ticket = Ticket {
             watcher: number,
-            time: self.joins,
+            sequence: self.catch_up_sequence,
         };
-        self.streams.at_mut(watcher.stream).behind.joined.push(joined);
+        self.streams.at_mut(watcher.stream).catch_up.arrivals.push(ticket);
     }
 
-    fn is_behind(&self, joined: Joined) -> bool {
-        let watcher = self.watchers.get(joined.watcher);
-        watcher.is_some_and(|watcher| watcher.place == Place::Behind(joined.time))
+    fn is_behind(&self, ticket: Ticket) -> bool {
+        let watcher = self.watchers.get(ticket.watcher);
+        watcher.is_some_and(|watcher| watcher.sync_state == SyncState::Behind(ticket.sequence))
     }
 
     /// The watcher, unless the ticket is stale.
-    fn behind(&mut self, joined: Joined) -> Option<&mut Watcher> {
-        self.is_behind(joined).then(|| self.watchers.at_mut(joined.watcher))
+    fn lagging_watcher(&mut self, ticket: Ticket) -> Option<&mut Watcher> {
+        self.is_behind(ticket).then(|| self.watchers.at_mut(ticket.watcher))
     }
 
-    fn member(&self, joined: Joined) -> Option<Member> {
-        let watcher = self.is_behind(joined).then(|| self.watchers.at(joined.watcher))?;
-        Some(Member {
-            joined,
+    fn member(&self, ticket: Ticket) -> Option<PassMember> {
+        let watcher = self.is_behind(ticket).then(|| self.watchers.at(ticket.watcher))?;
+        Some(PassMember {
+            ticket,
             target: watcher.target.clone(),
             next: watcher.next,
             filters: watcher.filters,
@@ -301,10 +308,10 @@ impl State {
     }
 }
 
-impl Behind {
+impl CatchUp {
     /// Assigns `members` to passes, and also the waiting watchers if another pass may start.
-    fn begin(&mut self, mut members: Vec<Member>) {
-        if self.passes.len() < MOST_PASSES {
+    fn assign(&mut self, mut members: Vec<PassMember>) {
+        if self.passes.len() < MAX_PASSES {
             members.append(&mut self.waiting);
         }
         members.sort_by_key(|member| member.next);
@@ -312,8 +319,8 @@ impl Behind {
             // Prefer the pass that reaches the watcher's next revision first.
             let ahead = (0..self.passes.len()).filter(|pass| self.passes[*pass].at <= member.next);
             match ahead.max_by_key(|pass| self.passes[*pass].at) {
-                Some(pass) => self.passes[pass].join(member),
-                None if self.passes.len() < MOST_PASSES => self.passes.push_back(Pass::new(member.next, vec![member])),
+                Some(pass) => self.passes[pass].add(member),
+                None if self.passes.len() < MAX_PASSES => self.passes.push_back(Pass::new(member.next, vec![member])),
                 None => self.waiting.push(member),
             }
         }
@@ -321,21 +328,21 @@ impl Behind {
 }
 
 impl Pass {
-    fn new(at: i64, members: Vec<Member>) -> Pass {
+    fn new(at: i64, members: Vec<PassMember>) -> Pass {
         let mut pass = Pass { at, ..Pass::default() };
-        members.into_iter().for_each(|member| pass.join(member));
+        members.into_iter().for_each(|member| pass.add(member));
         pass
     }
 
-    fn join(&mut self, member: Member) {
-        let place = u32::try_from(self.members.len()).expect("no more members than watchers");
-        self.router.insert(&member.target, place);
+    fn add(&mut self, member: PassMember) {
+        let position = u32::try_from(self.members.len()).expect("no more members than watchers");
+        self.router.insert(&member.target, position);
         self.members.push(member);
     }
 
-    fn into_members(self) -> impl Iterator<Item = Member> {
+    fn into_members(self) -> impl Iterator<Item = PassMember> {
         let at = self.at;
-        self.members.into_iter().map(move |member| Member {
+        self.members.into_iter().map(move |member| PassMember {
             next: member.next.max(at),
             ..member
         })

@@ -171,7 +171,7 @@ pub(super) struct EventList {
 
 impl EventList {
     pub fn new(events: Vec<Arc<SharedEvent>>) -> EventList {
-        assert!(!events.is_empty(), "an answer without events");
+        assert!(!events.is_empty(), "an event list must not be empty");
         let size = events.iter().map(|event| event.size()).sum();
         EventList {
             events,
@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_does_not_hold_the_request() {
+    fn event_does_not_retain_the_request_buffer() {
         let request = Bytes::from(vec![b'k'; 300]);
         let key = request.slice(20..220);
         let stored = api::pb::mvccpb::KeyValue {

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use super::event::{SharedEvent, TxnEvents};
 
-const MOST_TXNS: usize = 8192;
+const MAX_TXNS: usize = 8192;
 /// The limit on the size of all events. The newest transaction stays until it is routed, whatever its size.
-const MOST_BYTES: usize = 16 << 20;
+const MAX_BYTES: usize = 16 << 20;
 /// The lower limit that applies once the events are routed. A watcher that lags further reads the database.
-const MOST_ROUTED_BYTES: usize = 4 << 20;
+const MAX_ROUTED_BYTES: usize = 4 << 20;
 
 /// The events of one transaction.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub(super) struct EventLog {
     /// All transactions after `evicted_to`, in revision order.
     txns: VecDeque<Arc<LoggedTxn>>,
     /// The newest revision that is not in memory.
-    begin: i64,
+    evicted_to: i64,
     head: i64,
     size: usize,
 }
@@ -34,7 +34,7 @@ impl EventLog {
     pub fn new(revision: i64) -> EventLog {
         EventLog {
             txns: VecDeque::new(),
-            begin: revision,
+            evicted_to: revision,
             head: revision,
             size: 0,
         }
@@ -46,8 +46,8 @@ impl EventLog {
     }
 
     /// All events after this revision are in memory.
-    pub fn begin(&self) -> i64 {
-        self.begin
+    pub fn evicted_to(&self) -> i64 {
+        self.evicted_to
     }
 
     pub fn append(&mut self, txn: TxnEvents) {
@@ -61,8 +61,8 @@ impl EventLog {
         self.head = revision;
         self.size += size;
         self.txns.push_back(Arc::new(LoggedTxn { revision, events, size }));
-        while self.txns.len() > MOST_TXNS || (self.size > MOST_BYTES && self.txns.len() > 1) {
-            self.forget_oldest();
+        while self.txns.len() > MAX_TXNS || (self.size > MAX_BYTES && self.txns.len() > 1) {
+            self.evict_oldest();
         }
     }
 
@@ -73,23 +73,23 @@ impl EventLog {
         let mut released = Vec::new();
         while let Some(txn) = self.txns.front()
             && txn.revision <= routed
-            && (self.size > MOST_ROUTED_BYTES || txn.revision < compacted)
+            && (self.size > MAX_ROUTED_BYTES || txn.revision < compacted)
         {
-            released.extend(self.forget_oldest());
+            released.extend(self.evict_oldest());
         }
         released
     }
 
-    fn forget_oldest(&mut self) -> Option<Arc<LoggedTxn>> {
+    fn evict_oldest(&mut self) -> Option<Arc<LoggedTxn>> {
         let oldest = self.txns.pop_front()?;
         self.size -= oldest.size;
-        self.begin = oldest.revision;
+        self.evicted_to = oldest.revision;
         Some(oldest)
     }
 
     /// Returns up to `max_txns` transactions from revision `from` on, and stops once they reach `max_bytes`.
-    pub fn read(&self, from: i64, most: usize, bytes: usize) -> Vec<Arc<LoggedTxn>> {
-        assert!(from > self.begin, "reading what the log has forgotten");
+    pub fn read(&self, from: i64, max_txns: usize, max_bytes: usize) -> Vec<Arc<LoggedTxn>> {
+        assert!(from > self.evicted_to, "revision was evicted from the watch history");
         // Most reads want the newest transactions. Guess the position, because a binary search would miss the CPU cache
         // a dozen times.
         let newer = usize::try_from(self.head - from + 1).unwrap_or(0);
@@ -97,12 +97,12 @@ impl EventLog {
         if self.txns.get(start).is_some_and(|txn| txn.revision < from) {
             start = self.txns.partition_point(|txn| txn.revision < from);
         }
-        let mut left = bytes;
+        let mut budget = max_bytes;
         let fits = |txn: &&Arc<LoggedTxn>| {
-            let fits = left > 0;
-            left = left.saturating_sub(txn.size);
+            let fits = budget > 0;
+            budget = budget.saturating_sub(txn.size);
             fits
         };
-        self.txns.range(start..).take(most).take_while(fits).cloned().collect()
+        self.txns.range(start..).take(max_txns).take_while(fits).cloned().collect()
     }
 }

@@ -11,19 +11,19 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use super::catch_up::Behind;
+use super::catch_up::CatchUp;
+use super::chunk_cache::ChunkCache;
 use super::event::{EventKind, EventList, SharedEvent, TxnEvents};
 use super::event_log::{EventLog, LoggedTxn};
-use super::past::Past;
 use super::queue::{EventsItem, Queue};
 use super::router::{Router, Target};
 use super::slots::Slots;
 use super::stream::WatchStream;
 
 /// Transactions routed before the hub's lock is released.
-const ROUTED_AT_ONCE: usize = 64;
+const TXNS_PER_LOCK: usize = 64;
 /// The lock is released earlier, after the transaction that exceeds this many deliveries to watchers.
-const SERVED_AT_ONCE: usize = 1000;
+const DELIVERIES_PER_LOCK: usize = 1000;
 
 /// The watch counters for the metrics endpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,7 +55,7 @@ pub(super) struct Filters {
 }
 
 impl Filters {
-    pub fn pass(self, event: &SharedEvent) -> bool {
+    pub fn allow(self, event: &SharedEvent) -> bool {
         match event.event.kind {
             EventKind::Put => !self.no_put,
             EventKind::Delete => !self.no_delete,
@@ -69,7 +69,7 @@ impl Filters {
 
 /// How a watcher gets its events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum SyncState {
     /// From the router. It has received everything that was routed.
     Synced,
     /// By catching up from the watch history or the database. The number identifies this catch-up.
@@ -88,12 +88,12 @@ pub(super) struct Watcher {
     /// It receives no events before this revision. A catch-up starts here.
     pub next: i64,
     pub filters: Filters,
-    pub previous: bool,
+    pub prev_kv: bool,
     pub fragment: bool,
-    pub progress: bool,
+    pub progress_notify: bool,
     /// It has had no events in the current progress interval.
     pub idle: bool,
-    pub place: Place,
+    pub sync_state: SyncState,
 }
 
 impl Watcher {
@@ -102,7 +102,7 @@ impl Watcher {
             watch_id: self.id,
             revision,
             list: list.clone(),
-            previous: self.previous,
+            prev_kv: self.prev_kv,
             fragment: self.fragment,
         }
     }
@@ -112,11 +112,11 @@ pub(super) struct Stream {
     pub queue: Arc<Queue>,
     /// Maps watch IDs to slots in `State::watchers`. The iteration order must never be observable.
     pub ids: HashMap<i64, u32>,
-    pub behind: Behind,
+    pub catch_up: CatchUp,
     /// The number of watchers in [`SyncState::Compacted`].
     pub compacted: usize,
     /// Counts the watchers by start revision, for those that were created with a future one.
-    pub to_come: BTreeMap<i64, usize>,
+    pub future_starts: BTreeMap<i64, usize>,
     pub next_id: i64,
 }
 
@@ -128,17 +128,17 @@ pub(super) struct State {
     /// All events up to this revision have been routed.
     pub routed: i64,
     /// Incremented whenever a watcher starts to catch up.
-    pub joins: u64,
+    pub catch_up_sequence: u64,
 }
 
 /// All watch streams of a member, and the watch history that feeds them.
 pub struct WatchHub {
-    pub(super) log: Mutex<EventLog>,
+    pub(super) event_log: Mutex<EventLog>,
     pub(super) state: Mutex<State>,
-    pub(super) past: Past,
+    pub(super) chunk_cache: ChunkCache,
     compacted: AtomicI64,
     /// The transactions routed last matched more than `DELIVERIES_PER_LOCK` watchers.
-    is_wide: AtomicBool,
+    has_high_fanout: AtomicBool,
     pub(super) counters: Counters,
     pub(super) fragment_bytes: usize,
 }
@@ -148,14 +148,14 @@ impl WatchHub {
     /// (`--max-request-bytes`) plus 512 KiB are fragmented for watchers that allow it.
     pub fn new(revision: i64, compact_revision: i64, max_request_bytes: usize) -> Arc<WatchHub> {
         Arc::new(WatchHub {
-            log: Mutex::new(EventLog::new(revision)),
+            event_log: Mutex::new(EventLog::new(revision)),
             state: Mutex::new(State {
                 routed: revision,
                 ..State::default()
             }),
-            past: Past::default(),
+            chunk_cache: ChunkCache::default(),
             compacted: AtomicI64::new(compact_revision),
-            is_wide: AtomicBool::new(false),
+            has_high_fanout: AtomicBool::new(false),
             counters: Counters::default(),
             fragment_bytes: max_request_bytes.saturating_add(api::limits::GRPC_OVERHEAD_BYTES as usize),
         })
@@ -164,40 +164,40 @@ impl WatchHub {
     /// Appends the events of one write transaction to the watch history. The applier calls this in revision order, once
     /// [`super::History`] can read the events and before the client gets its response.
     pub fn append(&self, txn: TxnEvents) {
-        self.log.lock().append(txn);
+        self.event_log.lock().append(txn);
     }
 
     /// Routes the appended events to the queues of their streams. The server calls this after apply. Any thread may
     /// call it, also concurrently.
-    pub fn pump(&self) {
+    pub fn dispatch(&self) {
         loop {
             let mut wake = Vec::new();
             let mut state = self.state.lock();
             let txns = {
-                let mut log = self.log.lock();
-                if log.head() == state.routed {
-                    let released = log.release(state.routed, self.compact_revision());
-                    drop((log, state));
+                let mut event_log = self.event_log.lock();
+                if event_log.head() == state.routed {
+                    let released = event_log.release(state.routed, self.compact_revision());
+                    drop((event_log, state));
                     drop(released);
                     return;
                 }
-                if log.begin() > state.routed {
+                if event_log.evicted_to() > state.routed {
                     // Events were evicted before they were routed, so the watchers must catch up from the database.
-                    self.unroute(&mut state, log.head(), &mut wake);
+                    self.skip_to(&mut state, event_log.head(), &mut wake);
                     Vec::new()
                 } else {
-                    log.read(state.routed + 1, ROUTED_AT_ONCE, usize::MAX)
+                    event_log.read(state.routed + 1, TXNS_PER_LOCK, usize::MAX)
                 }
             };
-            let mut served = 0;
+            let mut deliveries = 0;
             for txn in txns {
-                served += self.route(&mut state, &txn, &mut wake);
+                deliveries += self.route(&mut state, &txn, &mut wake);
                 state.routed = txn.revision;
-                if served > SERVED_AT_ONCE {
+                if deliveries > DELIVERIES_PER_LOCK {
                     break;
                 }
             }
-            self.is_wide.store(served > SERVED_AT_ONCE, Ordering::Relaxed);
+            self.has_high_fanout.store(deliveries > DELIVERIES_PER_LOCK, Ordering::Relaxed);
             drop(state);
             wake_all(wake);
         }
@@ -205,8 +205,8 @@ impl WatchHub {
 
     /// Whether recent writes matched so many watchers that the applier should leave [`WatchHub::dispatch`] to another
     /// thread.
-    pub fn is_wide(&self) -> bool {
-        self.is_wide.load(Ordering::Relaxed)
+    pub fn has_high_fanout(&self) -> bool {
+        self.has_high_fanout.load(Ordering::Relaxed)
     }
 
     /// Announces a compaction, before it deletes anything. Watchers that still need events below `revision` will be
@@ -224,19 +224,19 @@ impl WatchHub {
         let mut wake = Vec::new();
         {
             let mut state = self.state.lock();
-            *self.log.lock() = EventLog::new(revision);
-            self.past.forget();
+            *self.event_log.lock() = EventLog::new(revision);
+            self.chunk_cache.clear();
             self.compacted.store(compact_revision, Ordering::SeqCst);
-            self.unroute(&mut state, revision, &mut wake);
+            self.skip_to(&mut state, revision, &mut wake);
         }
         wake_all(wake);
     }
 
     /// Wakes every stream that has a watcher, so that the server can check its permissions again.
-    pub fn stir(&self) {
+    pub fn wake_streams(&self) {
         let mut wake = Vec::new();
         for (_, stream) in self.state.lock().streams.iter() {
-            if !stream.ids.is_empty() && stream.queue.stir() {
+            if !stream.ids.is_empty() && stream.queue.request_wake() {
                 wake.push(stream.queue.clone());
             }
         }
@@ -244,8 +244,8 @@ impl WatchHub {
     }
 
     /// Empties the cache of events read from the database if it was not used since the last call. Call it periodically.
-    pub fn tidy(&self) {
-        self.past.tidy();
+    pub fn evict_idle_cache(&self) {
+        self.chunk_cache.evict_if_idle();
     }
 
     /// Opens a stream. `wake` is called when the stream should be polled. No lock is held then, but it should only wake
@@ -255,9 +255,9 @@ impl WatchHub {
         let stream = Stream {
             queue: queue.clone(),
             ids: HashMap::new(),
-            behind: Behind::default(),
+            catch_up: CatchUp::default(),
             compacted: 0,
-            to_come: BTreeMap::new(),
+            future_starts: BTreeMap::new(),
             next_id: 0,
         };
         let number = self.state.lock().streams.insert(stream);
@@ -283,27 +283,34 @@ impl WatchHub {
             state.router.groups_of(&event.event.key, &mut |group| matched.push((group, at)));
         }
         matched.sort_unstable();
-        let mut lists = Lists::default();
-        let mut served = 0;
-        let mut before: &[(u32, usize)] = &[];
+        let mut lists = FilteredLists::default();
+        let mut deliveries = 0;
+        let mut previous_run: &[(u32, usize)] = &[];
         for run in matched.chunk_by(|a, b| a.0 == b.0) {
             let events = || run.iter().map(|(_, at)| *at);
             // Consecutive groups that match the same events share their event lists.
-            if !events().eq(before.iter().map(|(_, at)| *at)) {
-                lists.begin(events().map(|at| &txn.events[at]));
-                before = run;
+            if !events().eq(previous_run.iter().map(|(_, at)| *at)) {
+                lists.reset(events().map(|at| &txn.events[at]));
+                previous_run = run;
             }
-            served += state.router.members(run[0].0).len();
+            deliveries += state.router.members(run[0].0).len();
             self.deliver(state, run[0].0, txn.revision, &mut lists, wake);
         }
-        served
+        deliveries
     }
 
     /// Queues the same events for all watchers of a group. A watcher whose queue is full falls behind.
-    fn deliver(&self, state: &mut State, group: u32, revision: i64, lists: &mut Lists, wake: &mut Vec<Arc<Queue>>) {
-        let mut fallen = Vec::new();
-        for member in state.router.members(group) {
-            let watcher = state.watchers.at_mut(*member);
+    fn deliver(
+        &self,
+        state: &mut State,
+        group: u32,
+        revision: i64,
+        lists: &mut FilteredLists,
+        wake: &mut Vec<Arc<Queue>>,
+    ) {
+        let mut lagging = Vec::new();
+        for number in state.router.members(group) {
+            let watcher = state.watchers.at_mut(*number);
             if revision < watcher.next {
                 continue;
             }
@@ -318,41 +325,45 @@ impl WatchHub {
                 }
                 Err(_) => {
                     watcher.next = revision;
-                    fallen.push(*member);
+                    lagging.push(*number);
                 }
             }
         }
-        for member in &fallen {
-            state.router.remove(*member);
-            self.fall_behind(state, *member, wake);
+        for number in &lagging {
+            state.router.remove(*number);
+            self.fall_behind(state, *number, wake);
         }
     }
 
     /// Makes a watcher catch up from its `next` revision. The caller removes it from the router.
-    fn fall_behind(&self, state: &mut State, member: u32, wake: &mut Vec<Arc<Queue>>) {
-        state.join(member);
-        let watcher = state.watchers.at(member);
-        watcher.queue.behind.fetch_add(1, Ordering::SeqCst);
+    fn fall_behind(&self, state: &mut State, number: u32, wake: &mut Vec<Arc<Queue>>) {
+        state.start_catch_up(number);
+        let watcher = state.watchers.at(number);
+        watcher.queue.lagging.fetch_add(1, Ordering::SeqCst);
         self.counters.slow_watchers.fetch_add(1, Ordering::Relaxed);
         // The stream may have drained its queue and gone idle since the queue was found full.
-        if watcher.queue.stir() {
+        if watcher.queue.request_wake() {
             wake.push(watcher.queue.clone());
         }
     }
 
     /// Advances `routed` to `head` without routing. Every synced watcher that needs a skipped revision falls behind.
-    fn unroute(&self, state: &mut State, head: i64, wake: &mut Vec<Arc<Queue>>) {
+    fn skip_to(&self, state: &mut State, head: i64, wake: &mut Vec<Arc<Queue>>) {
         let routed = std::mem::replace(&mut state.routed, head);
-        let mut fallen = Vec::new();
-        for (member, watcher) in state.watchers.iter_mut().filter(|(_, watcher)| watcher.place == Place::Synced) {
+        let mut lagging = Vec::new();
+        for (number, watcher) in state
+            .watchers
+            .iter_mut()
+            .filter(|(_, watcher)| watcher.sync_state == SyncState::Synced)
+        {
             watcher.next = watcher.next.max(routed + 1);
             if watcher.next <= head {
-                fallen.push(member);
+                lagging.push(number);
             }
         }
-        for member in fallen {
-            state.router.remove(member);
-            self.fall_behind(state, member, wake);
+        for number in lagging {
+            state.router.remove(number);
+            self.fall_behind(state, number, wake);
         }
     }
 }
@@ -365,24 +376,24 @@ pub(super) fn wake_all(queues: Vec<Arc<Queue>>) {
 
 /// One event list per combination of filters, each built from the same events on first use.
 #[derive(Default)]
-pub(super) struct Lists {
+pub(super) struct FilteredLists {
     events: Vec<Arc<SharedEvent>>,
-    made: [Option<Option<Arc<EventList>>>; 4],
+    by_filter: [Option<Option<Arc<EventList>>>; 4],
 }
 
-impl Lists {
-    pub fn begin<'e>(&mut self, events: impl Iterator<Item = &'e Arc<SharedEvent>>) {
+impl FilteredLists {
+    pub fn reset<'e>(&mut self, events: impl Iterator<Item = &'e Arc<SharedEvent>>) {
         self.events.clear();
         self.events.extend(events.cloned());
-        self.made = Default::default();
+        self.by_filter = Default::default();
     }
 
     /// The events that pass the filters, or `None` if there are none.
     pub fn passing(&mut self, filters: Filters) -> Option<&Arc<EventList>> {
-        let made = self.made[filters.index()].get_or_insert_with(|| {
-            let passing: Vec<_> = self.events.iter().filter(|event| filters.pass(event)).cloned().collect();
+        let list = self.by_filter[filters.index()].get_or_insert_with(|| {
+            let passing: Vec<_> = self.events.iter().filter(|event| filters.allow(event)).cloned().collect();
             (!passing.is_empty()).then(|| Arc::new(EventList::new(passing)))
         });
-        made.as_ref()
+        list.as_ref()
     }
 }

@@ -10,17 +10,17 @@ use world::os::SplitMix;
 
 /// The end of a range.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Upper {
+pub(super) enum UpperBound {
     /// Exclusive.
     Before(Bytes),
     Unbounded,
 }
 
-impl Upper {
+impl UpperBound {
     pub fn is_above(&self, key: &[u8]) -> bool {
         match self {
-            Upper::Before(end) => end.as_ref() > key,
-            Upper::Unbounded => true,
+            UpperBound::Before(end) => end.as_ref() > key,
+            UpperBound::Unbounded => true,
         }
     }
 }
@@ -30,7 +30,7 @@ const NONE: u32 = u32::MAX;
 #[derive(Debug)]
 struct Node {
     from: Bytes,
-    until: Upper,
+    until: UpperBound,
     value: u32,
     priority: u64,
     left: u32,
@@ -40,31 +40,31 @@ struct Node {
 }
 
 #[derive(Debug)]
-pub(super) struct Intervals {
+pub(super) struct IntervalTree {
     nodes: Vec<Node>,
     free: Vec<u32>,
     root: u32,
-    noise: SplitMix,
+    rng: SplitMix,
 }
 
-impl Default for Intervals {
-    fn default() -> Intervals {
-        Intervals {
+impl Default for IntervalTree {
+    fn default() -> IntervalTree {
+        IntervalTree {
             nodes: Vec::new(),
             free: Vec::new(),
             root: NONE,
-            noise: SplitMix(0),
+            rng: SplitMix(0),
         }
     }
 }
 
-impl Intervals {
+impl IntervalTree {
     /// Calls `visit` with the value of every range that contains `key`.
     pub fn stab(&self, key: &[u8], visit: &mut dyn FnMut(u32)) {
-        self.stab_below(self.root, key, visit);
+        self.stab_subtree(self.root, key, visit);
     }
 
-    fn stab_below(&self, at: u32, key: &[u8], visit: &mut dyn FnMut(u32)) {
+    fn stab_subtree(&self, at: u32, key: &[u8], visit: &mut dyn FnMut(u32)) {
         let mut at = at;
         while at != NONE {
             let node = &self.nodes[at as usize];
@@ -75,7 +75,7 @@ impl Intervals {
                 at = node.left;
                 continue;
             }
-            self.stab_below(node.left, key, visit);
+            self.stab_subtree(node.left, key, visit);
             if node.until.is_above(key) {
                 visit(node.value);
             }
@@ -84,7 +84,7 @@ impl Intervals {
     }
 
     /// The value of exactly this range.
-    pub fn get(&self, from: &Bytes, until: &Upper) -> Option<u32> {
+    pub fn get(&self, from: &Bytes, until: &UpperBound) -> Option<u32> {
         let mut at = self.root;
         while at != NONE {
             let node = &self.nodes[at as usize];
@@ -98,8 +98,8 @@ impl Intervals {
     }
 
     /// Adds a range, which must not be in the tree.
-    pub fn insert(&mut self, from: Bytes, until: Upper, value: u32) {
-        let priority = self.noise.next_u64();
+    pub fn insert(&mut self, from: Bytes, until: UpperBound, value: u32) {
+        let priority = self.rng.next_u64();
         let (left, right) = self.split(self.root, &from, &until);
         let node = Node {
             from,
@@ -126,28 +126,28 @@ impl Intervals {
     }
 
     /// Removes a range, which must be in the tree.
-    pub fn remove(&mut self, from: &Bytes, until: &Upper) {
-        self.root = self.remove_below(self.root, from, until);
+    pub fn remove(&mut self, from: &Bytes, until: &UpperBound) {
+        self.root = self.remove_from_subtree(self.root, from, until);
     }
 
-    fn remove_below(&mut self, at: u32, from: &Bytes, until: &Upper) -> u32 {
-        assert!(at != NONE, "removing a range that is not there");
+    fn remove_from_subtree(&mut self, at: u32, from: &Bytes, until: &UpperBound) -> u32 {
+        assert!(at != NONE, "range is not in the tree");
         let node = &self.nodes[at as usize];
         let (left, right) = (node.left, node.right);
         match (from, until).cmp(&(&node.from, &node.until)) {
-            std::cmp::Ordering::Less => self.nodes[at as usize].left = self.remove_below(left, from, until),
-            std::cmp::Ordering::Greater => self.nodes[at as usize].right = self.remove_below(right, from, until),
+            std::cmp::Ordering::Less => self.nodes[at as usize].left = self.remove_from_subtree(left, from, until),
+            std::cmp::Ordering::Greater => self.nodes[at as usize].right = self.remove_from_subtree(right, from, until),
             std::cmp::Ordering::Equal => {
                 self.nodes[at as usize].from = Bytes::new();
                 self.free.push(at);
                 return self.merge(left, right);
             }
         }
-        self.mend(at);
+        self.update_furthest(at);
         at
     }
 
-    fn mend(&mut self, at: u32) {
+    fn update_furthest(&mut self, at: u32) {
         let node = &self.nodes[at as usize];
         let below = [node.left, node.right]
             .into_iter()
@@ -164,12 +164,12 @@ impl Intervals {
     }
 
     /// Splits a subtree into the ranges that sort before this one and those that sort after it.
-    fn split(&mut self, at: u32, from: &Bytes, until: &Upper) -> (u32, u32) {
+    fn split(&mut self, at: u32, from: &Bytes, until: &UpperBound) -> (u32, u32) {
         if at == NONE {
             return (NONE, NONE);
         }
         let node = &self.nodes[at as usize];
-        assert!((&node.from, &node.until) != (from, until), "range is there already");
+        assert!((&node.from, &node.until) != (from, until), "range is already in the tree");
         let parts = if (&node.from, &node.until) < (from, until) {
             let (left, right) = self.split(node.right, from, until);
             self.nodes[at as usize].right = left;
@@ -179,7 +179,7 @@ impl Intervals {
             self.nodes[at as usize].left = right;
             (left, at)
         };
-        self.mend(at);
+        self.update_furthest(at);
         parts
     }
 
@@ -195,7 +195,7 @@ impl Intervals {
             self.nodes[right as usize].left = self.merge(left, self.nodes[right as usize].left);
             right
         };
-        self.mend(top);
+        self.update_furthest(top);
         top
     }
 }

@@ -20,14 +20,14 @@
 //! | `catch_up`, `chunk_cache` | lagging watchers, and their shared reads of the database |
 //! | `response` | the wire encoding |
 
-mod answer;
 mod catch_up;
+mod chunk_cache;
 mod event;
 mod event_log;
 mod hub;
 mod intervals;
-mod past;
 mod queue;
+mod response;
 mod router;
 mod slots;
 mod stream;
@@ -40,9 +40,10 @@ use std::time::Duration;
 use api::Revision;
 use bytes::Bytes;
 
-pub use answer::{Events, WatchAnswer};
+pub use crate::deprecated::watch::*;
 pub use event::{Event, EventKind, Previous, TxnEvents};
 pub use hub::{WatchHub, WatchMetrics};
+pub use response::{Events, RawWatchResponse};
 pub use stream::{Polled, WatchStream};
 
 /// The watch ID of responses that refer to no watcher, or to all watchers of a stream.
@@ -74,8 +75,8 @@ pub struct HistoryError(pub String);
 
 /// The progress interval of one stream: `base`, but at least [`SHORTEST_PROGRESS_INTERVAL`], plus up to 10% of jitter
 /// from `random`. The jitter keeps streams that were opened together from notifying in lockstep.
-pub fn progress_interval(base: Duration, chance: u64) -> Duration {
+pub fn progress_interval(base: Duration, random: u64) -> Duration {
     let base = base.max(SHORTEST_PROGRESS_INTERVAL);
     let tenth = u64::try_from(base.as_nanos() / 10).unwrap_or(u64::MAX);
-    base + Duration::from_nanos(chance % tenth.max(1))
+    base + Duration::from_nanos(random % tenth.max(1))
 }

@@ -10,17 +10,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 
 use super::event::EventList;
-use super::{NO_WATCHER, WatchAnswer};
+use super::{NO_WATCHER, RawWatchResponse};
 
 /// The limit on queued event responses, in addition to two per watcher.
-const MOST_ANSWERS: usize = 256;
+const MAX_RESPONSES: usize = 256;
 /// The limit on queued event bytes. Consecutive responses that share an event list are charged once.
-pub(super) const MOST_BYTES: usize = 4 << 20;
+pub(super) const MAX_BYTES: usize = 4 << 20;
 
 #[derive(Debug)]
 pub(super) enum Item {
     /// A create, cancel or progress response.
-    Control(Box<WatchAnswer>),
+    Control(Box<RawWatchResponse>),
     Events(EventsItem),
 }
 
@@ -30,7 +30,7 @@ pub(super) struct EventsItem {
     /// `header.revision`.
     pub revision: i64,
     pub list: Arc<EventList>,
-    pub previous: bool,
+    pub prev_kv: bool,
     pub fragment: bool,
 }
 
@@ -40,7 +40,7 @@ pub(super) struct Full;
 #[derive(Default)]
 struct State {
     items: VecDeque<(Item, usize)>,
-    answers: usize,
+    responses: usize,
     bytes: usize,
     /// The stream's task has been woken, and has not yet found the queue empty.
     woken: bool,
@@ -52,14 +52,14 @@ pub(super) struct Queue {
     /// The number of watchers on the stream.
     pub watchers: AtomicUsize,
     /// How many of them are catching up.
-    pub behind: AtomicUsize,
+    pub lagging: AtomicUsize,
 }
 
 impl State {
     fn push(&mut self, item: EventsItem) {
         let same = matches!(self.items.back(), Some((Item::Events(last), _)) if Arc::ptr_eq(&last.list, &item.list));
         let charge = if same { 0 } else { item.list.size() };
-        self.answers += 1;
+        self.responses += 1;
         self.bytes += charge;
         self.items.push_back((Item::Events(item), charge));
     }
@@ -71,14 +71,14 @@ impl Queue {
             state: Mutex::default(),
             wake,
             watchers: AtomicUsize::new(0),
-            behind: AtomicUsize::new(0),
+            lagging: AtomicUsize::new(0),
         }
     }
 
     /// Queues events. Returns true if the caller must wake the stream.
     pub fn push_events(&self, item: EventsItem) -> Result<bool, Full> {
         let mut state = self.state.lock();
-        if state.answers >= MOST_ANSWERS + 2 * self.watchers.load(Ordering::Relaxed) || state.bytes >= MOST_BYTES {
+        if state.responses >= MAX_RESPONSES + 2 * self.watchers.load(Ordering::Relaxed) || state.bytes >= MAX_BYTES {
             return Err(Full);
         }
         state.push(item);
@@ -87,57 +87,57 @@ impl Queue {
 
     /// Queues the events of a catch-up step, ignoring the limits. The queue was empty before the step, and the stream
     /// is being polled.
-    pub fn push_anyway(&self, item: EventsItem) {
+    pub fn push_catch_up(&self, item: EventsItem) {
         self.state.lock().push(item);
     }
 
     /// Queues a control response. Returns true if the caller must wake the stream.
-    pub fn push(&self, answer: WatchAnswer) -> bool {
+    pub fn push(&self, response: RawWatchResponse) -> bool {
         let mut state = self.state.lock();
-        state.items.push_back((Item::Control(Box::new(answer)), 0));
+        state.items.push_back((Item::Control(Box::new(response)), 0));
         !std::mem::replace(&mut state.woken, true)
     }
 
     pub fn push_progress(&self, watch_id: i64, revision: i64) -> bool {
-        self.push(WatchAnswer {
+        self.push(RawWatchResponse {
             watch_id,
             revision,
-            ..WatchAnswer::default()
+            ..RawWatchResponse::default()
         })
     }
 
-    pub fn push_refusal(&self, revision: i64, reason: &str) -> bool {
+    pub fn push_rejection(&self, revision: i64, reason: &str) -> bool {
         let cancel_reason = reason.to_owned();
-        self.push(WatchAnswer {
+        self.push(RawWatchResponse {
             watch_id: NO_WATCHER,
             revision,
             created: true,
             canceled: true,
             cancel_reason,
-            ..WatchAnswer::default()
+            ..RawWatchResponse::default()
         })
     }
 
     /// Requests a poll without queuing anything. Returns true if the caller must wake the stream.
-    pub fn stir(&self) -> bool {
+    pub fn request_wake(&self) -> bool {
         !std::mem::replace(&mut self.state.lock().woken, true)
     }
 
     /// Takes up to `max_items` items, and stops once they reach `max_bytes`. Returns `None` if the queue is empty and
     /// no watcher lags. The next push then wakes the stream.
-    pub fn take(&self, most: usize, bytes: usize) -> Option<Vec<Item>> {
+    pub fn take(&self, max_items: usize, max_bytes: usize) -> Option<Vec<Item>> {
         let mut state = self.state.lock();
         let (mut taken, mut size) = (Vec::new(), 0);
-        while taken.len() < most && size < bytes {
+        while taken.len() < max_items && size < max_bytes {
             let Some((item, charge)) = state.items.pop_front() else { break };
             state.bytes -= charge;
             if let Item::Events(events) = &item {
-                state.answers -= 1;
+                state.responses -= 1;
                 size += events.list.size();
             }
             taken.push(item);
         }
-        if taken.is_empty() && self.behind.load(Ordering::SeqCst) == 0 {
+        if taken.is_empty() && self.lagging.load(Ordering::SeqCst) == 0 {
             state.woken = false;
             return None;
         }

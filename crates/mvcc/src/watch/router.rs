@@ -8,7 +8,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 
-use super::intervals::{Intervals, Upper};
+use super::intervals::{IntervalTree, UpperBound};
 use super::slots::Slots;
 
 /// A watched key or key range.
@@ -16,12 +16,12 @@ use super::slots::Slots;
 pub(super) struct Target {
     pub key: Bytes,
     /// `None` for a single key.
-    pub until: Option<Upper>,
+    pub until: Option<UpperBound>,
 }
 
 impl Target {
     /// Whether the target contains `key`. Requires `key >= self.key`.
-    pub fn holds(&self, key: &[u8]) -> bool {
+    pub fn contains(&self, key: &[u8]) -> bool {
         match &self.until {
             None => key == self.key.as_ref(),
             Some(until) => until.is_above(key),
@@ -32,8 +32,8 @@ impl Target {
     pub fn range_end(&self) -> Bytes {
         match &self.until {
             None => Bytes::new(),
-            Some(Upper::Unbounded) => Bytes::from_static(&[0]),
-            Some(Upper::Before(end)) => end.clone(),
+            Some(UpperBound::Unbounded) => Bytes::from_static(&[0]),
+            Some(UpperBound::Before(end)) => end.clone(),
         }
     }
 }
@@ -46,34 +46,34 @@ struct Group {
 
 /// A member's group, and its index in that group.
 #[derive(Clone, Copy, Debug, Default)]
-struct Seat {
+struct Location {
     group: u32,
-    place: u32,
+    position: u32,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Router {
     groups: Slots<Group>,
     /// Indexed by member. The entries of absent members are stale.
-    seats: Vec<Seat>,
+    locations: Vec<Location>,
     // Never iterated, because a hash map's order would make simulations nondeterministic.
     keys: HashMap<Bytes, u32>,
-    ranges: Intervals,
+    ranges: IntervalTree,
 }
 
 impl Router {
     pub fn insert(&mut self, target: &Target, member: u32) {
-        let group = self.find(target).unwrap_or_else(|| self.open(target));
+        let group = self.find(target).unwrap_or_else(|| self.create_group(target));
         let members = &mut self.groups.at_mut(group).members;
-        let place = u32::try_from(members.len()).expect("no more members than numbers");
+        let position = u32::try_from(members.len()).expect("group size fits in u32");
         members.push(member);
-        if self.seats.len() <= member as usize {
-            self.seats.resize(member as usize + 1, Seat::default());
+        if self.locations.len() <= member as usize {
+            self.locations.resize(member as usize + 1, Location::default());
         }
-        self.seats[member as usize] = Seat { group, place };
+        self.locations[member as usize] = Location { group, position };
     }
 
-    fn open(&mut self, target: &Target) -> u32 {
+    fn create_group(&mut self, target: &Target) -> u32 {
         let group = self.groups.insert(Group {
             target: target.clone(),
             members: Vec::new(),
@@ -89,18 +89,18 @@ impl Router {
 
     /// Removes a member, which must be present.
     pub fn remove(&mut self, member: u32) {
-        let Seat { group, place } = self.seats[member as usize];
+        let Location { group, position } = self.locations[member as usize];
         let members = &mut self.groups.at_mut(group).members;
-        assert_eq!(members.swap_remove(place as usize), member, "a routed watcher");
-        if let Some(moved) = members.get(place as usize) {
-            self.seats[*moved as usize].place = place;
+        assert_eq!(members.swap_remove(position as usize), member, "the watcher is in the router");
+        if let Some(moved) = members.get(position as usize) {
+            self.locations[*moved as usize].position = position;
         }
         if members.is_empty() {
-            self.close(group);
+            self.remove_group(group);
         }
     }
 
-    fn close(&mut self, group: u32) {
+    fn remove_group(&mut self, group: u32) {
         let target = self.groups.remove(group).target;
         match &target.until {
             None => {

@@ -2,17 +2,17 @@
 
 /// Counts this thread's slot accesses, so that tests can check how the cost scales.
 #[cfg(test)]
-pub(super) mod looks {
+pub(super) mod accesses {
     use std::cell::Cell;
 
-    thread_local!(static LOOKS: Cell<usize> = const { Cell::new(0) });
+    thread_local!(static ACCESSES: Cell<usize> = const { Cell::new(0) });
 
-    pub fn one() {
-        LOOKS.set(LOOKS.get() + 1);
+    pub fn record() {
+        ACCESSES.set(ACCESSES.get() + 1);
     }
 
     pub fn take() -> usize {
-        LOOKS.take()
+        ACCESSES.take()
     }
 }
 
@@ -36,43 +36,43 @@ impl<T> Slots<T> {
         self.slots.len() - self.free.len()
     }
 
-    pub fn insert(&mut self, thing: T) -> u32 {
+    pub fn insert(&mut self, value: T) -> u32 {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
-            u32::try_from(self.slots.len() - 1).expect("more than 2^32 things")
+            u32::try_from(self.slots.len() - 1).expect("more than 2^32 slots")
         });
-        self.slots[slot as usize] = Some(thing);
+        self.slots[slot as usize] = Some(value);
         slot
     }
 
     /// Panics if the slot is empty.
     pub fn remove(&mut self, slot: u32) -> T {
-        let thing = self.slots[slot as usize].take().expect("removing from an empty slot");
+        let value = self.slots[slot as usize].take().expect("removing from an empty slot");
         self.free.push(slot);
         if self.len() == 0 {
             // Release the capacity that earlier values needed.
             *self = Slots::default();
         }
-        thing
+        value
     }
 
     pub fn get(&self, slot: u32) -> Option<&T> {
         #[cfg(test)]
-        looks::one();
+        accesses::record();
         self.slots.get(slot as usize)?.as_ref()
     }
 
     /// Panics if the slot is empty.
     pub fn at(&self, slot: u32) -> &T {
         #[cfg(test)]
-        looks::one();
+        accesses::record();
         self.slots[slot as usize].as_ref().expect("slot is empty")
     }
 
     /// Panics if the slot is empty.
     pub fn at_mut(&mut self, slot: u32) -> &mut T {
         #[cfg(test)]
-        looks::one();
+        accesses::record();
         self.slots[slot as usize].as_mut().expect("slot is empty")
     }
 

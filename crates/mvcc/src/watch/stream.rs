@@ -8,20 +8,20 @@ use api::pb::etcdserverpb::watch_request::RequestUnion;
 use api::pb::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest};
 use bytes::Bytes;
 
-use super::catch_up::breathe;
-use super::hub::{Filters, Place, State, Stream, WatchHub, Watcher};
-use super::intervals::Upper;
+use super::catch_up::yield_lock;
+use super::hub::{Filters, State, Stream, SyncState, WatchHub, Watcher};
+use super::intervals::UpperBound;
 use super::queue::{EventsItem, Item, Queue};
 use super::router::Target;
-use super::{History, HistoryError, NO_WATCHER, WatchAnswer};
+use super::{History, HistoryError, NO_WATCHER, RawWatchResponse};
 
 /// The approximate bytes of events per poll, which bounds what is buffered when a client stops reading.
 const POLL_BYTES: usize = 64 << 10;
 /// The maximum number of queued responses per poll.
-const POLL_ANSWERS: usize = 256;
+const POLL_RESPONSES: usize = 256;
 
 /// etcd's messages for rejected create requests.
-mod refusal {
+mod rejection {
     pub const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
     pub const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
     pub const NEGATIVE_REVISION: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -72,9 +72,9 @@ impl WatchStream {
 
     /// Rejects a create request that failed the permission check.
     pub fn refuse(&self, reason: &str) {
-        self.hub.pump();
+        self.hub.dispatch();
         let revision = self.hub.state.lock().routed;
-        self.wake_if(self.queue.push_refusal(revision, reason));
+        self.wake_if(self.queue.push_rejection(revision, reason));
     }
 
     /// The number of queued responses. The server should stop reading requests while it is high.
@@ -85,7 +85,7 @@ impl WatchStream {
     /// Whether a watcher lags. The next [`WatchStream::poll`] may then read the database, so it belongs on a thread
     /// that may block.
     pub fn is_behind(&self) -> bool {
-        self.queue.behind.load(Ordering::Relaxed) > 0
+        self.queue.lagging.load(Ordering::Relaxed) > 0
     }
 
     #[doc(hidden)]
@@ -94,42 +94,42 @@ impl WatchStream {
 
     fn create(&self, request: WatchCreateRequest) {
         // Without a start revision, the watcher starts after all appended events, whether or not they are routed yet.
-        if !self.hub.is_wide() {
-            self.hub.pump();
+        if !self.hub.has_high_fanout() {
+            self.hub.dispatch();
         }
         let mut state = self.hub.state.lock();
-        let routed = self.hub.log.lock().head();
-        let wake = match self.admit(&mut state, request, routed) {
+        let head = self.hub.event_log.lock().head();
+        let wake = match self.add_watcher(&mut state, request, head) {
             Ok(watch_id) => {
-                let created = WatchAnswer {
+                let created = RawWatchResponse {
                     watch_id,
-                    revision: routed,
+                    revision: head,
                     created: true,
-                    ..WatchAnswer::default()
+                    ..RawWatchResponse::default()
                 };
                 self.queue.push(created)
             }
-            Err(reason) => self.queue.push_refusal(routed, reason),
+            Err(reason) => self.queue.push_rejection(head, reason),
         };
         drop(state);
         self.wake_if(wake);
     }
 
     /// Adds a watcher and returns its ID. `head` is the store's current revision.
-    fn admit(&self, state: &mut State, request: WatchCreateRequest, head: i64) -> Result<i64, &'static str> {
+    fn add_watcher(&self, state: &mut State, request: WatchCreateRequest, head: i64) -> Result<i64, &'static str> {
         if request.start_revision < 0 {
-            return Err(refusal::NEGATIVE_REVISION);
+            return Err(rejection::NEGATIVE_REVISION);
         }
         let (key, range_end) = WatchStream::permission_range(&request);
         let until = match range_end.as_ref() {
             [] => None,
-            [0] => Some(Upper::Unbounded),
-            end if end <= key.as_ref() => return Err(refusal::EMPTY_RANGE),
-            _ => Some(Upper::Before(range_end)),
+            [0] => Some(UpperBound::Unbounded),
+            end if end <= key.as_ref() => return Err(rejection::EMPTY_RANGE),
+            _ => Some(UpperBound::Before(range_end)),
         };
         let target = Target { key, until };
         let stream = state.streams.at_mut(self.number);
-        let id = stream.choose_id(request.watch_id).ok_or(refusal::DUPLICATE_ID)?;
+        let id = stream.choose_id(request.watch_id).ok_or(rejection::DUPLICATE_ID)?;
         let start = request.start_revision;
         let behind = start != 0 && start <= head;
         let next = if behind { start } else { start.max(head + 1) };
@@ -144,22 +144,22 @@ impl WatchStream {
                 no_put: request.filters.contains(&(FilterType::Noput as i32)),
                 no_delete: request.filters.contains(&(FilterType::Nodelete as i32)),
             },
-            previous: request.prev_kv,
+            prev_kv: request.prev_kv,
             fragment: request.fragment,
-            progress: request.progress_notify,
+            progress_notify: request.progress_notify,
             idle: true,
-            place: Place::Synced,
+            sync_state: SyncState::Synced,
         };
         let number = state.watchers.insert(watcher);
         stream.ids.insert(id, number);
         if start > head {
-            *stream.to_come.entry(start).or_default() += 1;
+            *stream.future_starts.entry(start).or_default() += 1;
         }
         self.queue.watchers.fetch_add(1, Ordering::Relaxed);
         self.hub.counters.watchers.fetch_add(1, Ordering::Relaxed);
         if behind {
-            state.join(number);
-            self.queue.behind.fetch_add(1, Ordering::SeqCst);
+            state.start_catch_up(number);
+            self.queue.lagging.fetch_add(1, Ordering::SeqCst);
             self.hub.counters.slow_watchers.fetch_add(1, Ordering::Relaxed);
         } else {
             state.router.insert(&target, number);
@@ -172,7 +172,7 @@ impl WatchStream {
         let state = self.hub.state.lock();
         let watchers = state.streams.at(self.number).ids.values().map(|number| state.watchers.at(*number));
         let mut watched: Vec<_> = watchers
-            .filter(|watcher| watcher.place != Place::Compacted)
+            .filter(|watcher| watcher.sync_state != SyncState::Compacted)
             .map(|watcher| (watcher.id, watcher.target.key.clone(), watcher.target.range_end()))
             .collect();
         // Hide the hash map's order.
@@ -189,7 +189,7 @@ impl WatchStream {
             .oldest_events()
             .and_then(|(id, revision)| Some((state.watchers.at(*ids.get(&id)?), revision)));
         let behind = ids.values().map(|number| state.watchers.at(*number));
-        let behind = behind.filter(|watcher| matches!(watcher.place, Place::Behind(_)));
+        let behind = behind.filter(|watcher| matches!(watcher.sync_state, SyncState::Behind(_)));
         let (watcher, next) = behind
             .map(|watcher| (watcher, watcher.next))
             .chain(queued)
@@ -199,26 +199,26 @@ impl WatchStream {
 
     /// Cancels a watcher on the server's initiative. Its queued events are delivered before the cancellation.
     pub fn revoke(&self, watch_id: i64, reason: &str) {
-        self.end(watch_id, reason);
+        self.cancel_with_reason(watch_id, reason);
     }
 
     fn cancel(&self, watch_id: i64) {
-        self.end(watch_id, "");
+        self.cancel_with_reason(watch_id, "");
     }
 
-    fn end(&self, watch_id: i64, reason: &str) {
-        self.hub.pump();
+    fn cancel_with_reason(&self, watch_id: i64, reason: &str) {
+        self.hub.dispatch();
         let mut state = self.hub.state.lock();
         let Some(number) = state.streams.at_mut(self.number).ids.remove(&watch_id) else {
             return;
         };
-        self.forget(&mut state, number);
-        let canceled = WatchAnswer {
+        self.remove_watcher(&mut state, number);
+        let canceled = RawWatchResponse {
             watch_id,
             revision: state.routed,
             canceled: true,
             cancel_reason: reason.to_owned(),
-            ..WatchAnswer::default()
+            ..RawWatchResponse::default()
         };
         let wake = self.queue.push(canceled);
         drop(state);
@@ -226,24 +226,24 @@ impl WatchStream {
     }
 
     /// Removes a watcher from the hub and updates the counters. The caller removes its ID from the stream.
-    fn forget(&self, state: &mut State, number: u32) {
+    fn remove_watcher(&self, state: &mut State, number: u32) {
         let watcher = state.watchers.remove(number);
         self.queue.watchers.fetch_sub(1, Ordering::Relaxed);
         self.hub.counters.watchers.fetch_sub(1, Ordering::Relaxed);
-        match watcher.place {
-            Place::Synced => state.router.remove(number),
-            Place::Behind(_) => {
-                state.streams.at_mut(self.number).behind.left += 1;
-                self.hub.one_less_behind(&self.queue);
+        match watcher.sync_state {
+            SyncState::Synced => state.router.remove(number),
+            SyncState::Behind(_) => {
+                state.streams.at_mut(self.number).catch_up.departures += 1;
+                self.hub.decrement_lagging(&self.queue);
             }
-            Place::Compacted => state.streams.at_mut(self.number).compacted -= 1,
+            SyncState::Compacted => state.streams.at_mut(self.number).compacted -= 1,
         }
-        state.streams.at_mut(self.number).ended(watcher.start);
+        state.streams.at_mut(self.number).remove_future_start(watcher.start);
     }
 
     /// Responds to a progress request for the whole stream. The request is ignored unless all watchers are synced.
     fn request_progress(&self) {
-        self.hub.pump();
+        self.hub.dispatch();
         let mut state = self.hub.state.lock();
         let routed = state.routed;
         if !state.streams.at_mut(self.number).is_synced(routed) {
@@ -257,7 +257,7 @@ impl WatchStream {
     /// Sends a progress notification to every idle, synced watcher that requested them. Call it once per progress
     /// interval.
     pub fn notify_progress(&self) {
-        self.hub.pump();
+        self.hub.dispatch();
         let mut state = self.hub.state.lock();
         let State {
             watchers, streams, routed, ..
@@ -267,7 +267,7 @@ impl WatchStream {
             .ids
             .values()
             .copied()
-            .filter(|number| watchers.at(*number).progress)
+            .filter(|number| watchers.at(*number).progress_notify)
             .collect();
         numbers.sort_unstable();
         let mut wake = false;
@@ -290,16 +290,16 @@ impl WatchStream {
         &self,
         history: &dyn History,
         header: &ResponseHeader,
-        out: &mut Vec<WatchAnswer>,
+        out: &mut Vec<RawWatchResponse>,
     ) -> Result<Polled, HistoryError> {
         loop {
-            let Some(items) = self.queue.take(POLL_ANSWERS, POLL_BYTES) else {
+            let Some(items) = self.queue.take(POLL_RESPONSES, POLL_BYTES) else {
                 return Ok(Polled::Idle);
             };
             if !items.is_empty() {
                 for item in items {
                     match item {
-                        Item::Control(answer) => out.push(*answer),
+                        Item::Control(response) => out.push(*response),
                         Item::Events(events) => self.send(events, history, header, out),
                     }
                 }
@@ -309,32 +309,32 @@ impl WatchStream {
         }
     }
 
-    fn send(&self, item: EventsItem, history: &dyn History, header: &ResponseHeader, out: &mut Vec<WatchAnswer>) {
+    fn send(&self, item: EventsItem, history: &dyn History, header: &ResponseHeader, out: &mut Vec<RawWatchResponse>) {
         let EventsItem {
             watch_id,
             revision,
             list,
-            previous,
+            prev_kv,
             fragment,
         } = item;
-        let events = if previous {
+        let events = if prev_kv {
             list.with_previous(history, self.hub.compact_revision())
         } else {
             list.plain()
         };
-        let answer = WatchAnswer {
+        let response = RawWatchResponse {
             watch_id,
             revision,
             events: events.into(),
-            ..WatchAnswer::default()
+            ..RawWatchResponse::default()
         };
         let count = list.len() as u64;
         self.hub.counters.pending_events.fetch_sub(count, Ordering::Relaxed);
         self.hub.counters.events_total.fetch_add(count, Ordering::Relaxed);
         if fragment {
-            out.extend(answer.fragments(header, self.hub.fragment_bytes));
+            out.extend(response.fragments(header, self.hub.fragment_bytes));
         } else {
-            out.push(answer);
+            out.push(response);
         }
     }
 
@@ -348,33 +348,33 @@ impl WatchStream {
 /// Whether `routed` may be reported as this watcher's progress. It must not be below the start revision, because the
 /// client would resume from there.
 fn is_synced(watcher: &Watcher, routed: i64) -> bool {
-    watcher.place == Place::Synced && watcher.start <= routed
+    watcher.sync_state == SyncState::Synced && watcher.start <= routed
 }
 
 impl Stream {
     /// Whether the stream has watchers, and [`is_synced`] holds for all of them.
     fn is_synced(&mut self, routed: i64) -> bool {
-        while self.to_come.first_key_value().is_some_and(|(start, _)| *start <= routed) {
-            self.to_come.pop_first();
+        while self.future_starts.first_key_value().is_some_and(|(start, _)| *start <= routed) {
+            self.future_starts.pop_first();
         }
-        let behind = self.queue.behind.load(Ordering::SeqCst);
-        !self.ids.is_empty() && behind == 0 && self.compacted == 0 && self.to_come.is_empty()
+        let behind = self.queue.lagging.load(Ordering::SeqCst);
+        !self.ids.is_empty() && behind == 0 && self.compacted == 0 && self.future_starts.is_empty()
     }
 
     /// Updates `future_starts` for a removed watcher.
-    fn ended(&mut self, start: i64) {
-        if let Some(count) = self.to_come.get_mut(&start) {
+    fn remove_future_start(&mut self, start: i64) {
+        if let Some(count) = self.future_starts.get_mut(&start) {
             *count -= 1;
             if *count == 0 {
-                self.to_come.remove(&start);
+                self.future_starts.remove(&start);
             }
         }
     }
 
     /// The requested ID, or the next free one if that is 0. `None` if the requested ID is in use.
-    fn choose_id(&mut self, wanted: i64) -> Option<i64> {
-        if wanted != 0 {
-            return (!self.ids.contains_key(&wanted)).then_some(wanted);
+    fn choose_id(&mut self, requested: i64) -> Option<i64> {
+        if requested != 0 {
+            return (!self.ids.contains_key(&requested)).then_some(requested);
         }
         while self.ids.contains_key(&self.next_id) {
             self.next_id += 1;
@@ -392,8 +392,8 @@ impl Drop for WatchStream {
         numbers.sort_unstable();
         let mut state = self.hub.state.lock();
         for (at, number) in numbers.into_iter().enumerate() {
-            self.forget(&mut state, number);
-            breathe(&mut state, at);
+            self.remove_watcher(&mut state, number);
+            yield_lock(&mut state, at);
         }
         state.streams.remove(self.number);
         drop(state);

@@ -57,32 +57,32 @@ fn small_slices() -> StoreOptions {
 /// Applies the entries after the consistent index, with random commits and compaction steps, until the end or a disk
 /// failure. Returns the consistent index of the last successful commit.
 fn run(disk: &SimDisk, seed: u64) -> u64 {
-    let mut chance = SplitMix(seed);
+    let mut rng = SplitMix(seed);
     let Ok((backend, mut committer)) = Backend::open(&disk.dyn_disk(), Path::new(DB), options()) else {
         return 0;
     };
     let (_store, mut writer) = Store::open(backend.clone(), small_slices(), &mut |_, _| {}).unwrap();
     let mut jobs: Vec<_> = writer.resume_compaction().into_iter().collect();
-    let mut safe = backend.consistent_index().0;
-    for index in safe + 1..=ENTRIES {
+    let mut durable = backend.consistent_index().0;
+    for index in durable + 1..=ENTRIES {
         jobs.extend(apply(&mut writer, index));
-        if chance.one_in(2)
+        if rng.one_in(2)
             && let Some(job) = jobs.first_mut()
             && job.step().unwrap() != Step::More
         {
             jobs.remove(0);
         }
-        if chance.one_in(4) {
+        if rng.one_in(4) {
             match committer.commit() {
-                Ok(committed) => safe = committed.consistent_index.0,
+                Ok(committed) => durable = committed.consistent_index.0,
                 Err(_) => {
-                    assert!(committer.commit().is_err(), "commits after a failed commit");
-                    return safe;
+                    assert!(committer.commit().is_err(), "a commit succeeded after a failed one");
+                    return durable;
                 }
             }
         }
     }
-    safe
+    durable
 }
 
 /// The revision and the contents after each entry, on a disk that never fails.
@@ -92,7 +92,7 @@ fn expected() -> Vec<(i64, Contents)> {
     for index in 1..=ENTRIES {
         let job = apply(&mut member.writer, index);
         if let Some(job) = job {
-            member.run(job);
+            member.run_compaction(job);
         }
         states.push((member.store.revision(), contents(&member.store)));
     }
@@ -105,19 +105,19 @@ fn contents(store: &Store) -> Contents {
         range_end: vec![0].into(),
         ..Default::default()
     };
-    let answer = store.range(&everything).unwrap().into_message().unwrap();
-    answer
+    let response = store.range(&everything).unwrap().into_message().unwrap();
+    response
         .kvs
         .into_iter()
         .map(|kv| (kv.key.to_vec(), prost::Message::encode_to_vec(&kv)))
         .collect()
 }
 
-fn check(disk: &SimDisk, safe: u64, states: &[(i64, Contents)], at: &str) {
+fn check(disk: &SimDisk, durable: u64, states: &[(i64, Contents)], at: &str) {
     let opened = Backend::open(&disk.dyn_disk(), Path::new(DB), options());
     let (backend, mut committer) = opened.unwrap_or_else(|error| panic!("{at}: {error}"));
     let index = backend.consistent_index().0;
-    assert!(index >= safe, "{at}: index {index} after a commit of {safe}");
+    assert!(index >= durable, "{at}: index {index} after a commit of {durable}");
     let (store, mut writer) = Store::open(backend.clone(), small_slices(), &mut |_, _| {}).unwrap();
     let (revision, content) = &states[index as usize];
     assert_eq!(store.revision(), *revision, "{at}: index {index}");
@@ -155,16 +155,16 @@ fn check(disk: &SimDisk, safe: u64, states: &[(i64, Contents)], at: &str) {
 /// A disk on which the member's directory is durable.
 fn empty_disk() -> SimDisk {
     let disk = SimDisk::with_page_size(4096);
-    let home = Path::new("/member/snap");
-    disk.dyn_disk().create_dir_all(home, 0o700).unwrap();
-    for dir in [Path::new("/"), Path::new("/member"), home] {
+    let snap_dir = Path::new("/member/snap");
+    disk.dyn_disk().create_dir_all(snap_dir, 0o700).unwrap();
+    for dir in [Path::new("/"), Path::new("/member"), snap_dir] {
         disk.dyn_disk().sync_dir(dir).unwrap();
     }
     disk
 }
 
 #[test]
-fn power_cuts_at_every_call() {
+fn store_recovers_from_a_power_cut_at_every_disk_call() {
     let states = expected();
     let disk = empty_disk();
     let before = disk.calls();
@@ -175,14 +175,14 @@ fn power_cuts_at_every_call() {
         let disk = empty_disk();
         let first = disk.calls();
         disk.fault_at(first + call, Fault::PowerCut);
-        let safe = run(&disk, 1);
+        let durable = run(&disk, 1);
         for seed in 0..3 {
             let at = format!("power cut at call {call} of {calls}, seed {seed}");
-            check(&disk.crash(call * 100 + seed), safe, &states, &at);
+            check(&disk.crash(call * 100 + seed), durable, &states, &at);
         }
         check(
             &disk.crash_losing_all(),
-            safe,
+            durable,
             &states,
             &format!("power cut at call {call}, all lost"),
         );
@@ -190,7 +190,7 @@ fn power_cuts_at_every_call() {
 }
 
 #[test]
-fn failing_calls_are_final() {
+fn store_recovers_from_an_error_at_every_disk_call() {
     let states = expected();
     let disk = empty_disk();
     let before = disk.calls();
@@ -200,9 +200,9 @@ fn failing_calls_are_final() {
         for errno in [world::sim::EIO, world::sim::ENOSPC] {
             let disk = empty_disk();
             disk.fault_at(disk.calls() + call, Fault::Errno(errno));
-            let safe = run(&disk, 2);
+            let durable = run(&disk, 2);
             let at = format!("errno {errno} at call {call} of {calls}");
-            check(&disk.crash(call), safe, &states, &at);
+            check(&disk.crash(call), durable, &states, &at);
         }
     }
 }

@@ -33,7 +33,7 @@ fn expire_cursors(member: &Member) {
 }
 
 #[test]
-fn every_part_equals_the_whole_response() {
+fn cursor_reads_match_the_full_response() {
     let mut member = Member::new();
     write_all(&mut member);
     let variants: [fn(&mut pb::RangeRequest); 6] = [
@@ -47,14 +47,14 @@ fn every_part_equals_the_whole_response() {
     for vary in variants {
         let mut request = everything();
         vary(&mut request);
-        let whole = member.store.range(&request).unwrap().encode(Default::default());
+        let full = member.store.range(&request).unwrap().encode(Default::default());
         let open = member.store.open_range(request, Default::default(), |len| len).unwrap();
-        assert!(open.first.concat() == whole && open.len == whole.len());
+        assert!(open.first.concat() == full && open.len == full.len());
         write_all(&mut member);
         expire_cursors(&member);
         for offset in (0..open.len).step_by(9973).chain([open.len - 1, open.len]) {
             let part = open.cursor.read(offset, 70_000).unwrap().concat();
-            assert!(whole[offset..].starts_with(&part) && part.len() >= 70_000.min(open.len - offset));
+            assert!(full[offset..].starts_with(&part) && part.len() >= 70_000.min(open.len - offset));
         }
     }
 }
@@ -63,16 +63,16 @@ fn every_part_equals_the_whole_response() {
 fn a_cursor_survives_compactions_until_it_is_idle() {
     let mut member = Member::new();
     write_all(&mut member);
-    let whole = member.store.range(&everything()).unwrap().encode(Default::default());
+    let full = member.store.range(&everything()).unwrap().encode(Default::default());
     let cursor = member.store.open_range(everything(), Default::default(), |_| 0).unwrap().cursor;
     for _ in 0..5 {
         write_all(&mut member);
         let job = member.writer.compact(member.writer.revision()).unwrap();
         member.finish();
-        member.run(job);
+        member.run_compaction(job);
         member.committer.commit().unwrap();
         member.store.sweep_cursors(0);
-        assert!(cursor.read(0, usize::MAX).unwrap().concat() == whole);
+        assert!(cursor.read(0, usize::MAX).unwrap().concat() == full);
     }
     assert_eq!(member.backend.open_reads(), 2);
     expire_cursors(&member);
@@ -106,7 +106,7 @@ fn the_live_size_shows_a_compaction_while_a_view_holds_its_pages() {
     let _cursor = member.store.open_range(everything(), Default::default(), |_| 0).unwrap().cursor;
     let job = member.writer.compact(member.writer.revision()).unwrap();
     member.finish();
-    member.run(job);
+    member.run_compaction(job);
     member.committer.commit().unwrap();
     assert!(member.backend.size_in_use() >= before);
     assert!((before / 5..before / 3).contains(&member.backend.live_size()));

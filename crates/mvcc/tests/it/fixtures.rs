@@ -76,7 +76,7 @@ fn number(value: &Value) -> i64 {
 
 /// No later WAL entry in these data directories changes a key, so etcd's state after startup equals the database.
 #[test]
-fn keys_and_hashes() {
+fn keys_and_hashes_match_etcd() {
     for name in ["3.5.33-clean", "3.7.1-clean", "3.7.1-alarm-nospace", "3.7.1-restored-bump"] {
         let mut fixture = fixture(name);
         let version = name.split('-').next().unwrap();
@@ -98,12 +98,12 @@ fn keys_and_hashes() {
         let hash = store.hash_kv(0).unwrap();
         assert_eq!(u64::from(hash.hash), go["hashkv"]["hash"], "{name}");
         assert_eq!(hash.compact_revision, number(&go["hashkv"]["compact_revision"]), "{name}");
-        let answer: RangeResponse = store.range(&everything()).unwrap().into_message().unwrap();
-        assert_eq!(answer.count, go["key_count"].as_i64().unwrap(), "{name}");
+        let response: RangeResponse = store.range(&everything()).unwrap().into_message().unwrap();
+        assert_eq!(response.count, go["key_count"].as_i64().unwrap(), "{name}");
         let want = go["kvs"].as_array().unwrap();
-        assert_eq!(answer.kvs.len(), want.len());
+        assert_eq!(response.kvs.len(), want.len());
         let mut leases = BTreeMap::new();
-        for (kv, want) in answer.kvs.iter().zip(want) {
+        for (kv, want) in response.kvs.iter().zip(want) {
             assert_eq!(base64(&kv.key), want["key"].as_str().unwrap());
             assert_eq!(kv.create_revision, number(&want["create_revision"]));
             assert_eq!(kv.mod_revision, number(&want["mod_revision"]));

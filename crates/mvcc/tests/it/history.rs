@@ -25,13 +25,13 @@ fn from_json<M: Message + Default>(kind: &str, json: &Value) -> M {
 }
 
 /// The store's response, or its error as etcd's gRPC status.
-type Answer = Result<Box<dyn PartialMessage>, Status>;
+type CallResult = Result<Box<dyn Encodable>, Status>;
 
-trait PartialMessage {
+trait Encodable {
     fn bytes(&self) -> Vec<u8>;
 }
 
-impl<M: Message> PartialMessage for M {
+impl<M: Message> Encodable for M {
     fn bytes(&self) -> Vec<u8> {
         self.encode_to_vec()
     }
@@ -50,39 +50,39 @@ fn header(revision: i64) -> Option<ResponseHeader> {
 
 const MAX_TXN_OPS: usize = 128;
 
-fn call(member: &mut Member, method: &str, request: &Value) -> Option<(&'static str, Answer)> {
-    fn boxed<M: Message + 'static>(answer: Result<M, MvccError>) -> Answer {
-        answer.map(|m| Box::new(m) as Box<dyn PartialMessage>).map_err(status)
+fn call(member: &mut Member, method: &str, request: &Value) -> Option<(&'static str, CallResult)> {
+    fn boxed<M: Message + 'static>(result: Result<M, MvccError>) -> CallResult {
+        result.map(|m| Box::new(m) as Box<dyn Encodable>).map_err(status)
     }
     Some(match method {
         "KV/Range" => {
             let r: pb::RangeRequest = from_json("RangeRequest", request);
-            let answer = check::range(&r).map_err(Status::from).and_then(|()| {
-                let answer = member.store.range(&r).map_err(status)?;
-                let encoded = answer.encode(ResponseHeader::default());
+            let result = check::range(&r).map_err(Status::from).and_then(|()| {
+                let result = member.store.range(&r).map_err(status)?;
+                let encoded = result.encode(ResponseHeader::default());
                 let decoded = pb::RangeResponse::decode(encoded).unwrap();
-                assert_eq!(decoded, answer.into_message().unwrap());
-                Ok(Box::new(decoded) as Box<dyn PartialMessage>)
+                assert_eq!(decoded, result.into_message().unwrap());
+                Ok(Box::new(decoded) as Box<dyn Encodable>)
             });
-            ("RangeResponse", answer)
+            ("RangeResponse", result)
         }
         "KV/Put" => {
             let r: pb::PutRequest = from_json("PutRequest", request);
             if let Err(error) = check::put(&r) {
                 return Some(("PutResponse", Err(error.into())));
             }
-            let answer = boxed(member.writer.put(&r, &mut member.lessor));
+            let result = boxed(member.writer.put(&r, &mut member.lessor));
             member.finish();
-            ("PutResponse", answer)
+            ("PutResponse", result)
         }
         "KV/DeleteRange" => {
             let r: pb::DeleteRangeRequest = from_json("DeleteRangeRequest", request);
             if let Err(error) = check::delete(&r) {
                 return Some(("DeleteRangeResponse", Err(error.into())));
             }
-            let answer = boxed(member.writer.delete_range(&r, &mut member.lessor));
+            let result = boxed(member.writer.delete_range(&r, &mut member.lessor));
             member.finish();
-            ("DeleteRangeResponse", answer)
+            ("DeleteRangeResponse", result)
         }
         "KV/Txn" => {
             let r: pb::TxnRequest = from_json("TxnRequest", request);
@@ -92,31 +92,31 @@ fn call(member: &mut Member, method: &str, request: &Value) -> Option<(&'static 
             if Store::is_read_only(&r) {
                 return Some(("TxnResponse", boxed(member.store.txn(&r))));
             }
-            let answer = boxed(member.writer.txn(&r, &mut member.lessor));
+            let result = boxed(member.writer.txn(&r, &mut member.lessor));
             member.finish();
-            ("TxnResponse", answer)
+            ("TxnResponse", result)
         }
         "KV/Compact" => {
             let r: pb::CompactionRequest = from_json("CompactionRequest", request);
             let job = member.writer.compact(r.revision);
             member.finish();
-            let answer = job.map(|job| {
-                member.run(job);
+            let result = job.map(|job| {
+                member.run_compaction(job);
                 pb::CompactionResponse {
                     header: header(member.store.revision()),
                 }
             });
-            ("CompactionResponse", boxed(answer))
+            ("CompactionResponse", boxed(result))
         }
         "Maintenance/HashKV" => {
             let r: pb::HashKvRequest = from_json("HashKVRequest", request);
-            let answer = member.store.hash_kv(r.revision).map(|hash| HashKvResponse {
+            let result = member.store.hash_kv(r.revision).map(|hash| HashKvResponse {
                 header: header(member.store.revision()),
                 hash: hash.hash,
                 compact_revision: hash.compact_revision,
                 hash_revision: hash.revision,
             });
-            ("HashKVResponse", boxed(answer))
+            ("HashKVResponse", boxed(result))
         }
         "Lease/LeaseGrant" => {
             let r: pb::LeaseGrantRequest = from_json("LeaseGrantRequest", request);
@@ -169,16 +169,16 @@ fn expected(kind: &str, response: &Value) -> Vec<u8> {
     }
 }
 
-fn json(kind: &str, answer: &[u8]) -> Value {
+fn json(kind: &str, result: &[u8]) -> Value {
     let mut text = Vec::new();
     let message = protojson::message(&format!("etcdserverpb.{kind}")).unwrap();
-    protojson::encode(message, answer, protojson::Escape::Plain, &mut text).unwrap();
+    protojson::encode(message, result, protojson::Escape::Plain, &mut text).unwrap();
     serde_json::from_slice(&text).unwrap()
 }
 
 /// Quorate's keys-only responses include the lease, as up to etcd 3.6. etcd 3.7 omits it.
-fn without_leases(mut answer: Value) -> Value {
-    match &mut answer {
+fn without_leases(mut result: Value) -> Value {
+    match &mut result {
         Value::Object(fields) => {
             fields.remove("lease");
             fields.values_mut().for_each(|value| *value = without_leases(value.take()));
@@ -186,13 +186,13 @@ fn without_leases(mut answer: Value) -> Value {
         Value::Array(values) => values.iter_mut().for_each(|value| *value = without_leases(value.take())),
         _ => {}
     }
-    answer
+    result
 }
 
 /// Replays a history with random commits and restarts. Returns the number of responses compared.
 fn replay(path: &str, seed: u64, commit_one_in: u64, restart_one_in: u64) -> usize {
     let mut member = Member::new();
-    let mut chance = SplitMix(seed);
+    let mut rng = SplitMix(seed);
     let mut compared = 0;
     // Revisions whose compaction hash was lost in a restart. HashKV then recomputes it under another compact revision.
     let mut forgotten = Vec::new();
@@ -208,19 +208,19 @@ fn replay(path: &str, seed: u64, commit_one_in: u64, restart_one_in: u64) -> usi
         if method == "Maintenance/HashKV" && revision.is_some_and(|r: i64| forgotten.contains(&r)) {
             continue;
         }
-        let answer = call(&mut member, method, &line["request"]);
-        if chance.one_in(commit_one_in) {
+        let result = call(&mut member, method, &line["request"]);
+        if rng.one_in(commit_one_in) {
             member.committer.commit().unwrap();
         }
-        if chance.one_in(restart_one_in) {
+        if rng.one_in(restart_one_in) {
             forgotten.extend(member.store.compaction_hashes().iter().map(|h| h.revision));
             member = restart(member);
         }
-        let Some((kind, answer)) = answer else { continue };
+        let Some((kind, result)) = result else { continue };
         let at = format!("{path} line {} {method} {} (seed {seed})", line["n"], line["request"]);
-        match (answer, line.get("error")) {
-            (Ok(answer), None) => {
-                let (found, expected) = (answer.bytes(), expected(kind, &line["response"]));
+        match (result, line.get("error")) {
+            (Ok(result), None) => {
+                let (found, expected) = (result.bytes(), expected(kind, &line["response"]));
                 let keys_only = line["request"].to_string().contains(r#""keys_only":true"#);
                 if found != expected {
                     let (found, expected) = (json(kind, &found), json(kind, &expected));
@@ -229,7 +229,7 @@ fn replay(path: &str, seed: u64, commit_one_in: u64, restart_one_in: u64) -> usi
                 }
             }
             (Err(status), Some(error)) => assert_eq!(error["message"].as_str(), Some(&*status.message), "{at}"),
-            (Ok(_), Some(error)) => panic!("{at}: answered, but Go says {error}"),
+            (Ok(_), Some(error)) => panic!("{at}: succeeded, but etcd returned {error}"),
             (Err(status), None) => panic!("{at}: {status}"),
         }
         compared += 1;
@@ -259,18 +259,18 @@ fn restart(mut member: Member) -> Member {
 }
 
 #[test]
-fn kv() {
+fn kv_history_matches_etcd() {
     let compared = replay("fixtures/histories/kv.jsonl.gz", 1, 50, u64::MAX);
     assert!(compared > 8000, "{compared}");
 }
 
 #[test]
-fn kv_with_restarts() {
+fn kv_history_matches_etcd_across_restarts() {
     replay("fixtures/histories/kv.jsonl.gz", 2, 7, 400);
 }
 
 #[test]
-fn leases() {
+fn lease_history_matches_etcd() {
     let compared = replay("fixtures/histories/leases.jsonl.gz", 3, 20, 100);
     assert!(compared > 1000, "{compared}");
 }

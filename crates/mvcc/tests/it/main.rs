@@ -1,9 +1,9 @@
 //! The integration tests, in one binary so that they are compiled and linked once.
 
 mod common;
+mod corruption;
 mod crash;
 mod cursors;
-mod damage;
 mod fixtures;
 mod history;
 mod model;

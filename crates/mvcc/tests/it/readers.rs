@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::request_op::Request;
 use common::Member;
-use mvcc::{MvccError, NoLeases, RangeAnswer, RangeStream, Step, Store, kv::Kv};
+use mvcc::{MvccError, NoLeases, RangeResult, RangeStream, Step, Store, kv::Kv};
 use world::Rng;
 use world::os::SplitMix;
 
 /// The number of keys at every revision: each transaction deletes one and puts another.
-const ALIVE: i64 = 50;
+const LIVE_KEYS: i64 = 50;
 
 fn everything() -> pb::RangeRequest {
     pb::RangeRequest {
@@ -35,17 +35,17 @@ fn put(n: u64, value: u64) -> pb::PutRequest {
 }
 
 /// Deletes one key and creates another, in one transaction.
-fn swap(member: &mut Member, alive: &mut [u64], chance: &mut SplitMix, index: u64) {
-    let at = chance.below(alive.len() as u64) as usize;
+fn swap(member: &mut Member, live: &mut [u64], rng: &mut SplitMix, index: u64) {
+    let at = rng.below(live.len() as u64) as usize;
     let to = loop {
-        let to = chance.below(200);
-        if !alive.contains(&to) {
+        let to = rng.below(200);
+        if !live.contains(&to) {
             break to;
         }
     };
     let ops = [
         Request::RequestDeleteRange(pb::DeleteRangeRequest {
-            key: name(alive[at]),
+            key: name(live[at]),
             ..Default::default()
         }),
         Request::RequestPut(put(to, index)),
@@ -54,22 +54,22 @@ fn swap(member: &mut Member, alive: &mut [u64], chance: &mut SplitMix, index: u6
         success: ops.map(|r| pb::RequestOp { request: Some(r) }).to_vec(),
         ..Default::default()
     };
-    alive[at] = to;
+    live[at] = to;
     member.writer.txn(&txn, &mut NoLeases).unwrap();
 }
 
-fn look(store: &Store, chance: &mut SplitMix, looks: &AtomicU64, lost: &AtomicU64) {
+fn check_reads(store: &Store, rng: &mut SplitMix, reads: &AtomicU64, compacted: &AtomicU64) {
     let count = pb::RangeRequest {
         count_only: true,
         ..everything()
     };
-    assert_eq!(store.range(&count).unwrap().count, ALIVE);
-    let limit = 1 + chance.below(60) as i64;
+    assert_eq!(store.range(&count).unwrap().count, LIVE_KEYS);
+    let limit = 1 + rng.below(60) as i64;
     let page = pb::RangeRequest { limit, ..everything() };
-    let answer = store.range(&page).unwrap();
-    assert_eq!(answer.count, ALIVE);
-    assert_eq!(answer.kvs.len() as i64, limit.min(ALIVE));
-    assert_eq!(answer.more, limit < ALIVE);
+    let result = store.range(&page).unwrap();
+    assert_eq!(result.count, LIVE_KEYS);
+    assert_eq!(result.kvs.len() as i64, limit.min(LIVE_KEYS));
+    assert_eq!(result.more, limit < LIVE_KEYS);
     let all = store.range(&everything()).unwrap();
     let newest = all.kvs.iter().map(|kv| Kv::parse(kv).unwrap().mod_revision).max().unwrap();
     assert_eq!(newest, all.revision, "the newest change is seen, and nothing newer");
@@ -79,33 +79,33 @@ fn look(store: &Store, chance: &mut SplitMix, looks: &AtomicU64, lost: &AtomicU6
         ..everything()
     };
     match store.range(&again) {
-        Ok(answer) => assert_eq!((answer.kvs, answer.count), (all.kvs, all.count)),
+        Ok(result) => assert_eq!((result.kvs, result.count), (all.kvs, all.count)),
         Err(MvccError::Compacted) => {
             assert!(store.compact_revision() > all.revision);
-            lost.fetch_add(1, Ordering::Relaxed);
+            compacted.fetch_add(1, Ordering::Relaxed);
         }
         Err(error) => panic!("{error}"),
     }
-    looks.fetch_add(1, Ordering::Relaxed);
+    reads.fetch_add(1, Ordering::Relaxed);
 }
 
 #[test]
-fn readers_see_whole_revisions() {
+fn readers_see_only_complete_revisions() {
     let mut member = Member::new();
-    let mut alive: Vec<u64> = (0..ALIVE as u64).collect();
-    for n in &alive {
+    let mut live: Vec<u64> = (0..LIVE_KEYS as u64).collect();
+    for n in &live {
         member.writer.put(&put(*n, 0), &mut NoLeases).unwrap();
         member.finish();
     }
-    let (done, looks, lost) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+    let (done, reads, compacted) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
     let store = member.store.clone();
     std::thread::scope(|threads| {
         for seed in 0..3 {
-            let (store, done, looks, lost) = (&store, &done, &looks, &lost);
+            let (store, done, reads, compacted) = (&store, &done, &reads, &compacted);
             threads.spawn(move || {
-                let mut chance = SplitMix(seed);
+                let mut rng = SplitMix(seed);
                 while !done.load(Ordering::Relaxed) {
-                    look(store, &mut chance, looks, lost);
+                    check_reads(store, &mut rng, reads, compacted);
                 }
             });
         }
@@ -115,32 +115,32 @@ fn readers_see_whole_revisions() {
                 while job.step().unwrap() == Step::More {}
             }
         });
-        let mut chance = SplitMix(99);
+        let mut rng = SplitMix(99);
         let mut index = 0;
-        while index < 3000 || (looks.load(Ordering::Relaxed) < 300 && index < 100_000) {
+        while index < 3000 || (reads.load(Ordering::Relaxed) < 300 && index < 100_000) {
             index += 1;
-            swap(&mut member, &mut alive, &mut chance, index);
-            let job = chance
+            swap(&mut member, &mut live, &mut rng, index);
+            let job = rng
                 .one_in(100)
                 .then(|| member.writer.compact(member.writer.revision() - 5).unwrap());
             member.finish();
             if let Some(job) = job {
                 jobs.send(job).unwrap();
             }
-            if chance.one_in(60) {
+            if rng.one_in(60) {
                 member.committer.commit().unwrap();
             }
-            if chance.one_in(300) {
+            if rng.one_in(300) {
                 member.committer.reclaim(8).unwrap();
             }
         }
         done.store(true, Ordering::Relaxed);
         drop(jobs);
     });
-    assert!(looks.load(Ordering::Relaxed) > 20);
+    assert!(reads.load(Ordering::Relaxed) > 20);
 }
 
-fn chunks(stream: RangeStream) -> (Vec<usize>, Vec<bytes::Bytes>, RangeAnswer) {
+fn chunks(stream: RangeStream) -> (Vec<usize>, Vec<bytes::Bytes>, RangeResult) {
     let (mut sizes, mut kvs, mut end) = (Vec::new(), Vec::new(), None);
     for chunk in stream {
         let chunk = chunk.unwrap();
@@ -153,17 +153,17 @@ fn chunks(stream: RangeStream) -> (Vec<usize>, Vec<bytes::Bytes>, RangeAnswer) {
 }
 
 #[test]
-fn chunks_make_the_range() {
+fn stream_chunks_add_up_to_the_range() {
     let mut member = Member::new();
     for n in 0..300 {
         member.writer.put(&put(n, n), &mut NoLeases).unwrap();
         member.finish();
     }
     let store = &member.store;
-    let whole = store.range(&everything()).unwrap();
+    let full = store.range(&everything()).unwrap();
     let (sizes, kvs, end) = chunks(store.range_stream(everything()));
     assert_eq!(sizes, [10, 20, 40, 80, 150]);
-    assert_eq!(kvs, whole.kvs);
+    assert_eq!(kvs, full.kvs);
     assert_eq!((end.revision, end.count, end.more), (301, 300, false));
 
     let limited = pb::RangeRequest {
@@ -195,10 +195,10 @@ fn chunks_make_the_range() {
 
 /// A partial result also knows the length of the full response.
 #[test]
-fn an_answer_begins_as_it_is_in_whole() {
+fn partial_result_is_a_prefix_of_the_full_response() {
     let mut member = Member::new();
     for n in 0..40 {
-        let value = vec![b'v'; if n % 10 == 3 { mvcc::PIECE_BYTES + 7 } else { 3000 }];
+        let value = vec![b'v'; if n % 10 == 3 { mvcc::CHUNK_BYTES + 7 } else { 3000 }];
         let put = pb::PutRequest {
             value: value.into(),
             ..put(n, n)
@@ -214,36 +214,36 @@ fn an_answer_begins_as_it_is_in_whole() {
     };
     for request in [everything(), by_value] {
         let header = pb::ResponseHeader::default();
-        let whole = member.store.range(&request).unwrap().encode(header);
-        for most in [1, 3000, 100_000, usize::MAX] {
-            let begun = member.store.range_up_to(&request, most).unwrap();
-            let bytes = begun.encode_in_pieces(Some(header)).concat();
-            assert_eq!(whole.len(), bytes.len() + begun.missing(), "{most}");
-            assert!(whole.starts_with(&bytes), "{most}");
-            assert_eq!(begun.missing() == 0, most == usize::MAX);
+        let full = member.store.range(&request).unwrap().encode(header);
+        for max_bytes in [1, 3000, 100_000, usize::MAX] {
+            let partial = member.store.range_up_to(&request, max_bytes).unwrap();
+            let bytes = partial.encode_chunks(Some(header)).concat();
+            assert_eq!(full.len(), bytes.len() + partial.missing(), "{max_bytes}");
+            assert!(full.starts_with(&bytes), "{max_bytes}");
+            assert_eq!(partial.missing() == 0, max_bytes == usize::MAX);
         }
     }
 }
 
 #[test]
-fn chunks_keep_their_revision() {
+fn stream_chunks_share_one_revision() {
     let mut member = Member::new();
     for n in 0..100 {
         member.writer.put(&put(n, n), &mut NoLeases).unwrap();
         member.finish();
     }
-    let whole = member.store.range(&everything()).unwrap();
+    let full = member.store.range(&everything()).unwrap();
     let mut stream = member.store.range_stream(everything());
     let mut kvs = stream.next().unwrap().unwrap().kvs;
-    let gone = pb::DeleteRangeRequest {
+    let delete_all = pb::DeleteRangeRequest {
         key: b"k".to_vec().into(),
         range_end: b"l".to_vec().into(),
         ..Default::default()
     };
-    member.writer.delete_range(&gone, &mut NoLeases).unwrap();
+    member.writer.delete_range(&delete_all, &mut NoLeases).unwrap();
     member.finish();
     kvs.extend(stream.next().unwrap().unwrap().kvs);
-    assert_eq!(kvs, whole.kvs[..30]);
+    assert_eq!(kvs, full.kvs[..30]);
     // A compaction past its revision ends the stream.
     member.writer.compact(member.writer.revision()).unwrap();
     member.finish();
@@ -269,7 +269,7 @@ fn large_pairs_make_small_chunks() {
 }
 
 #[test]
-fn a_snapshot_replaces_everything() {
+fn snapshot_install_replaces_the_store_for_all_handles() {
     let mut member = Member::new();
     for n in 0..20 {
         member.writer.put(&put(n, n), &mut NoLeases).unwrap();
@@ -317,9 +317,9 @@ fn a_snapshot_replaces_everything() {
     while job.step().unwrap() == Step::More {}
     assert!(member.writer.resume_compaction().is_none());
     // Writes continue from the snapshot's revision.
-    let answer = member.writer.put(&put(90, 1), &mut NoLeases).unwrap();
+    let result = member.writer.put(&put(90, 1), &mut NoLeases).unwrap();
     member.index = 51;
     member.finish();
-    assert_eq!(answer.header.unwrap().revision, 52);
+    assert_eq!(result.header.unwrap().revision, 52);
     assert_eq!(reader.revision(), 52);
 }

@@ -18,33 +18,33 @@ use crate::common;
 type Item = (u32, u32);
 
 fn crc(items: &[Item]) -> u32 {
-    let bytes: Vec<u8> = items.iter().flat_map(|(_, place)| place.to_le_bytes()).collect();
+    let bytes: Vec<u8> = items.iter().flat_map(|(_, position)| position.to_le_bytes()).collect();
     crc32c::crc32c(&bytes)
 }
 
 fn ranks(kind: &str, n: usize, distinct: usize, seed: u64) -> Vec<Item> {
-    let mut chance = SplitMix(seed);
+    let mut rng = SplitMix(seed);
     let rank = |i: usize| match kind {
-        "chance" => chance.below(distinct as u64) as usize,
+        "chance" => rng.below(distinct as u64) as usize,
         "up" => i * distinct / n,
         "down" => (n - i) * distinct / n,
         "saw" => i % distinct,
         "pipe" => i.min(n - i) % distinct,
         "nearly" => {
-            let v = if chance.one_in(20) { chance.below(n as u64) as usize } else { i };
+            let v = if rng.one_in(20) { rng.below(n as u64) as usize } else { i };
             v * distinct / n
         }
         _ => panic!("{kind}"),
     };
-    (0..n).map(rank).zip(0..).map(|(rank, place)| (rank as u32, place)).collect()
+    (0..n).map(rank).zip(0..).map(|(rank, position)| (rank as u32, position)).collect()
 }
 
 /// McIlroy's quicksort adversary: assigns ranks during the comparisons, so that every pivot is a bad one.
 fn killer(n: u32) -> Vec<Item> {
     let mut ranks = vec![n; n as usize];
     let (mut solid, mut candidate) = (0, 0);
-    let mut places: Vec<u32> = (0..n).collect();
-    gosort::sort(&mut places, |&x, &y| {
+    let mut positions: Vec<u32> = (0..n).collect();
+    gosort::sort(&mut positions, |&x, &y| {
         let (a, b) = (x as usize, y as usize);
         if ranks[a] == n && ranks[b] == n {
             ranks[if x == candidate { a } else { b }] = solid;
@@ -61,7 +61,7 @@ fn killer(n: u32) -> Vec<Item> {
 }
 
 #[test]
-fn ties_as_go_leaves_them() {
+fn gosort_orders_ties_like_go() {
     let text = std::fs::read_to_string(common::data("golden/gosort.tsv")).unwrap();
     let mut cases = 0;
     for line in text.lines().filter(|line| !line.starts_with('#')) {
@@ -120,7 +120,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
+    fn parsing_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
         // If both parsers accept the input, they must agree.
         if let Ok(kv) = Kv::parse(&bytes) {
             let message = KeyValue::decode(&bytes[..]);
@@ -208,7 +208,7 @@ fn nested_transactions_share_the_limit() {
 
 /// The expected values are from etcd 3.7.4's metrics: ranges, puts, deletes, transactions.
 #[test]
-fn work_is_counted_as_by_etcd() {
+fn operation_counts_match_etcd() {
     let mut member = common::Member::new();
     let put = |key: &'static str| pb::PutRequest {
         key: key.into(),
@@ -230,29 +230,30 @@ fn work_is_counted_as_by_etcd() {
         range_end: "z".into(),
         prev_kv,
     };
-    let mut told = |what: &str, wanted: [u64; 4], go: &mut dyn FnMut(&mut mvcc::Writer, &mut common::Lessor)| {
-        go(&mut member.writer, &mut member.lessor);
-        let mvcc::Work {
-            ranges,
-            puts,
-            deletes,
-            txns,
-        } = member.writer.take_work();
-        assert_eq!([ranges, puts, deletes, txns], wanted, "{what}");
-        member.finish();
-    };
+    let mut assert_counts =
+        |what: &str, expected: [u64; 4], apply: &mut dyn FnMut(&mut mvcc::Writer, &mut common::Lessor)| {
+            apply(&mut member.writer, &mut member.lessor);
+            let mvcc::Work {
+                ranges,
+                puts,
+                deletes,
+                txns,
+            } = member.writer.take_work();
+            assert_eq!([ranges, puts, deletes, txns], expected, "{what}");
+            member.finish();
+        };
     for key in ["a", "b", "c"] {
-        told("a put", [0, 1, 0, 0], &mut |writer, lessor| drop(writer.put(&put(key), lessor)));
+        assert_counts("a put", [0, 1, 0, 0], &mut |writer, lessor| drop(writer.put(&put(key), lessor)));
     }
     let kept = pb::PutRequest { prev_kv: true, ..put("a") };
-    told("a put with the pair before", [1, 1, 0, 1], &mut |writer, lessor| {
+    assert_counts("a put with prev_kv", [1, 1, 0, 1], &mut |writer, lessor| {
         drop(writer.put(&kept, lessor));
     });
     let missing = pb::PutRequest {
         ignore_value: true,
         ..put("none")
     };
-    told("a put that is refused", [1, 0, 0, 0], &mut |writer, lessor| {
+    assert_counts("a rejected put", [1, 0, 0, 0], &mut |writer, lessor| {
         assert!(writer.put(&missing, lessor).is_err());
     });
     let txn = pb::TxnRequest {
@@ -260,16 +261,16 @@ fn work_is_counted_as_by_etcd() {
         success: vec![],
         failure: vec![op(Request::RequestPut(put("a"))), read("a")],
     };
-    told("a transaction", [2, 1, 0, 1], &mut |writer, lessor| {
+    assert_counts("a transaction", [2, 1, 0, 1], &mut |writer, lessor| {
         drop(writer.txn(&txn, lessor));
     });
-    told("keys of a lease", [0, 0, 2, 1], &mut |writer, _| {
+    assert_counts("a lease revocation", [0, 0, 2, 1], &mut |writer, _| {
         writer.delete_keys(&["b".into(), "c".into()]).unwrap();
     });
-    told("a deletion of many", [0, 0, 1, 0], &mut |writer, lessor| {
+    assert_counts("a range delete", [0, 0, 1, 0], &mut |writer, lessor| {
         drop(writer.delete_range(&delete(false), lessor));
     });
-    told("a deletion that shows them", [1, 0, 1, 1], &mut |writer, lessor| {
+    assert_counts("a range delete with prev_kv", [1, 0, 1, 1], &mut |writer, lessor| {
         drop(writer.delete_range(&delete(true), lessor));
     });
 }

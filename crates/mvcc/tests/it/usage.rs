@@ -54,7 +54,7 @@ fn sizes_equal_a_scan_after_writes_revocations_compactions_and_restores() {
                     let revision = member.store.revision() - rng.below(3) as i64;
                     let Ok(job) = member.writer.compact(revision) else { continue };
                     member.finish();
-                    member.run(job);
+                    member.run_compaction(job);
                 }
                 1 => drop(member.writer.delete_keys(&[key]).unwrap()),
                 2 => {

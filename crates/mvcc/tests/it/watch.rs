@@ -30,23 +30,23 @@ fn from_json<M: Message + Default>(kind: &str, json: &Value) -> M {
 
 /// Recorded responses abbreviate long values as `#sha256:<length>:<hex>`. Replaces those with the values that were
 /// written.
-fn fill_in(json: &mut Value, long: &HashMap<String, Value>) {
+fn expand_long_values(json: &mut Value, long_values: &HashMap<String, Value>) {
     match json {
-        Value::String(text) if text.starts_with("#sha256:") => *json = long[text.as_str()].clone(),
-        Value::Array(list) => list.iter_mut().for_each(|json| fill_in(json, long)),
-        Value::Object(fields) => fields.values_mut().for_each(|json| fill_in(json, long)),
+        Value::String(text) if text.starts_with("#sha256:") => *json = long_values[text.as_str()].clone(),
+        Value::Array(list) => list.iter_mut().for_each(|json| expand_long_values(json, long_values)),
+        Value::Object(fields) => fields.values_mut().for_each(|json| expand_long_values(json, long_values)),
         _ => {}
     }
 }
 
-fn call(member: &mut Member, method: &str, request: &Value, long: &mut HashMap<String, Value>) {
+fn call(member: &mut Member, method: &str, request: &Value, long_values: &mut HashMap<String, Value>) {
     match method {
         "KV/Put" => {
             let json = request;
             let request: pb::PutRequest = from_json("PutRequest", request);
             if request.value.len() > 2048 {
                 let hex: String = Sha256::digest(&request.value).iter().map(|byte| format!("{byte:02x}")).collect();
-                long.insert(format!("#sha256:{}:{hex}", request.value.len()), json["value"].clone());
+                long_values.insert(format!("#sha256:{}:{hex}", request.value.len()), json["value"].clone());
             }
             check::put(&request).unwrap();
             member.writer.put(&request, &mut member.lessor).unwrap();
@@ -66,11 +66,11 @@ fn call(member: &mut Member, method: &str, request: &Value, long: &mut HashMap<S
             let request: pb::CompactionRequest = from_json("CompactionRequest", request);
             let job = member.writer.compact(request.revision).unwrap();
             member.finish();
-            member.run(job);
+            member.run_compaction(job);
         }
         other => panic!("{other}"),
     }
-    member.store.watch_hub().pump();
+    member.store.watch_hub().dispatch();
 }
 
 /// The header fields that the server supplies.
@@ -84,37 +84,41 @@ fn server_header() -> pb::ResponseHeader {
 }
 
 fn receive(member: &Member, stream: &WatchStream) -> Vec<pb::WatchResponse> {
-    let mut answers = Vec::new();
-    while stream.poll(&member.store, &server_header(), &mut answers).unwrap() == Polled::More {}
-    let decode = |answer: &mvcc::watch::WatchAnswer| {
+    let mut responses = Vec::new();
+    while stream.poll(&member.store, &server_header(), &mut responses).unwrap() == Polled::More {}
+    let decode = |response: &mvcc::watch::RawWatchResponse| {
         let mut bytes = Vec::new();
-        answer.encode(&server_header(), &mut bytes);
+        response.encode(&server_header(), &mut bytes);
         pb::WatchResponse::decode(&bytes[..]).unwrap()
     };
-    answers.iter().map(decode).collect()
+    responses.iter().map(decode).collect()
 }
 
 /// Responses without their batching: the events per watcher, and the other responses unchanged.
-type Essence = (BTreeMap<i64, Vec<Event>>, Vec<pb::WatchResponse>);
+type Normalized = (BTreeMap<i64, Vec<Event>>, Vec<pb::WatchResponse>);
 
-fn essence(answers: &[pb::WatchResponse]) -> Essence {
-    let mut essence = Essence::default();
-    for answer in answers {
-        if answer.events.is_empty() {
-            essence.1.push(answer.clone());
+fn normalize(responses: &[pb::WatchResponse]) -> Normalized {
+    let mut normalized = Normalized::default();
+    for response in responses {
+        if response.events.is_empty() {
+            normalized.1.push(response.clone());
         } else {
-            essence.0.entry(answer.watch_id).or_default().extend(answer.events.iter().cloned());
+            normalized
+                .0
+                .entry(response.watch_id)
+                .or_default()
+                .extend(response.events.iter().cloned());
         }
     }
     // etcd iterates over Go maps, so responses to several watchers at one revision have no defined order.
-    essence
+    normalized
         .1
-        .sort_by_key(|answer| (answer.header.as_ref().map(|header| header.revision), answer.watch_id));
-    essence
+        .sort_by_key(|response| (response.header.as_ref().map(|header| header.revision), response.watch_id));
+    normalized
 }
 
 #[test]
-fn recorded_by_etcd() {
+fn watch_history_matches_etcd() {
     let disk = world::sim::SimDisk::with_page_size(4096);
     disk.dyn_disk().create_dir_all(std::path::Path::new("/member/snap"), 0o700).unwrap();
     let options = StoreOptions {
@@ -123,7 +127,7 @@ fn recorded_by_etcd() {
     };
     let mut member = Member::open(disk, options);
     let text = String::from_utf8(gunzip("fixtures/histories/watch.jsonl.gz")).unwrap();
-    let mut long = HashMap::new();
+    let mut long_values = HashMap::new();
     let (mut scenarios, mut receipts, mut exact) = (0, 0, 0);
     for line in text.lines() {
         let scenario: Value = serde_json::from_str(line).unwrap();
@@ -133,41 +137,41 @@ fn recorded_by_etcd() {
         let loose = scenario["only_event_order_is_stable"] == true;
         let (mut all, mut all_expected) = (Vec::new(), Vec::new());
         for (at, step) in scenario["steps"].as_array().unwrap().iter().enumerate() {
-            let place = format!("scenario {}, step {at}", scenario["scenario"]);
+            let location = format!("scenario {}, step {at}", scenario["scenario"]);
             match step["do"].as_str().unwrap() {
                 "call" => {
-                    call(&mut member, step["method"].as_str().unwrap(), &step["request"], &mut long);
+                    call(&mut member, step["method"].as_str().unwrap(), &step["request"], &mut long_values);
                     let revision = step["response"]["header"]["revision"].as_str().unwrap();
-                    assert_eq!(member.store.revision().to_string(), revision, "{place}");
+                    assert_eq!(member.store.revision().to_string(), revision, "{location}");
                 }
                 "open stream" => stream = Some(member.store.watch_hub().open_stream(Arc::new(|| {}))),
                 "send" => stream.as_ref().unwrap().handle(from_json("WatchRequest", &step["request"])),
                 "receive" => {
                     let mut expected = step["responses"].clone();
-                    fill_in(&mut expected, &long);
+                    expand_long_values(&mut expected, &long_values);
                     let expected = expected.as_array().unwrap().iter();
                     let expected: Vec<pb::WatchResponse> = expected.map(|r| from_json("WatchResponse", r)).collect();
-                    let answers = receive(&member, stream.as_ref().unwrap());
+                    let responses = receive(&member, stream.as_ref().unwrap());
                     if loose {
-                        all.extend(answers.iter().cloned());
+                        all.extend(responses.iter().cloned());
                         all_expected.extend(expected.iter().cloned());
                     } else {
-                        assert_eq!(essence(&answers), essence(&expected), "{place}");
+                        assert_eq!(normalize(&responses), normalize(&expected), "{location}");
                     }
                     receipts += 1;
-                    exact += usize::from(answers == expected);
+                    exact += usize::from(responses == expected);
                 }
                 "close stream" => stream = None,
                 other => panic!("{other}"),
             }
         }
-        assert_eq!(essence(&all).0, essence(&all_expected).0, "scenario {}", scenario["scenario"]);
+        assert_eq!(normalize(&all).0, normalize(&all_expected).0, "scenario {}", scenario["scenario"]);
     }
     assert_eq!((scenarios, receipts), (100, 501));
-    println!("{exact} of {receipts} receipts are the same answer by answer");
+    println!("{exact} of {receipts} receive steps match response by response");
     assert!(
         exact >= 490,
-        "answers are spread differently too often: {exact} of {receipts} the same"
+        "events are batched differently too often: {exact} of {receipts} the same"
     );
     assert_eq!(member.store.watch_hub().metrics().watchers, 0);
 }

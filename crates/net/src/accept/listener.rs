@@ -15,7 +15,7 @@ use compat::url::{Url, split_host_port};
 use socket2::{Domain, Protocol, SockAddr, Socket, TcpKeepalive, Type};
 
 /// The kernel caps this at `net.core.somaxconn`.
-const LONGEST_QUEUE: i32 = i32::MAX;
+const BACKLOG: i32 = i32::MAX;
 /// TCP keepalive: 30 s idle, then 9 probes at 15 s intervals. etcd sets the idle time, and the rest are Go's defaults.
 const KEEP_ALIVE_IDLE: Duration = Duration::from_secs(30);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
@@ -41,14 +41,18 @@ impl Listener {
     ///
     /// # Errors
     /// Go's message, such as `listen tcp 127.0.0.1:2379: bind: address already in use`.
-    pub fn open<'a>(url: &Url, share: bool, others: impl IntoIterator<Item = &'a Url>) -> Result<Listener, String> {
+    pub fn open<'a>(
+        url: &Url,
+        reuse_port: bool,
+        others: impl IntoIterator<Item = &'a Url>,
+    ) -> Result<Listener, String> {
         let address = url.address();
         if url.is_unix() {
-            return Listener::file(Path::new(&address))
+            return Listener::unix(Path::new(&address))
                 .map_err(|error| compat::errno::listen("unix", &address, &error));
         }
         let others: Vec<SocketAddr> = others.into_iter().filter_map(|url| url.address().parse().ok()).collect();
-        Listener::tcp(&address, share, &others)
+        Listener::tcp(&address, reuse_port, &others)
     }
 
     /// Listens on `HOST:PORT`. A wildcard address is dual-stack, unless one of `others` uses its port in the other
@@ -56,25 +60,25 @@ impl Listener {
     ///
     /// # Errors
     /// As [`Listener::open`].
-    pub fn tcp(address: &str, share: bool, others: &[SocketAddr]) -> Result<Listener, String> {
+    pub fn tcp(address: &str, reuse_port: bool, others: &[SocketAddr]) -> Result<Listener, String> {
         if let Some((_, port)) = split_host_port(address)
             && port.parse::<u16>().is_err()
         {
             return Err(format!("listen tcp: address {port}: invalid port"));
         }
-        let listening = resolved(address).and_then(|at| {
+        let listening = resolve(address).and_then(|at| {
             let is_free = |other: &SocketAddr| other.port() != at.port() || other.is_ipv4() == at.is_ipv4();
             if at.ip().is_unspecified() && others.iter().all(is_free) {
-                return on_both_families(at.port(), share).unwrap_or_else(|| bound(at, false, share));
+                return bind_dual_stack(at.port(), reuse_port).unwrap_or_else(|| bind(at, false, reuse_port));
             }
-            bound(at, at.ip().is_unspecified(), share)
+            bind(at, at.ip().is_unspecified(), reuse_port)
         });
         let listener = listening.map_err(|error| compat::errno::listen("tcp", address, &error))?;
         Ok(Listener(Kind::Tcp(listener)))
     }
 
-    fn file(path: &Path) -> io::Result<Listener> {
-        clear(path)?;
+    fn unix(path: &Path) -> io::Result<Listener> {
+        remove_stale_socket(path)?;
         let listener = UnixListener::bind(path)?;
         listener.set_nonblocking(true)?;
         let _file = SocketFile::at(path)?;
@@ -90,10 +94,10 @@ impl Listener {
     }
 
     /// Registers the socket with the current runtime.
-    pub(super) fn wait(self) -> io::Result<Waiting> {
+    pub(super) fn register(self) -> io::Result<AsyncListener> {
         Ok(match self.0 {
-            Kind::Tcp(listener) => Waiting::Tcp(tokio::net::TcpListener::from_std(listener)?),
-            Kind::Unix { listener, _file } => Waiting::Unix {
+            Kind::Tcp(listener) => AsyncListener::Tcp(tokio::net::TcpListener::from_std(listener)?),
+            Kind::Unix { listener, _file } => AsyncListener::Unix {
                 listener: tokio::net::UnixListener::from_std(listener)?,
                 _file,
             },
@@ -102,7 +106,7 @@ impl Listener {
 }
 
 /// A listener that is registered with a runtime.
-pub(super) enum Waiting {
+pub(super) enum AsyncListener {
     Tcp(tokio::net::TcpListener),
     Unix {
         listener: tokio::net::UnixListener,
@@ -110,30 +114,30 @@ pub(super) enum Waiting {
     },
 }
 
-impl Waiting {
+impl AsyncListener {
     pub(super) async fn accept(&self) -> io::Result<Accepted> {
         match self {
-            Waiting::Tcp(listener) => {
+            AsyncListener::Tcp(listener) => {
                 let (socket, from) = listener.accept().await?;
                 // A dual-stack socket reports IPv4 clients by IPv4-mapped IPv6 addresses.
                 let from = SocketAddr::new(from.ip().to_canonical(), from.port());
                 Ok(Accepted::Tcp(socket.into_std()?, from))
             }
-            Waiting::Unix { listener, .. } => Ok(Accepted::Unix(listener.accept().await?.0.into_std()?)),
+            AsyncListener::Unix { listener, .. } => Ok(Accepted::Unix(listener.accept().await?.0.into_std()?)),
         }
     }
 }
 
 /// Resolves `HOST:PORT`, where an empty host is the wildcard. A name such as `localhost` often has an address in each
 /// family. Go binds the first IPv4 address, so clients expect that one.
-fn resolved(address: &str) -> io::Result<SocketAddr> {
+fn resolve(address: &str) -> io::Result<SocketAddr> {
     if let Some(port) = address.strip_prefix(':').and_then(|port| port.parse().ok()) {
         return Ok((Ipv4Addr::UNSPECIFIED, port).into());
     }
     let all: Vec<_> = address.to_socket_addrs()?.collect();
     let found = preferred(&all).ok_or(io::ErrorKind::AddrNotAvailable)?;
     Ok(match found.ip().to_canonical() {
-        IpAddr::V4(four) => (four, found.port()).into(),
+        IpAddr::V4(v4) => (v4, found.port()).into(),
         // Keeps the scope ID.
         IpAddr::V6(_) => found,
     })
@@ -144,25 +148,25 @@ fn preferred(all: &[SocketAddr]) -> Option<SocketAddr> {
 }
 
 /// Returns `None` on a host without IPv6.
-fn on_both_families(port: u16, share: bool) -> Option<io::Result<TcpListener>> {
-    let listening = bound((Ipv6Addr::UNSPECIFIED, port).into(), false, share);
-    let unknown = |error: &io::Error| {
+fn bind_dual_stack(port: u16, reuse_port: bool) -> Option<io::Result<TcpListener>> {
+    let listening = bind((Ipv6Addr::UNSPECIFIED, port).into(), false, reuse_port);
+    let is_unsupported = |error: &io::Error| {
         use rustix::io::Errno;
         matches!(Errno::from_io_error(error), Some(Errno::AFNOSUPPORT | Errno::ADDRNOTAVAIL))
     };
-    if listening.as_ref().is_err_and(unknown) {
+    if listening.as_ref().is_err_and(is_unsupported) {
         return None;
     }
     Some(listening)
 }
 
-fn bound(address: SocketAddr, only_v6: bool, share: bool) -> io::Result<TcpListener> {
+fn bind(address: SocketAddr, only_v6: bool, reuse_port: bool) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     if address.is_ipv6() {
         socket.set_only_v6(only_v6)?;
     }
     socket.set_reuse_address(true)?;
-    if share {
+    if reuse_port {
         socket.set_reuse_port(true)?;
     }
     socket.bind(&address.into())?;
@@ -171,7 +175,7 @@ fn bound(address: SocketAddr, only_v6: bool, share: bool) -> io::Result<TcpListe
     let keep_alive = TcpKeepalive::new().with_time(KEEP_ALIVE_IDLE);
     socket.set_tcp_keepalive(&keep_alive.with_interval(KEEP_ALIVE_INTERVAL).with_retries(KEEP_ALIVE_PROBES))?;
     socket.set_nonblocking(true)?;
-    socket.listen(LONGEST_QUEUE)?;
+    socket.listen(BACKLOG)?;
     Ok(socket.into())
 }
 
@@ -192,7 +196,7 @@ impl SocketFile {
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        if identity(&self.path).is_ok_and(|there| there == self.identity) {
+        if identity(&self.path).is_ok_and(|existing| existing == self.identity) {
             // If this fails, the next startup replaces the file.
             let _ = fs::remove_file(&self.path);
         }
@@ -204,15 +208,15 @@ fn identity(path: &Path) -> io::Result<(u64, u64)> {
 }
 
 /// Removes the socket file of a crashed process. Keeps a socket that is in use, and any other kind of file.
-fn clear(path: &Path) -> io::Result<()> {
-    let Ok(there) = fs::symlink_metadata(path) else { return Ok(()) };
-    if !there.file_type().is_socket() {
+fn remove_stale_socket(path: &Path) -> io::Result<()> {
+    let Ok(existing) = fs::symlink_metadata(path) else { return Ok(()) };
+    if !existing.file_type().is_socket() {
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the path exists and is not a socket"));
     }
-    if is_served(path)? { Ok(()) } else { fs::remove_file(path) }
+    if has_listener(path)? { Ok(()) } else { fs::remove_file(path) }
 }
 
-fn is_served(path: &Path) -> io::Result<bool> {
+fn has_listener(path: &Path) -> io::Result<bool> {
     let probe = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     probe.set_nonblocking(true)?;
     // `WouldBlock` means a listener with a full backlog.
@@ -235,27 +239,27 @@ mod tests {
     }
 
     #[test]
-    fn names_listen_where_clients_look() {
-        let [six, four] = ["[::1]:2379", "127.0.0.1:2379"].map(|text| text.parse().unwrap());
-        assert_eq!(preferred(&[six, four]), Some(four));
-        assert_eq!(preferred(&[six]), Some(six));
-        assert_eq!(resolved("[::1]:2379").unwrap(), six);
-        assert_eq!(resolved("[::ffff:127.0.0.1]:2379").unwrap(), four);
-        assert_eq!(resolved(":2379").unwrap(), "0.0.0.0:2379".parse().unwrap());
+    fn resolution_prefers_ipv4() {
+        let [v6, v4] = ["[::1]:2379", "127.0.0.1:2379"].map(|text| text.parse().unwrap());
+        assert_eq!(preferred(&[v6, v4]), Some(v4));
+        assert_eq!(preferred(&[v6]), Some(v6));
+        assert_eq!(resolve("[::1]:2379").unwrap(), v6);
+        assert_eq!(resolve("[::ffff:127.0.0.1]:2379").unwrap(), v4);
+        assert_eq!(resolve(":2379").unwrap(), "0.0.0.0:2379".parse().unwrap());
         let refused = Listener::tcp("127.0.0.1:99999", false, &[]).err();
         assert_eq!(refused.unwrap(), "listen tcp: address 99999: invalid port");
     }
 
     #[tokio::test]
-    async fn a_wildcard_takes_both_families() {
+    async fn wildcard_is_dual_stack() {
         for any in ["0.0.0.0:0", "[::]:0", ":0"] {
             let listener = Listener::tcp(any, false, &[]).unwrap();
             let port = port(&listener);
-            let listener = listener.wait().unwrap();
+            let listener = listener.register().unwrap();
             for (host, is_v4) in [("127.0.0.1", true), ("::1", false)] {
                 // The host may lack IPv6.
                 let Ok(_client) = TcpStream::connect((host, port)) else {
-                    assert!(!is_v4, "{any} does not answer {host}");
+                    assert!(!is_v4, "{any} does not accept connections to {host}");
                     continue;
                 };
                 let Ok(Accepted::Tcp(_, from)) = listener.accept().await else {
@@ -267,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wildcard_leaves_room_for_an_address_of_its_own() {
+    fn wildcard_leaves_the_other_family_to_another_listener() {
         let taken = Listener::tcp("[::1]:0", false, &[]);
         // The host may lack IPv6.
         let Ok(taken) = taken else { return };
@@ -279,10 +283,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connections_inherit_what_finds_dead_ones() {
+    async fn accepted_sockets_inherit_keepalive_and_nodelay() {
         let listener = Listener::tcp("127.0.0.1:0", false, &[]).unwrap();
         let _client = TcpStream::connect(("127.0.0.1", port(&listener))).unwrap();
-        let Ok(Accepted::Tcp(socket, _)) = listener.wait().unwrap().accept().await else {
+        let Ok(Accepted::Tcp(socket, _)) = listener.register().unwrap().accept().await else {
             panic!("a TCP connection")
         };
         let socket = SockRef::from(&socket);
@@ -293,12 +297,12 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_file_goes_with_its_listener() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("s");
-        let listener = Listener::file(&path).unwrap();
+    fn only_own_and_stale_socket_files_are_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("s");
+        let listener = Listener::unix(&path).unwrap();
         // A socket that is in use is not replaced.
-        let refused = Listener::file(&path).err().unwrap();
+        let refused = Listener::unix(&path).err().unwrap();
         assert_eq!(refused.kind(), io::ErrorKind::AddrInUse);
         let _client = UnixStream::connect(&path).unwrap();
         drop(listener);
@@ -307,11 +311,11 @@ mod tests {
         // A stale socket file, as a killed process leaves it.
         drop(UnixListener::bind(&path).unwrap());
         assert!(path.exists());
-        let listener = Listener::file(&path).unwrap();
+        let listener = Listener::unix(&path).unwrap();
         fs::remove_file(&path).unwrap();
         fs::write(&path, "precious").unwrap();
         drop(listener);
-        assert!(Listener::file(&path).is_err());
+        assert!(Listener::unix(&path).is_err());
         assert_eq!(fs::read_to_string(&path).unwrap(), "precious");
     }
 }

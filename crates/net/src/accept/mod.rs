@@ -3,8 +3,8 @@
 //! A [`Listener`] yields [`Incoming`] connections, each holding a [`ConnectionSlot`]. After the TLS handshake and
 //! protocol detection, a connection is [`Established`], and the caller serves it.
 
+mod limiter;
 mod listener;
-mod places;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -18,56 +18,62 @@ use telemetry::log::{self, Level, error_field, field};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
 
+pub use crate::deprecated::accept::*;
 use crate::tls::{self, ClientIdentity, ServerTls};
+pub use limiter::{ConnectionLimiter, ConnectionSlot};
 use listener::Accepted;
 pub use listener::Listener;
-pub use places::{Place, Places};
 pub use stream::Stream;
 
 /// etcd's `tlsHandshakeTimeout`. Also limits protocol detection, counted from the first byte.
 pub const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
 /// The backoff after a failed accept doubles from this up to the maximum, as in Go's servers.
-const FIRST_PAUSE: Duration = Duration::from_millis(5);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const MIN_BACKOFF: Duration = Duration::from_millis(5);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 /// An accepted connection from which nothing has been read.
-pub struct Arrival {
+pub struct Incoming {
     socket: Accepted,
-    place: Place,
+    slot: ConnectionSlot,
 }
 
 /// Passes each new connection to `dispatch` until `stop` becomes true. At the limit, a connection waits for a slot.
-pub async fn accept(listener: Listener, places: Places, mut stop: watch::Receiver<bool>, hand_over: impl Fn(Arrival)) {
-    let listener = match listener.wait() {
+pub async fn accept(
+    listener: Listener,
+    limiter: ConnectionLimiter,
+    mut stop: watch::Receiver<bool>,
+    dispatch: impl Fn(Incoming),
+) {
+    let listener = match listener.register() {
         Ok(listener) => listener,
         Err(error) => log::fatal("failed to wait for connections", &[error_field(&error)]),
     };
-    let mut pause = Duration::ZERO;
+    let mut backoff = Duration::ZERO;
     loop {
-        let arrival = async {
+        let incoming = async {
             let socket = listener.accept().await?;
-            let place = places.take().await;
-            Ok::<_, io::Error>(Arrival { socket, place })
+            let slot = limiter.take().await;
+            Ok::<_, io::Error>(Incoming { socket, slot })
         };
-        let arrival = tokio::select! {
-            arrival = arrival => arrival,
+        let incoming = tokio::select! {
+            incoming = incoming => incoming,
             _ = stop.wait_for(|stop| *stop) => return,
         };
-        match arrival {
-            Ok(arrival) => {
-                pause = Duration::ZERO;
-                hand_over(arrival);
+        match incoming {
+            Ok(incoming) => {
+                backoff = Duration::ZERO;
+                dispatch(incoming);
             }
             // The client disconnected while it was in the backlog.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
                 // Most likely out of file descriptors. Log only the first of consecutive failures.
-                if pause.is_zero() {
+                if backoff.is_zero() {
                     log::warn("failed to accept a connection", &[error_field(&compat::errno::reason(&error))]);
                 }
-                places.send_one_away();
-                pause = (2 * pause).clamp(FIRST_PAUSE, LONGEST_PAUSE);
-                tokio::time::sleep(pause).await;
+                limiter.evict_oldest();
+                backoff = (2 * backoff).clamp(MIN_BACKOFF, MAX_BACKOFF);
+                tokio::time::sleep(backoff).await;
             }
         }
     }
@@ -89,7 +95,7 @@ pub struct Admission {
 }
 
 /// A connection that has completed the TLS handshake, if any, and protocol detection.
-pub struct Guest {
+pub struct Established {
     /// Reads start at the first byte: protocol detection has consumed nothing.
     pub stream: Stream,
     /// `None` on a Unix socket.
@@ -98,45 +104,45 @@ pub struct Guest {
     /// From the client certificate, if one was presented.
     pub identity: Option<ClientIdentity>,
     /// The connection's slot. Hold it until the connection closes.
-    pub place: Place,
+    pub place: ConnectionSlot,
 }
 
-impl Arrival {
+impl Incoming {
     /// Returns the raw stream and its slot, without a handshake. Call this on the runtime that will serve the
     /// connection.
     ///
     /// # Errors
     /// The socket cannot be registered with the runtime.
-    pub fn into_stream(self) -> io::Result<(Stream, Place)> {
+    pub fn into_stream(self) -> io::Result<(Stream, ConnectionSlot)> {
         let stream = match self.socket {
             Accepted::Tcp(socket, _) => TcpStream::from_std(socket)?.into(),
             Accepted::Unix(socket) => UnixStream::from_std(socket)?.into(),
         };
-        Ok((stream, self.place))
+        Ok((stream, self.slot))
     }
 
     /// Performs the TLS handshake, if any, and detects the protocol. Call this on the runtime that will serve the
     /// connection.
     ///
     /// Returns `None` if the connection is rejected, closed or evicted, or if `stop` becomes true.
-    pub async fn greet(self, admission: &Admission, stop: &mut watch::Receiver<bool>) -> Option<Guest> {
+    pub async fn handshake(self, admission: &Admission, stop: &mut watch::Receiver<bool>) -> Option<Established> {
         let address = match self.socket {
             Accepted::Tcp(_, address) => Some(address),
             Accepted::Unix(_) => None,
         };
-        let (stream, mut place) = self.into_stream().ok()?;
-        let known = admission.meet(stream, address);
-        let known = tokio::select! {
-            known = place.while_silent(known) => known?,
+        let (stream, mut slot) = self.into_stream().ok()?;
+        let negotiated = admission.negotiate(stream, address);
+        let negotiated = tokio::select! {
+            negotiated = slot.run_evictable(negotiated) => negotiated?,
             _ = stop.wait_for(|stop| *stop) => return None,
         };
-        match known {
-            Ok(known) => known.map(|(stream, is_tls, identity)| Guest {
+        match negotiated {
+            Ok(negotiated) => negotiated.map(|(stream, is_tls, identity)| Established {
                 stream,
                 address,
                 is_tls,
                 identity,
-                place,
+                place: slot,
             }),
             Err(error) => {
                 log::debug("a connection closed before sending any data", &[error_field(&error)]);
@@ -160,42 +166,42 @@ impl Admission {
 }
 
 /// The stream, whether it uses TLS, and the client's identity.
-type Known = (Stream, bool, Option<ClientIdentity>);
+type Negotiated = (Stream, bool, Option<ClientIdentity>);
 
 impl Admission {
     /// Returns `None` if the client disconnected or was rejected.
-    async fn meet(&self, mut stream: Stream, address: Option<SocketAddr>) -> io::Result<Option<Known>> {
+    async fn negotiate(&self, mut stream: Stream, address: Option<SocketAddr>) -> io::Result<Option<Negotiated>> {
         let mut tls = self.tls.as_ref();
         if self.plain && tls.is_some() {
-            if !stream.hear().await? {
+            if !stream.peek().await? {
                 return Ok(None);
             }
             tls = tls.filter(|_| stream.is_tls_handshake());
         }
         let mut identity = None;
         if let Some(tls) = tls {
-            match self.shake_hands(tls, stream, address).await {
-                Ok((secured, shown)) => (stream, identity) = (secured, shown),
-                Err(refusal) => {
-                    refusal.report(self.endpoint, address);
+            match self.accept_tls(tls, stream, address).await {
+                Ok((tls_stream, presented)) => (stream, identity) = (tls_stream, presented),
+                Err(rejection) => {
+                    rejection.report(self.endpoint, address);
                     return Ok(None);
                 }
             }
         }
-        let heard = match self.silence {
-            Some(silence) => tokio::time::timeout(silence, stream.hear()).await?,
-            None => stream.hear().await,
+        let is_detected = match self.silence {
+            Some(silence) => tokio::time::timeout(silence, stream.peek()).await?,
+            None => stream.peek().await,
         };
-        let heard = heard? && tokio::time::timeout(HANDSHAKE_LIMIT, stream.hear_out()).await??;
-        Ok(heard.then_some((stream, tls.is_some(), identity)))
+        let is_detected = is_detected? && tokio::time::timeout(HANDSHAKE_LIMIT, stream.detect_protocol()).await??;
+        Ok(is_detected.then_some((stream, tls.is_some(), identity)))
     }
 
-    async fn shake_hands(
+    async fn accept_tls(
         &self,
         tls: &ServerTls,
         mut stream: Stream,
         address: Option<SocketAddr>,
-    ) -> Result<(Stream, Option<ClientIdentity>), Refusal> {
+    ) -> Result<(Stream, Option<ClientIdentity>), Rejection> {
         let accepting = async {
             let config = if stream.filter_hello().await? {
                 tls.config_for_hidden_name()
@@ -205,11 +211,11 @@ impl Admission {
             tokio_rustls::TlsAcceptor::from(config).accept(stream).await
         };
         let stream = match tokio::time::timeout(HANDSHAKE_LIMIT, accepting).await {
-            Ok(accepted) => accepted.map_err(Refusal::before)?,
-            Err(_) => return Err(Refusal::before(io::Error::other("i/o timeout"))),
+            Ok(accepted) => accepted.map_err(Rejection::in_handshake)?,
+            Err(_) => return Err(Rejection::in_handshake(io::Error::other("i/o timeout"))),
         };
         let session = stream.get_ref().1;
-        let refused = |identity, error| Refusal {
+        let rejected = |identity, error| Rejection {
             server_name: session.server_name().unwrap_or_default().to_owned(),
             identity,
             error,
@@ -217,17 +223,17 @@ impl Admission {
         };
         let identity = tls
             .admit(session.peer_certificates())
-            .map_err(|error| refused(None, error.to_string()))?;
+            .map_err(|error| rejected(None, error.to_string()))?;
         if let (Some(identity), Some(address), true) = (&identity, address, self.check_holder) {
-            let checked = tls::verify_holder(identity, address.ip()).await;
-            checked.map_err(|error| refused(Some(identity.clone()), error))?;
+            let checked = tls::verify_source_address(identity, address.ip()).await;
+            checked.map_err(|error| rejected(Some(identity.clone()), error))?;
         }
         Ok((stream.into(), identity))
     }
 }
 
 /// A failed TLS handshake or certificate check, with what is known of the client.
-struct Refusal {
+struct Rejection {
     server_name: String,
     identity: Option<ClientIdentity>,
     error: String,
@@ -235,10 +241,10 @@ struct Refusal {
     hung_up: bool,
 }
 
-impl Refusal {
+impl Rejection {
     /// The handshake itself failed, so only the error is known.
-    fn before(error: io::Error) -> Refusal {
-        Refusal {
+    fn in_handshake(error: io::Error) -> Rejection {
+        Rejection {
             server_name: String::new(),
             identity: None,
             hung_up: error.kind() == io::ErrorKind::UnexpectedEof,

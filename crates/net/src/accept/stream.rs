@@ -15,7 +15,7 @@ const PREFACE_START: &[u8; 4] = b"PRI ";
 /// The first four bytes of the common HTTP/1.1 methods.
 const METHODS: [&[u8; 4]; 8] = [b"GET ", b"PUT ", b"POST", b"HEAD", b"DELE", b"OPTI", b"PATC", b"CONN"];
 /// How much of a request line is inspected.
-const FIRST_LINE: usize = 1024;
+const REQUEST_LINE_PEEK_BYTES: usize = 1024;
 /// The first byte of a TLS handshake.
 const TLS_HANDSHAKE: u8 = 22;
 
@@ -24,9 +24,9 @@ pub struct Stream {
     carrier: Carrier,
     /// The first `peeked` bytes of the stream, which reads return again.
     head: [u8; PREFACE_START.len()],
-    heard: usize,
+    peeked: usize,
     /// How many of the peeked bytes have been read.
-    read: usize,
+    consumed: usize,
     /// Present during the first records of a TLS handshake.
     hello: Option<Box<HelloFilter>>,
 }
@@ -42,8 +42,8 @@ impl Stream {
         Stream {
             carrier,
             head: [0; 4],
-            heard: 0,
-            read: 0,
+            peeked: 0,
+            consumed: 0,
             hello: None,
         }
     }
@@ -52,42 +52,42 @@ impl Stream {
     ///
     /// # Errors
     /// The read fails.
-    pub async fn hear(&mut self) -> io::Result<bool> {
-        if self.heard == 0 {
-            self.heard = self.carrier.read(&mut self.head).await?;
+    pub async fn peek(&mut self) -> io::Result<bool> {
+        if self.peeked == 0 {
+            self.peeked = self.carrier.read(&mut self.head).await?;
         }
-        Ok(self.heard > 0)
+        Ok(self.peeked > 0)
     }
 
     /// Peeks until the protocol is known. Returns false at EOF, or if it is not HTTP/2, TLS or possibly HTTP/1.1.
     ///
     /// # Errors
     /// A read fails.
-    pub async fn hear_out(&mut self) -> io::Result<bool> {
-        while self.heard < self.head.len() && self.head[..self.heard] == PREFACE_START[..self.heard] {
-            match self.carrier.read(&mut self.head[self.heard..]).await? {
+    pub async fn detect_protocol(&mut self) -> io::Result<bool> {
+        while self.peeked < self.head.len() && self.head[..self.peeked] == PREFACE_START[..self.peeked] {
+            match self.carrier.read(&mut self.head[self.peeked..]).await? {
                 0 => return Ok(false),
-                more => self.heard += more,
+                more => self.peeked += more,
             }
         }
-        Ok(self.is_http2() || self.is_tls_handshake() || self.is_request().await?)
+        Ok(self.is_http2() || self.is_tls_handshake() || self.may_be_http1().await?)
     }
 
     /// Whether the first line may be an HTTP/1.1 request line. If not, etcd closes the connection without a response.
-    async fn is_request(&mut self) -> io::Result<bool> {
+    async fn may_be_http1(&mut self) -> io::Result<bool> {
         let Carrier::Tcp(socket) = &mut self.carrier else { return Ok(true) };
-        if self.heard < self.head.len() || METHODS.contains(&&self.head) {
+        if self.peeked < self.head.len() || METHODS.contains(&&self.head) {
             return Ok(true);
         }
-        let mut line = [0; FIRST_LINE];
+        let mut line = [0; REQUEST_LINE_PEEK_BYTES];
         let count = socket.peek(&mut line).await?;
         let end = line[..count].iter().position(|&byte| byte == b'\n');
-        let is_one = end.is_none_or(|end| line[..end].windows(7).any(|part| part == b"HTTP/1."));
-        if !is_one {
+        let is_request_line = end.is_none_or(|end| line[..end].windows(7).any(|part| part == b"HTTP/1."));
+        if !is_request_line {
             // Closing with unread bytes would reset the connection.
             socket.read_exact(&mut line[..count]).await?;
         }
-        Ok(is_one)
+        Ok(is_request_line)
     }
 
     /// Waits for the ClientHello. Returns whether its server name is invalid, and so hidden from rustls.
@@ -100,15 +100,15 @@ impl Stream {
 
     /// Whether ALPN selected HTTP/2, or the peeked bytes start its preface.
     pub fn is_http2(&self) -> bool {
-        let agreed = match &self.carrier {
-            Carrier::Tls(secured) => secured.get_ref().1.alpn_protocol(),
+        let alpn = match &self.carrier {
+            Carrier::Tls(tls) => tls.get_ref().1.alpn_protocol(),
             _ => None,
         };
-        agreed == Some(b"h2") || self.head[..self.heard] == *PREFACE_START
+        alpn == Some(b"h2") || self.head[..self.peeked] == *PREFACE_START
     }
 
     pub fn is_tls_handshake(&self) -> bool {
-        self.heard > 0 && self.head[0] == TLS_HANDSHAKE
+        self.peeked > 0 && self.head[0] == TLS_HANDSHAKE
     }
 }
 
@@ -125,8 +125,8 @@ impl From<UnixStream> for Stream {
 }
 
 impl From<TlsStream<Stream>> for Stream {
-    fn from(secured: TlsStream<Stream>) -> Stream {
-        Stream::new(Carrier::Tls(Box::new(secured)))
+    fn from(tls: TlsStream<Stream>) -> Stream {
+        Stream::new(Carrier::Tls(Box::new(tls)))
     }
 }
 
@@ -139,10 +139,10 @@ impl AsyncRead for Stream {
             }
             return Poll::Ready(Ok(()));
         }
-        if this.read < this.heard {
-            let count = (this.heard - this.read).min(buffer.remaining());
-            buffer.put_slice(&this.head[this.read..this.read + count]);
-            this.read += count;
+        if this.consumed < this.peeked {
+            let count = (this.peeked - this.consumed).min(buffer.remaining());
+            buffer.put_slice(&this.head[this.consumed..this.consumed + count]);
+            this.consumed += count;
             return Poll::Ready(Ok(()));
         }
         Pin::new(&mut this.carrier).poll_read(cx, buffer)

@@ -8,8 +8,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 
 fn tls() -> Arc<ServerTls> {
-    let folder = tempfile::tempdir().unwrap();
-    let (cert_file, key_file) = tls::auto::certificate(folder.path(), &["127.0.0.1".to_owned()], 1).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let (cert_file, key_file) = tls::auto::certificate(dir.path(), &["127.0.0.1".to_owned()], 1).unwrap();
     let settings = TlsSettings {
         cert_file,
         key_file,
@@ -20,22 +20,22 @@ fn tls() -> Arc<ServerTls> {
 
 /// Sends `input` on a new connection. Returns the handshake's result and its duration in seconds, where a day means
 /// that it never finished.
-async fn met(admission: &Admission, said: &[u8]) -> (Option<Known>, u64) {
+async fn negotiate(admission: &Admission, input: &[u8]) -> (Option<Negotiated>, u64) {
     let (mut client, server) = UnixStream::pair().unwrap();
-    if !said.is_empty() {
-        client.write_all(said).await.unwrap();
+    if !input.is_empty() {
+        client.write_all(input).await.unwrap();
         // The paused clock would advance without waiting for the kernel.
         server.readable().await.unwrap();
     }
-    let begun = Instant::now();
+    let start = Instant::now();
     let day = Duration::from_secs(86_400);
-    let known = tokio::time::timeout(day, admission.meet(server.into(), None)).await;
-    let known = known.ok().and_then(Result::ok).flatten();
-    (known, begun.elapsed().as_secs())
+    let negotiated = tokio::time::timeout(day, admission.negotiate(server.into(), None)).await;
+    let negotiated = negotiated.ok().and_then(Result::ok).flatten();
+    (negotiated, start.elapsed().as_secs())
 }
 
 #[tokio::test(start_paused = true)]
-async fn silence_is_borne_and_hesitation_is_not() {
+async fn stalled_handshakes_time_out_but_idle_clients_do_not() {
     let plain = Admission::of_clients(None);
     let secure = Admission::of_clients(Some(tls()));
     let both = Admission {
@@ -47,17 +47,17 @@ async fn silence_is_borne_and_hesitation_is_not() {
         ..plain.clone()
     };
     let hello = [TLS_HELLO, &[0; 20]].concat();
-    for (name, admission, said, seconds) in [
-        ("plain and silent", &plain, &b""[..], 86_400),
-        ("plain and stuck in its first word", &plain, b"PR", 10),
-        ("a member that is silent", &member, b"", 5),
-        ("TLS and silent", &secure, b"", 10),
-        ("TLS and stuck in its greeting", &secure, &hello, 10),
-        ("either and silent", &both, b"", 86_400),
-        ("either, and stuck in its greeting", &both, &hello, 10),
+    for (name, admission, input, seconds) in [
+        ("plaintext, idle", &plain, &b""[..], 86_400),
+        ("plaintext, partial preface", &plain, b"PR", 10),
+        ("peer, idle", &member, b"", 5),
+        ("TLS, idle", &secure, b"", 10),
+        ("TLS, partial ClientHello", &secure, &hello, 10),
+        ("optional TLS, idle", &both, b"", 86_400),
+        ("optional TLS, partial ClientHello", &both, &hello, 10),
     ] {
-        let (known, after) = met(admission, said).await;
-        assert!(known.is_none() && after == seconds, "{name}: {after} s");
+        let (negotiated, after) = negotiate(admission, input).await;
+        assert!(negotiated.is_none() && after == seconds, "{name}: {after} s");
     }
 }
 
@@ -65,59 +65,59 @@ async fn silence_is_borne_and_hesitation_is_not() {
 const TLS_HELLO: &[u8] = &[22, 3, 1, 1, 0, 1, 0, 0, 252, 3, 3];
 
 #[tokio::test]
-async fn first_words_say_what_is_spoken() {
+async fn protocol_detection_consumes_no_bytes() {
     let both = Admission {
         plain: true,
         ..Admission::of_clients(Some(tls()))
     };
-    for (said, is_http2) in [
+    for (input, is_http2) in [
         (&b"PRI * HTTP/2.0\r\n\r\n"[..], true),
         (b"PUT / HTTP/1.1\r\n", false),
         (b"GET", false),
     ] {
-        let (mut stream, is_tls, _) = met(&both, said).await.0.unwrap();
+        let (mut stream, is_tls, _) = negotiate(&both, input).await.0.unwrap();
         assert_eq!((stream.is_http2(), is_tls), (is_http2, false));
-        let mut heard = vec![0; said.len()];
-        stream.read_exact(&mut heard).await.unwrap();
-        assert_eq!(heard, said);
+        let mut received = vec![0; input.len()];
+        stream.read_exact(&mut received).await.unwrap();
+        assert_eq!(received, input);
     }
 }
 
 #[tokio::test]
-async fn who_speaks_finds_a_place_among_the_silent() {
+async fn new_connections_evict_idle_ones() {
     let listener = Listener::tcp("127.0.0.1:0", false, &[]).unwrap();
     let address = listener.local_address().unwrap();
     let (stop, stopped) = watch::channel(false);
     let plain = Rc::new(Admission::of_clients(None));
-    let greeted: Rc<RefCell<Vec<Guest>>> = Rc::default();
+    let established: Rc<RefCell<Vec<Established>>> = Rc::default();
     let local = tokio::task::LocalSet::new();
-    let hand_over = {
-        let (stopped, greeted) = (stopped.clone(), greeted.clone());
-        move |arrival: Arrival| {
-            let (plain, mut stopped, greeted) = (plain.clone(), stopped.clone(), greeted.clone());
+    let dispatch = {
+        let (stopped, established) = (stopped.clone(), established.clone());
+        move |incoming: Incoming| {
+            let (plain, mut stopped, established) = (plain.clone(), stopped.clone(), established.clone());
             tokio::task::spawn_local(async move {
-                let guest = arrival.greet(&plain, &mut stopped).await;
-                greeted.borrow_mut().extend(guest);
+                let connection = incoming.handshake(&plain, &mut stopped).await;
+                established.borrow_mut().extend(connection);
             });
         }
     };
-    let serving = local.spawn_local(accept(listener, Places::new(3), stopped, hand_over));
+    let serving = local.spawn_local(accept(listener, ConnectionLimiter::new(3), stopped, dispatch));
     let clients = async {
-        let mut silent = Vec::new();
+        let mut idle = Vec::new();
         for _ in 0..5 {
-            silent.push(TcpStream::connect(address).await.unwrap());
+            idle.push(TcpStream::connect(address).await.unwrap());
         }
         // The two oldest are evicted.
-        for gone in &mut silent[..2] {
-            assert_eq!(gone.read(&mut [0]).await.unwrap(), 0);
+        for evicted in &mut idle[..2] {
+            assert_eq!(evicted.read(&mut [0]).await.unwrap(), 0);
         }
-        silent[2].write_all(b"GET / HTTP/1.1\r\n").await.unwrap();
+        idle[2].write_all(b"GET / HTTP/1.1\r\n").await.unwrap();
         let mut late = TcpStream::connect(address).await.unwrap();
         late.write_all(b"GET / HTTP/1.1\r\n").await.unwrap();
-        while greeted.borrow().len() < 2 {
+        while established.borrow().len() < 2 {
             tokio::task::yield_now().await;
         }
-        assert_eq!(silent[3].read(&mut [0]).await.unwrap(), 0);
+        assert_eq!(idle[3].read(&mut [0]).await.unwrap(), 0);
         stop.send(true).unwrap();
         serving.await.unwrap();
     };
@@ -125,21 +125,21 @@ async fn who_speaks_finds_a_place_among_the_silent() {
 }
 
 #[tokio::test]
-async fn who_speaks_no_http_is_not_let_in() {
+async fn non_http_connections_are_closed() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    for (said, is_let_in) in [
+    for (input, is_accepted) in [
         ("INVALID CONNECTION PREFACE\r\n\r\n", false),
         ("BREW /pot HTTP/1.1\r\n", true),
         ("A / HTTP/1.1\r\n", true),
         ("GET / and so on\r\n", true),
     ] {
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        client.write_all(said.as_bytes()).await.unwrap();
+        client.write_all(input.as_bytes()).await.unwrap();
         let (server, _) = listener.accept().await.unwrap();
-        let known = Admission::of_clients(None).meet(server.into(), None).await.unwrap();
-        assert_eq!(known.is_some(), is_let_in, "{said}");
-        if !is_let_in {
-            assert_eq!(client.read(&mut [0]).await.unwrap(), 0, "an end, not a break");
+        let negotiated = Admission::of_clients(None).negotiate(server.into(), None).await.unwrap();
+        assert_eq!(negotiated.is_some(), is_accepted, "{input}");
+        if !is_accepted {
+            assert_eq!(client.read(&mut [0]).await.unwrap(), 0, "expected EOF, not a reset");
         }
     }
 }

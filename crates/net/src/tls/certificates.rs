@@ -13,20 +13,20 @@ use telemetry::log::{self, error_field, field};
 
 /// The metadata by which a changed or replaced file is detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Stamp {
+pub(super) struct FileStamp {
     inode: u64,
     modified: (i64, i64),
     size: u64,
 }
 
-impl Stamp {
+impl FileStamp {
     /// Returns `None` if the file does not exist or is inaccessible.
-    pub(super) fn of(path: &str) -> Option<Stamp> {
-        let found = std::fs::metadata(path).ok()?;
-        Some(Stamp {
-            inode: found.ino(),
-            modified: (found.mtime(), found.mtime_nsec()),
-            size: found.size(),
+    pub(super) fn of(path: &str) -> Option<FileStamp> {
+        let metadata = std::fs::metadata(path).ok()?;
+        Some(FileStamp {
+            inode: metadata.ino(),
+            modified: (metadata.mtime(), metadata.mtime_nsec()),
+            size: metadata.size(),
         })
     }
 }
@@ -41,14 +41,14 @@ pub(super) struct ReloadingCertificate {
 
 #[derive(Clone, Debug)]
 struct Loaded {
-    stamps: [Option<Stamp>; 2],
+    stamps: [Option<FileStamp>; 2],
     key: Arc<CertifiedKey>,
 }
 
 impl ReloadingCertificate {
     /// Reads both files.
     pub(super) fn new(cert_file: &str, key_file: &str) -> Result<Self, TlsError> {
-        let stamps = [Stamp::of(cert_file), Stamp::of(key_file)];
+        let stamps = [FileStamp::of(cert_file), FileStamp::of(key_file)];
         let key = Arc::new(read_pair(cert_file, key_file)?);
         Ok(ReloadingCertificate {
             cert_file: cert_file.to_owned(),
@@ -59,7 +59,7 @@ impl ReloadingCertificate {
 
     fn current(&self) -> Result<Arc<CertifiedKey>, TlsError> {
         // Stat before reading, so that a change in between is detected at the next handshake.
-        let stamps = [Stamp::of(&self.cert_file), Stamp::of(&self.key_file)];
+        let stamps = [FileStamp::of(&self.cert_file), FileStamp::of(&self.key_file)];
         let mut loaded = self.loaded.lock();
         if loaded.stamps != stamps || stamps.contains(&None) {
             *loaded = Loaded {
@@ -72,7 +72,7 @@ impl ReloadingCertificate {
 }
 
 impl ReloadingCertificate {
-    fn shown(&self, message: &str) -> Option<Arc<CertifiedKey>> {
+    fn current_or_warn(&self, message: &str) -> Option<Arc<CertifiedKey>> {
         match self.current() {
             Ok(key) => Some(key),
             // As in etcd, the handshake then fails: the previous certificate may have been withdrawn on purpose.
@@ -93,13 +93,13 @@ impl ReloadingCertificate {
 
 impl ResolvesServerCert for ReloadingCertificate {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.shown("failed to create certificate")
+        self.current_or_warn("failed to create certificate")
     }
 }
 
 impl ResolvesClientCert for ReloadingCertificate {
     fn resolve(&self, _root_hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        self.shown("failed to create client certificate")
+        self.current_or_warn("failed to create client certificate")
     }
 
     fn has_certs(&self) -> bool {

@@ -6,24 +6,25 @@
 
 pub mod auto;
 mod certificates;
-mod clients;
-mod dialling;
+mod identity;
 mod names;
+mod outbound;
 mod reasons;
 mod sni;
 
-pub use clients::ClientIdentity;
-pub use dialling::{ClientTls, Trust};
-pub use names::check_holder;
-pub(crate) use names::verify_holder;
+pub use crate::deprecated::tls::*;
+pub use identity::ClientIdentity;
+pub use names::check_source_address;
+pub(crate) use names::verify_source_address;
+pub use outbound::{ClientTls, Trust};
 pub use reasons::reason;
 pub(crate) use sni::HelloFilter;
 
-use certificates::{ReloadingCertificate, Stamp};
-use client::tls::{Authorities, FileError, Trusted};
+use certificates::{FileStamp, ReloadingCertificate};
+use client::tls::{Authorities, CertVerifier, FileError};
 use compat::errno;
 use compat::strconv::quote;
-use names::Allowed;
+use names::AllowedNames;
 use parking_lot::Mutex;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::CertificateDer;
@@ -169,7 +170,7 @@ pub struct ServerTls {
 
 /// The configurations for new connections, and the version of the CA file that was last examined.
 struct Current {
-    authorities: Option<Stamp>,
+    ca_stamp: Option<FileStamp>,
     config: Configs,
 }
 
@@ -193,8 +194,8 @@ impl ServerTls {
     fn of(settings: TlsSettings, side: Side) -> Result<ServerTls, TlsError> {
         check_files(&settings)?;
         let certificate = Arc::new(ReloadingCertificate::new(&settings.cert_file, &settings.key_file)?);
-        let authorities = Stamp::of(&settings.trusted_ca_file);
-        let trusted = trusted(&settings)?;
+        let ca_stamp = FileStamp::of(&settings.trusted_ca_file);
+        let trusted = load_cas(&settings)?;
         if trusted.is_empty() {
             let file = field("trusted-ca-file", &settings.trusted_ca_file);
             log::warn(
@@ -207,14 +208,14 @@ impl ServerTls {
             settings,
             side,
             certificate,
-            current: Mutex::new(Current { authorities, config }),
+            current: Mutex::new(Current { ca_stamp, config }),
         })
     }
 
     /// The configuration for a new connection. Reloads the CA file if it has changed, and keeps the previous CAs if it
     /// is unusable.
     pub fn config(&self) -> Arc<ServerConfig> {
-        self.configs().usual
+        self.configs().standard
     }
 
     /// As [`ServerTls::config`], for a connection whose server name a [`HelloFilter`] hides.
@@ -224,14 +225,14 @@ impl ServerTls {
 
     fn configs(&self) -> Configs {
         let mut current = self.current.lock();
-        let authorities = Stamp::of(&self.settings.trusted_ca_file);
-        if current.authorities != authorities {
-            current.authorities = authorities;
-            match changed(&self.settings)
+        let ca_stamp = FileStamp::of(&self.settings.trusted_ca_file);
+        if current.ca_stamp != ca_stamp {
+            current.ca_stamp = ca_stamp;
+            match reload_cas(&self.settings)
                 .and_then(|trusted| server_config(&self.settings, self.side, &self.certificate, trusted))
             {
                 Ok(config) => current.config = config,
-                Err(error) => warn_authorities(&self.settings.trusted_ca_file, &error),
+                Err(error) => warn_ca_reload_failed(&self.settings.trusted_ca_file, &error),
             }
         }
         current.config.clone()
@@ -247,22 +248,22 @@ impl ServerTls {
             return Ok(None);
         };
         if !self.settings.crl_file.is_empty() {
-            clients::check_revoked(&self.settings.crl_file, certificates.unwrap_or_default())?;
+            identity::check_revoked(&self.settings.crl_file, certificates.unwrap_or_default())?;
         }
         ClientIdentity::of(first).map(Some)
     }
 }
 
-fn trusted(settings: &TlsSettings) -> Result<Authorities, TlsError> {
+fn load_cas(settings: &TlsSettings) -> Result<Authorities, TlsError> {
     Ok(Authorities::read(&settings.trusted_ca_file)?)
 }
 
 /// Loads a CA file that has changed. An empty one is an error, because it may be in the middle of being rewritten.
-fn changed(settings: &TlsSettings) -> Result<Authorities, TlsError> {
-    let found = trusted(settings)?;
-    match found.is_empty() {
+fn reload_cas(settings: &TlsSettings) -> Result<Authorities, TlsError> {
+    let cas = load_cas(settings)?;
+    match cas.is_empty() {
         true => Err(TlsError::File("it holds no certificate".to_owned())),
-        false => Ok(found),
+        false => Ok(cas),
     }
 }
 
@@ -274,13 +275,13 @@ fn server_config(
 ) -> Result<Configs, TlsError> {
     let provider = provider(&settings.cipher_suites)?;
     let algorithms = provider.signature_verification_algorithms;
-    let verifier = Arc::new(Trusted::new(trusted, algorithms, Allowed::of(settings)?));
-    let asks = settings.client_cert_auth || !settings.trusted_ca_file.is_empty();
+    let verifier = Arc::new(CertVerifier::new(trusted, algorithms, AllowedNames::of(settings)?));
+    let requires_client_cert = settings.client_cert_auth || !settings.trusted_ca_file.is_empty();
     let build = |provider, verifier: Arc<dyn rustls::server::danger::ClientCertVerifier>, resumes: bool| {
         let builder = ServerConfig::builder_with_provider(Arc::new(provider))
             .with_protocol_versions(&versions(settings))
             .map_err(|error| TlsError::Rustls(error.to_string()))?;
-        let builder = match asks {
+        let builder = match requires_client_cert {
             true => builder.with_client_cert_verifier(verifier),
             false => builder.with_no_client_auth(),
         };
@@ -296,18 +297,18 @@ fn server_config(
     };
     Ok(Configs {
         // A resumed session presents no certificate, and the earlier one may have expired.
-        usual: build(provider.clone(), verifier.clone(), !asks)?,
+        standard: build(provider.clone(), verifier.clone(), !requires_client_cert)?,
         for_hidden_name: build(sni::restoring(provider), Arc::new(sni::Restoring(verifier)), false)?,
     })
 }
 
 #[derive(Clone, Debug)]
 struct Configs {
-    usual: Arc<ServerConfig>,
+    standard: Arc<ServerConfig>,
     for_hidden_name: Arc<ServerConfig>,
 }
 
-fn warn_authorities(file: &str, error: &TlsError) {
+fn warn_ca_reload_failed(file: &str, error: &TlsError) {
     log::warn(
         "failed to read the changed trusted CA file; keeping the previous CAs",
         &[field("trusted-ca-file", file), error_field(error)],

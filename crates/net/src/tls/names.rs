@@ -11,22 +11,22 @@ use x509::{Certificate, Refusal};
 
 /// Restricts which certificates of a trusted CA are accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Allowed {
-    Anybody,
+pub(super) enum AllowedNames {
+    Any,
     CommonNames(Vec<String>),
     /// Valid for one of these hosts.
     Hosts(Vec<String>),
 }
 
-impl Allowed {
+impl AllowedNames {
     /// # Errors
     /// `TlsError::TwoRules` if both lists are set.
-    pub(super) fn of(settings: &TlsSettings) -> Result<Allowed, TlsError> {
+    pub(super) fn of(settings: &TlsSettings) -> Result<AllowedNames, TlsError> {
         let (cns, hosts) = (&settings.allowed_common_names, &settings.allowed_hostnames);
         match (cns.is_empty(), hosts.is_empty()) {
-            (true, true) => Ok(Allowed::Anybody),
-            (false, true) => Ok(Allowed::CommonNames(cns.clone())),
-            (true, false) => Ok(Allowed::Hosts(hosts.clone())),
+            (true, true) => Ok(AllowedNames::Any),
+            (false, true) => Ok(AllowedNames::CommonNames(cns.clone())),
+            (true, false) => Ok(AllowedNames::Hosts(hosts.clone())),
             (false, false) => Err(TlsError::TwoRules {
                 cns: cns.join(" "),
                 hostnames: hosts.join(" "),
@@ -35,26 +35,26 @@ impl Allowed {
     }
 }
 
-impl Rule for Allowed {
+impl Rule for AllowedNames {
     /// Checks the leaf of a verified chain.
     ///
     /// # Errors
     /// `NotValidForName`, which the other side receives as the alert that Go sends: bad certificate.
     fn check(&self, certificate: &Certificate) -> Result<(), Error> {
-        let holds = match self {
-            Allowed::Anybody => true,
-            Allowed::CommonNames(names) => names.iter().any(|name| name == certificate.common_name()),
-            Allowed::Hosts(names) => names.iter().any(|name| certificate.check_host(name).is_ok()),
+        let is_allowed = match self {
+            AllowedNames::Any => true,
+            AllowedNames::CommonNames(names) => names.iter().any(|name| name == certificate.common_name()),
+            AllowedNames::Hosts(names) => names.iter().any(|name| certificate.check_host(name).is_ok()),
         };
-        if holds {
+        if is_allowed {
             Ok(())
         } else {
             Err(Error::InvalidCertificate(CertificateError::NotValidForName))
         }
     }
 
-    fn hear(&self, why: &Refusal) {
-        log::warn("rejected a client certificate that no trusted CA verifies", &[error_field(why)]);
+    fn hear(&self, reason: &Refusal) {
+        log::warn("rejected a client certificate that no trusted CA verifies", &[error_field(reason)]);
     }
 }
 
@@ -63,13 +63,15 @@ impl Rule for Allowed {
 ///
 /// # Errors
 /// No SAN matches. The message is Go's.
-pub fn check_holder(identity: &ClientIdentity, from: IpAddr) -> Result<(), String> {
+pub fn check_source_address(identity: &ClientIdentity, from: IpAddr) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-    runtime.map_err(|error| error.to_string())?.block_on(verify_holder(identity, from))
+    runtime
+        .map_err(|error| error.to_string())?
+        .block_on(verify_source_address(identity, from))
 }
 
 /// [`check_source_address`] without blocking. The lookups run concurrently, so that a slow one delays no match.
-pub(crate) async fn verify_holder(identity: &ClientIdentity, from: IpAddr) -> Result<(), String> {
+pub(crate) async fn verify_source_address(identity: &ClientIdentity, from: IpAddr) -> Result<(), String> {
     let from = from.to_canonical();
     if identity.addresses.is_empty() && identity.dns_names.is_empty()
         || identity.addresses.iter().any(|ip| ip.to_canonical() == from)

@@ -28,7 +28,7 @@ fn settings(authority: &Authority) -> TlsSettings {
 }
 
 /// Runs a handshake, and returns the results of the server and the client.
-fn shake(
+fn handshake(
     server: &ServerTls,
     client: &ClientTls,
     host: &str,
@@ -54,29 +54,29 @@ fn shake(
 }
 
 #[test]
-fn both_sides_show_who_they_are() {
+fn peers_authenticate_each_other() {
     let authority = authority();
     let server = ServerTls::for_peers(settings(&authority)).unwrap();
     let client = ClientTls::new(settings(&authority), Trust::Authorities).unwrap();
     for host in ["localhost", "127.0.0.1"] {
-        let (accepted, dialled) = shake(&server, &client, host);
+        let (accepted, dialled) = handshake(&server, &client, host);
         let (accepted, dialled) = (accepted.unwrap(), dialled.unwrap());
         assert_eq!((accepted.alpn_protocol(), dialled.alpn_protocol()), (None, None));
         let identity = server.admit(accepted.peer_certificates()).unwrap().unwrap();
         assert_eq!(identity.common_name, "client");
     }
-    let (_, dialled) = shake(&server, &client, "127.0.0.2");
+    let (_, dialled) = handshake(&server, &client, "127.0.0.2");
     assert_eq!(
         dialled.unwrap_err(),
         "tls: failed to verify certificate: x509: certificate is valid for 127.0.0.1, not 127.0.0.2"
     );
-    let (_, dialled) = shake(&server, &client, "elsewhere.example");
+    let (_, dialled) = handshake(&server, &client, "elsewhere.example");
     assert_eq!(
         dialled.unwrap_err(),
         "tls: failed to verify certificate: x509: certificate is valid for localhost, not elsewhere.example"
     );
 
-    let nameless = ClientTls::new(
+    let without_certificate = ClientTls::new(
         TlsSettings {
             trusted_ca_file: authority.path("ca.pem"),
             ..TlsSettings::default()
@@ -84,15 +84,15 @@ fn both_sides_show_who_they_are() {
         Trust::Authorities,
     )
     .unwrap();
-    let (accepted, _) = shake(&server, &nameless, "localhost");
+    let (accepted, _) = handshake(&server, &without_certificate, "localhost");
     assert_eq!(accepted.unwrap_err(), "tls: client didn't provide a certificate");
 }
 
 /// `openssl req -x509` creates CA certificates, and single-member setups both present and trust the same one.
 #[test]
-fn a_certificate_may_be_its_own_authority() {
+fn self_signed_ca_certificate_works_as_a_leaf() {
     let authority = authority();
-    let own = |name: &str| {
+    let self_signed = |name: &str| {
         let mut params = rcgen::CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let key = rcgen::KeyPair::generate().unwrap();
@@ -105,23 +105,23 @@ fn a_certificate_may_be_its_own_authority() {
             ..TlsSettings::default()
         }
     };
-    let (one, other) = (own("one"), own("other"));
+    let (one, other) = (self_signed("one"), self_signed("other"));
     let server = ServerTls::for_peers(one.clone()).unwrap();
     let client = ClientTls::new(one.clone(), Trust::Authorities).unwrap();
-    let (accepted, dialled) = shake(&server, &client, "localhost");
+    let (accepted, dialled) = handshake(&server, &client, "localhost");
     assert!(accepted.is_ok() && dialled.is_ok(), "{accepted:?} {dialled:?}");
-    let (_, dialled) = shake(&server, &client, "elsewhere.example");
-    assert!(dialled.is_err(), "its names count all the same");
-    let stranger = TlsSettings {
+    let (_, dialled) = handshake(&server, &client, "elsewhere.example");
+    assert!(dialled.is_err(), "its names are still checked");
+    let untrusted = TlsSettings {
         trusted_ca_file: one.trusted_ca_file,
         ..other
     };
-    let (accepted, _) = shake(&server, &ClientTls::new(stranger, Trust::Authorities).unwrap(), "localhost");
-    assert!(accepted.is_err(), "another one that is nobody's authority here");
+    let (accepted, _) = handshake(&server, &ClientTls::new(untrusted, Trust::Authorities).unwrap(), "localhost");
+    assert!(accepted.is_err(), "another self-signed certificate is not trusted");
 }
 
 #[test]
-fn names_are_looked_at_in_both_directions() {
+fn allowed_names_apply_in_both_directions() {
     let authority = authority();
     let open = settings(&authority);
     let by_cn = |cns: &[&str]| TlsSettings {
@@ -135,7 +135,7 @@ fn names_are_looked_at_in_both_directions() {
     let outcome = |server: TlsSettings, client: TlsSettings| {
         let server = ServerTls::for_peers(server).unwrap();
         let client = ClientTls::new(client, Trust::Authorities).unwrap();
-        let (accepted, dialled) = shake(&server, &client, "localhost");
+        let (accepted, dialled) = handshake(&server, &client, "localhost");
         (accepted.err(), dialled.err())
     };
     assert_eq!(outcome(by_cn(&["nobody", "client"]), open.clone()), (None, None));
@@ -145,8 +145,8 @@ fn names_are_looked_at_in_both_directions() {
         assert_eq!(accepted.unwrap(), "client certificate authentication failed");
         assert_eq!(dialled.unwrap(), "remote error: tls: bad certificate");
     }
-    for fitting in [by_cn(&["server"]), by_host("localhost")] {
-        assert_eq!(outcome(open.clone(), fitting), (None, None));
+    for matching in [by_cn(&["server"]), by_host("localhost")] {
+        assert_eq!(outcome(open.clone(), matching), (None, None));
     }
     for strict in [by_cn(&["client"]), by_host("peer.example")] {
         let (accepted, dialled) = outcome(open.clone(), strict);
@@ -164,12 +164,12 @@ fn names_are_looked_at_in_both_directions() {
 }
 
 #[test]
-fn files_are_read_again() {
+fn changed_files_are_reloaded() {
     let (first, second) = (authority(), authority());
     let server = ServerTls::for_peers(settings(&first)).unwrap();
     let client = ClientTls::new(settings(&first), Trust::Authorities).unwrap();
     let works = |server: &ServerTls, client: &ClientTls| {
-        let (accepted, dialled) = shake(server, client, "localhost");
+        let (accepted, dialled) = handshake(server, client, "localhost");
         accepted.is_ok() && dialled.is_ok()
     };
     assert!(works(&server, &client));
@@ -179,13 +179,13 @@ fn files_are_read_again() {
     }
     assert!(!works(&server, &client));
     std::fs::write(first.path("ca.pem"), "nothing of use").unwrap();
-    assert!(!works(&server, &client), "nor does a broken file open the door");
+    assert!(!works(&server, &client), "an invalid CA file must not disable verification");
     std::fs::copy(second.path("ca.pem"), first.path("ca.pem")).unwrap();
     assert!(works(&server, &client));
 }
 
 #[test]
-fn certificates_of_their_own() {
+fn auto_tls_certificates_need_verification_disabled() {
     let directory = tempfile::tempdir().unwrap();
     let (cert_file, key_file) = auto::certificate(directory.path(), &["10.1.2.3".to_owned()], 1).unwrap();
     let settings = TlsSettings {
@@ -195,32 +195,32 @@ fn certificates_of_their_own() {
     };
     let server = ServerTls::for_peers(settings.clone()).unwrap();
     let client = ClientTls::new(settings.clone(), Trust::Anybody).unwrap();
-    let (accepted, dialled) = shake(&server, &client, "localhost");
+    let (accepted, dialled) = handshake(&server, &client, "localhost");
     assert!(accepted.is_ok() && dialled.is_ok(), "any host, any signature");
-    let wary = ClientTls::new(settings, Trust::Authorities).unwrap();
-    assert!(shake(&server, &wary, "10.1.2.3").1.is_err());
+    let verifying = ClientTls::new(settings, Trust::Authorities).unwrap();
+    assert!(handshake(&server, &verifying, "10.1.2.3").1.is_err());
 }
 
 #[test]
-fn certificates_speak_of_their_address() {
-    let holder = |names: &[&str], addresses: &[&str]| ClientIdentity {
+fn sans_must_match_the_source_address() {
+    let identity = |names: &[&str], addresses: &[&str]| ClientIdentity {
         dns_names: names.iter().map(|name| (*name).to_owned()).collect(),
         addresses: addresses.iter().map(|address| address.parse().unwrap()).collect(),
         ..ClientIdentity::default()
     };
     let local: IpAddr = "127.0.0.1".parse().unwrap();
-    assert_eq!(check_holder(&holder(&[], &[]), local), Ok(()));
-    assert_eq!(check_holder(&holder(&[], &["10.0.0.1", "127.0.0.1"]), local), Ok(()));
+    assert_eq!(check_source_address(&identity(&[], &[]), local), Ok(()));
+    assert_eq!(check_source_address(&identity(&[], &["10.0.0.1", "127.0.0.1"]), local), Ok(()));
     assert_eq!(
-        check_holder(&holder(&[], &["127.0.0.1"]), "::ffff:127.0.0.1".parse().unwrap()),
+        check_source_address(&identity(&[], &["127.0.0.1"]), "::ffff:127.0.0.1".parse().unwrap()),
         Ok(())
     );
-    assert_eq!(check_holder(&holder(&["localhost"], &["10.0.0.1"]), local), Ok(()));
+    assert_eq!(check_source_address(&identity(&["localhost"], &["10.0.0.1"]), local), Ok(()));
     assert_eq!(
-        check_holder(&holder(&[], &["10.0.0.1", "10.0.0.2"]), local).unwrap_err(),
+        check_source_address(&identity(&[], &["10.0.0.1", "10.0.0.2"]), local).unwrap_err(),
         "x509: certificate is valid for 10.0.0.1, 10.0.0.2, not 127.0.0.1"
     );
-    let refused = check_holder(&holder(&["nosuch.invalid"], &[]), local).unwrap_err();
+    let refused = check_source_address(&identity(&["nosuch.invalid"], &[]), local).unwrap_err();
     assert!(
         refused.starts_with("tls: \"127.0.0.1\" does not match any of DNSNames [\"nosuch.invalid\"]"),
         "{refused}"
@@ -229,15 +229,15 @@ fn certificates_speak_of_their_address() {
 
 /// Uses the pairs from `crates/x509/tests/chains` that Go accepts: certificates and keys as various tools write them.
 #[test]
-fn certificates_of_all_makes_shake_hands() {
+fn key_pairs_that_go_accepts_complete_a_handshake() {
     let recorded = include_str!("../../../x509/tests/chains/verdicts.json");
     let recorded: serde_json::Value = serde_json::from_str(recorded).unwrap();
     let pairs = recorded["pairs"].as_array().unwrap().iter().filter(|pair| pair["refusal"] == "");
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let files: Vec<TlsSettings> = pairs
         .map(|pair| {
             let write = |part: &str| {
-                let path = folder.path().join(format!("{} {part}", pair["name"]));
+                let path = dir.path().join(format!("{} {part}", pair["name"]));
                 let bytes = base64::engine::general_purpose::STANDARD.decode(pair[part].as_str().unwrap());
                 std::fs::write(&path, bytes.unwrap()).unwrap();
                 path.to_string_lossy().into_owned()
@@ -250,24 +250,28 @@ fn certificates_of_all_makes_shake_hands() {
         })
         .collect();
     let plain = files.iter().find(|files| files.cert_file.contains("plain")).unwrap();
-    for shown in &files {
+    for presented in &files {
         // A file that also holds the key is not a valid CA file.
-        if shown.cert_file.contains("both") {
+        if presented.cert_file.contains("both") {
             continue;
         }
         let trusting = |files: &TlsSettings, trusted: &TlsSettings| TlsSettings {
             trusted_ca_file: trusted.cert_file.clone(),
             ..files.clone()
         };
-        let server = ServerTls::for_peers(trusting(plain, shown)).unwrap();
+        let server = ServerTls::for_peers(trusting(plain, presented)).unwrap();
         for version in ["TLS1.2", "TLS1.3"] {
             let settings = TlsSettings {
                 max_version: version.to_owned(),
-                ..trusting(shown, plain)
+                ..trusting(presented, plain)
             };
             let client = ClientTls::new(settings, Trust::Authorities).unwrap();
-            let (accepted, dialled) = shake(&server, &client, "etcd.example");
-            assert!(accepted.is_ok() && dialled.is_ok(), "{}: {accepted:?} {dialled:?}", shown.cert_file);
+            let (accepted, dialled) = handshake(&server, &client, "etcd.example");
+            assert!(
+                accepted.is_ok() && dialled.is_ok(),
+                "{}: {accepted:?} {dialled:?}",
+                presented.cert_file
+            );
         }
     }
 }

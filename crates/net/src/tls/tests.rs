@@ -30,7 +30,7 @@ fn authority() -> Authority {
 }
 
 /// Runs a handshake to completion.
-fn shake(server: &ServerTls, client: ClientConfig) -> Result<(ServerConnection, ClientConnection), rustls::Error> {
+fn handshake(server: &ServerTls, client: ClientConfig) -> Result<(ServerConnection, ClientConnection), rustls::Error> {
     let mut server = ServerConnection::new(server.config())?;
     let mut client = ClientConnection::new(Arc::new(client), ServerName::try_from("localhost").unwrap())?;
     for _ in 0..10 {
@@ -48,29 +48,29 @@ fn shake(server: &ServerTls, client: ClientConfig) -> Result<(ServerConnection, 
 }
 
 #[test]
-fn speaks_and_reloads() {
+fn server_certificate_is_reloaded() {
     let authority = authority();
     let tls = ServerTls::new(settings(&authority)).unwrap();
-    let (server, client) = shake(&tls, authority.client(None)).unwrap();
+    let (server, client) = handshake(&tls, authority.client(None)).unwrap();
     assert_eq!(server.alpn_protocol(), Some(&b"h2"[..]));
     assert_eq!(tls.admit(server.peer_certificates()), Ok(None));
-    let shown = client.peer_certificates().unwrap()[0].clone().into_owned();
+    let original = client.peer_certificates().unwrap()[0].clone().into_owned();
     authority.issue("server", &["localhost"], ExtendedKeyUsagePurpose::ServerAuth, 2);
-    let (_, client) = shake(&tls, authority.client(None)).unwrap();
+    let (_, client) = handshake(&tls, authority.client(None)).unwrap();
     assert_ne!(
         client.peer_certificates().unwrap()[0],
-        shown,
-        "the new certificate is shown without a restart"
+        original,
+        "the new certificate is presented without a restart"
     );
     std::fs::remove_file(authority.path("server.key")).unwrap();
     assert!(
-        shake(&tls, authority.client(None)).is_err(),
-        "without its key there is nothing to show"
+        handshake(&tls, authority.client(None)).is_err(),
+        "the handshake fails without the key file"
     );
 }
 
 #[test]
-fn asks_who_connects() {
+fn trusted_ca_requires_and_verifies_client_certificates() {
     let authority = authority();
     let with = |change: &dyn Fn(&mut TlsSettings)| {
         let mut settings = settings(&authority);
@@ -80,35 +80,35 @@ fn asks_who_connects() {
     };
     let tls = with(&|_| {});
     assert!(
-        shake(&tls, authority.client(None)).is_err(),
-        "an authority alone means that certificates are asked for"
+        handshake(&tls, authority.client(None)).is_err(),
+        "a trusted CA file alone requires a client certificate"
     );
-    let (server, _) = shake(&tls, authority.client(Some("alice"))).unwrap();
+    let (server, _) = handshake(&tls, authority.client(Some("alice"))).unwrap();
     let identity = tls.admit(server.peer_certificates()).unwrap().unwrap();
     assert_eq!(identity.common_name, "alice");
     assert_eq!(identity.dns_names, ["alice.example"]);
     assert_eq!(identity.addresses, ["10.0.0.7".parse::<std::net::IpAddr>().unwrap()]);
-    for (allowed, good) in [("bob.example", false), ("alice.example", true), ("10.0.0.7", true)] {
+    for (allowed, is_accepted) in [("bob.example", false), ("alice.example", true), ("10.0.0.7", true)] {
         let tls = with(&|settings| settings.allowed_hostnames = vec!["nobody.example".to_owned(), allowed.to_owned()]);
-        assert_eq!(shake(&tls, authority.client(Some("alice"))).is_ok(), good, "{allowed}");
+        assert_eq!(handshake(&tls, authority.client(Some("alice"))).is_ok(), is_accepted, "{allowed}");
     }
 }
 
 #[test]
-fn revoked_certificates_are_sent_away() {
+fn revoked_certificates_are_rejected() {
     let authority = authority();
-    let list = authority.path("list.pem");
+    let crl = authority.path("list.pem");
     let revoke = |serial: u64| authority.revoke("list.pem", serial);
     let tls = ServerTls::new(TlsSettings {
         trusted_ca_file: authority.path("ca.pem"),
-        crl_file: list.clone(),
+        crl_file: crl.clone(),
         ..settings(&authority)
     })
     .unwrap();
-    let (server, _) = shake(&tls, authority.client(Some("alice"))).unwrap();
+    let (server, _) = handshake(&tls, authority.client(Some("alice"))).unwrap();
     assert!(
         matches!(tls.admit(server.peer_certificates()), Err(TlsError::File(_))),
-        "no list, no entry"
+        "a missing CRL file rejects the client"
     );
     revoke(0xaa);
     assert!(tls.admit(server.peer_certificates()).is_ok());
@@ -119,44 +119,44 @@ fn revoked_certificates_are_sent_away() {
     );
     // Every CRL in the file applies, in PEM or DER. A corrupt or empty file rejects the client.
     authority.revoke("other.pem", 0xaa);
-    let (revoked, other) = (std::fs::read(&list).unwrap(), std::fs::read(authority.path("other.pem")).unwrap());
+    let (revoked, other) = (std::fs::read(&crl).unwrap(), std::fs::read(authority.path("other.pem")).unwrap());
     let der = |pem: &[u8]| x509::pem::blocks(pem)[0].content.clone();
-    let damaged = String::from_utf8(revoked.clone()).unwrap().replace("-----\nM", "-----\n!");
-    for (file, is_good) in [
+    let corrupt = String::from_utf8(revoked.clone()).unwrap().replace("-----\nM", "-----\n!");
+    for (file, is_accepted) in [
         ([&other[..], &revoked].concat(), false),
         ([&b"lists\r\n"[..], &other, b"\n", &other].concat(), true),
         (der(&other), true),
         ([der(&other), b"\n".to_vec()].concat(), true),
         ([der(&other), der(&revoked)].concat(), false),
-        ([&other[..], damaged.as_bytes()].concat(), false),
+        ([&other[..], corrupt.as_bytes()].concat(), false),
         ([der(&other), der(&revoked)[..50].to_vec()].concat(), false),
         (Vec::new(), false),
     ] {
-        std::fs::write(&list, &file).unwrap();
+        std::fs::write(&crl, &file).unwrap();
         let admitted = tls.admit(server.peer_certificates());
-        assert_eq!(admitted.is_ok(), is_good, "{admitted:?}: {}", String::from_utf8_lossy(&file));
+        assert_eq!(admitted.is_ok(), is_accepted, "{admitted:?}: {}", String::from_utf8_lossy(&file));
     }
 }
 
 /// A resumed session would skip the client certificate, which may have expired since.
 #[test]
-fn nobody_comes_back_on_a_ticket() {
+fn mutual_tls_disables_session_resumption() {
     let authority = authority();
-    let open = ServerTls::new(settings(&authority)).unwrap();
-    let asking = ServerTls::new(TlsSettings {
+    let server_only = ServerTls::new(settings(&authority)).unwrap();
+    let mutual = ServerTls::new(TlsSettings {
         trusted_ca_file: authority.path("ca.pem"),
         ..settings(&authority)
     });
-    for (tls, second) in [(open, HandshakeKind::Resumed), (asking.unwrap(), HandshakeKind::Full)] {
+    for (tls, second) in [(server_only, HandshakeKind::Resumed), (mutual.unwrap(), HandshakeKind::Full)] {
         let client = authority.client(Some("alice"));
-        shake(&tls, client.clone()).unwrap();
-        let (server, _) = shake(&tls, client).unwrap();
+        handshake(&tls, client.clone()).unwrap();
+        let (server, _) = handshake(&tls, client).unwrap();
         assert_eq!(server.handshake_kind(), Some(second));
     }
 }
 
 #[test]
-fn versions_and_suites() {
+fn versions_and_cipher_suites_follow_the_settings() {
     let authority = authority();
     let tls = ServerTls::new(TlsSettings {
         max_version: "TLS1.2".to_owned(),
@@ -164,7 +164,7 @@ fn versions_and_suites() {
         ..settings(&authority)
     })
     .unwrap();
-    let (server, _) = shake(&tls, authority.client(None)).unwrap();
+    let (server, _) = handshake(&tls, authority.client(None)).unwrap();
     assert_eq!(server.protocol_version(), Some(rustls::ProtocolVersion::TLSv1_2));
     assert_eq!(
         server.negotiated_cipher_suite().map(|s| go_name(&s)).as_deref(),
@@ -183,7 +183,7 @@ fn versions_and_suites() {
 }
 
 #[test]
-fn files_are_refused_as_go_does() {
+fn invalid_files_get_go_error_messages() {
     let authority = authority();
     std::fs::write(authority.path("bad.pem"), "this is not a certificate\n").unwrap();
     authority.issue("other", &[], ExtendedKeyUsagePurpose::ServerAuth, 3);
@@ -226,7 +226,7 @@ fn files_are_refused_as_go_does() {
 }
 
 #[test]
-fn own_certificates_are_made_once() {
+fn auto_tls_certificate_is_reused() {
     let directory = tempfile::tempdir().unwrap();
     let path: PathBuf = directory.path().join("fixtures/client");
     let hosts = ["127.0.0.1".to_owned(), "localhost".to_owned()];

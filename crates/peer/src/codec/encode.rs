@@ -38,18 +38,18 @@ pub fn put_message(message: &Message, out: &mut BytesMut) {
     put_scalar(out, 5, message.log_term());
     put_scalar(out, 6, message.index());
     for entry in &message.entries {
-        put_head(out, 7, entry_len(entry));
+        put_tag_and_length(out, 7, entry_len(entry));
         put_entry(entry, out);
     }
     put_scalar(out, 8, message.commit());
     if let Some(snapshot) = snapshot_to_write(message) {
-        put_head(out, 9, snapshot_len(snapshot));
+        put_tag_and_length(out, 9, snapshot_len(snapshot));
         put_snapshot(snapshot, out);
     }
     put_scalar(out, 10, u64::from(message.reject()));
     put_scalar(out, 11, message.reject_hint());
     if let Some(context) = &message.context {
-        put_head(out, 12, context.len());
+        put_tag_and_length(out, 12, context.len());
         out.put_slice(context);
     }
 }
@@ -68,7 +68,7 @@ pub fn put_entry(entry: &Entry, out: &mut BytesMut) {
     put_scalar(out, 2, entry.term());
     put_scalar(out, 3, entry.index());
     if let Some(data) = &entry.data {
-        put_head(out, 4, data.len());
+        put_tag_and_length(out, 4, data.len());
         out.put_slice(data);
     }
 }
@@ -86,13 +86,13 @@ fn snapshot_len(snapshot: &Snapshot) -> usize {
 
 fn put_snapshot(snapshot: &Snapshot, out: &mut BytesMut) {
     if let Some(data) = &snapshot.data {
-        put_head(out, 1, data.len());
+        put_tag_and_length(out, 1, data.len());
         out.put_slice(data);
     }
     let metadata = snapshot.metadata.clone().unwrap_or_default();
     let conf_state = metadata.conf_state.clone().unwrap_or_default();
-    put_head(out, 2, metadata_len(&metadata));
-    put_head(out, 1, conf_state_len(&conf_state));
+    put_tag_and_length(out, 2, metadata_len(&metadata));
+    put_tag_and_length(out, 1, conf_state_len(&conf_state));
     put_conf_state(&conf_state, out);
     put_scalar(out, 2, metadata.index());
     put_scalar(out, 3, metadata.term());
@@ -162,7 +162,7 @@ fn put_scalar(out: &mut BytesMut, field: u8, value: u64) {
     put_varint(out, value);
 }
 
-fn put_head(out: &mut BytesMut, field: u8, length: usize) {
+fn put_tag_and_length(out: &mut BytesMut, field: u8, length: usize) {
     out.put_u8(field << 3 | LENGTH);
     put_varint(out, length as u64);
 }
@@ -174,7 +174,7 @@ mod tests {
     use prost::Message as _;
 
     #[test]
-    fn lengths_of_varints() {
+    fn varint_len_matches_encoding() {
         for value in [0, 1, 127, 128, 16383, 16384, u64::MAX >> 1, u64::MAX] {
             let mut out = BytesMut::new();
             put_varint(&mut out, value);
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_decoder_that_knows_fences_sees_a_fenced_proposal() {
+    fn fenced_proposal_has_its_own_wire_type() {
         for (term, on_the_wire) in [(0, MessageType::MsgProp as i32), (5, 102)] {
             let proposal = Message {
                 r#type: Some(MessageType::MsgProp as i32),
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_with_every_field_comes_back() {
+    fn snapshot_with_every_field_round_trips() {
         let message = Message {
             r#type: Some(MessageType::MsgSnap as i32),
             to: Some(u64::MAX),

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn link_heartbeats_of_every_version() {
+    fn decodes_link_heartbeats_of_every_version() {
         let v3_7 = "0808";
         let v3_6 = "0808100018002000280030004000500058006800";
         let v3_5 = "08081000180020002800300040004a0a12080a0228001000180050005800";
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn our_link_heartbeat_is_the_form_of_3_6_without_the_vote() {
+    fn link_heartbeat_matches_3_6_without_vote() {
         let mut out = BytesMut::new();
         put_link_heartbeat(&mut out);
         let hex: String = out.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_beyond_the_limit_is_refused_before_its_bytes_arrive() {
+    fn rejects_oversized_frame_by_its_length_prefix() {
         for length in [11, u64::MAX, 1 << 40] {
             let mut decoder = MessageDecoder::with_limit(10);
             decoder.push(&length.to_be_bytes());

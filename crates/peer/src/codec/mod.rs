@@ -68,7 +68,7 @@ pub fn encode_message(message: &Message) -> Bytes {
     let length = message_len(message);
     let mut out = BytesMut::with_capacity(length);
     put_message(message, &mut out);
-    assert_eq!(out.len(), length, "a message has the length that was announced");
+    assert_eq!(out.len(), length, "message_len must match the encoding");
     out.freeze()
 }
 

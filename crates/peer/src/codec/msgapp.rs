@@ -15,14 +15,14 @@ const MESSAGE: u8 = 2;
 
 /// The term and the last index of the connection's previous MsgApp.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Place {
+struct Position {
     term: u64,
     index: u64,
 }
 
-impl Place {
-    fn after(message: &Message) -> Place {
-        Place {
+impl Position {
+    fn after(message: &Message) -> Position {
+        Position {
             term: message.term(),
             index: message.entries.last().map_or(message.index(), Entry::index),
         }
@@ -42,15 +42,15 @@ pub fn put_msgapp_heartbeat(out: &mut BytesMut) {
 /// The encoder of a `msgapp` stream. It is stateful, so each connection needs its own.
 #[derive(Debug, Default)]
 pub struct MsgAppEncoder {
-    place: Place,
+    position: Position,
 }
 
 impl MsgAppEncoder {
     /// Appends one frame.
     pub fn put(&mut self, message: &Message, out: &mut BytesMut) {
-        let continues = message.index() == self.place.index
-            && message.log_term() == self.place.term
-            && message.term() == self.place.term;
+        let continues = message.index() == self.position.index
+            && message.log_term() == self.position.term
+            && message.term() == self.position.term;
         if continues {
             self.put_entries(message, out);
         } else {
@@ -59,7 +59,7 @@ impl MsgAppEncoder {
             out.put_u8(MESSAGE);
             out.put_u64(length as u64);
             encode::put_message(message, out);
-            self.place = Place::after(message);
+            self.position = Position::after(message);
         }
     }
 
@@ -73,7 +73,7 @@ impl MsgAppEncoder {
             encode::put_entry(entry, out);
         }
         out.put_u64(message.commit());
-        self.place.advance(message.entries.len());
+        self.position.advance(message.entries.len());
     }
 }
 
@@ -83,9 +83,9 @@ enum Stage {
     Frame,
     /// Inside a frame of entries: the number still to come, those decoded so far, and the bytes that they took.
     Entries {
-        left: u64,
+        remaining: u64,
         entries: Vec<Entry>,
-        taken: u64,
+        consumed: u64,
     },
 }
 
@@ -93,7 +93,7 @@ enum Stage {
 pub struct MsgAppDecoder {
     from: u64,
     to: u64,
-    place: Place,
+    position: Position,
     stage: Stage,
     buffer: BytesMut,
     limit: u64,
@@ -110,7 +110,7 @@ impl MsgAppDecoder {
         MsgAppDecoder {
             from,
             to,
-            place: Place::default(),
+            position: Position::default(),
             stage: Stage::Frame,
             buffer: BytesMut::with_capacity(BUFFER_BYTES),
             limit,
@@ -130,7 +130,7 @@ impl MsgAppDecoder {
     pub fn unread(&self) -> usize {
         let inside = match &self.stage {
             Stage::Frame => 0,
-            Stage::Entries { taken, .. } => *taken as usize + 9,
+            Stage::Entries { consumed, .. } => *consumed as usize + 9,
         };
         self.buffer.len() + inside
     }
@@ -152,16 +152,16 @@ impl MsgAppDecoder {
                 Ok(Some(Frame::LinkHeartbeat))
             }
             ENTRIES => {
-                let Some(left) = peek_u64(&self.buffer[1..]) else {
+                let Some(remaining) = peek_u64(&self.buffer[1..]) else {
                     return Ok(None);
                 };
                 // An entry takes at least eight bytes, so an impossible count can be rejected early.
-                checked_length(left.saturating_mul(8), self.limit)?;
+                checked_length(remaining.saturating_mul(8), self.limit)?;
                 self.buffer.advance(9);
                 self.stage = Stage::Entries {
-                    left,
+                    remaining,
                     entries: Vec::new(),
-                    taken: 0,
+                    consumed: 0,
                 };
                 self.entries()
             }
@@ -180,19 +180,24 @@ impl MsgAppDecoder {
         }
         self.buffer.advance(9);
         let message = decode_message(self.buffer.split_to(length).freeze())?;
-        self.place = Place::after(&message);
+        self.position = Position::after(&message);
         Ok(Some(Frame::Message(message)))
     }
 
     fn entries(&mut self) -> Result<Option<Frame>, CodecError> {
-        let Stage::Entries { left, entries, taken } = &mut self.stage else {
+        let Stage::Entries {
+            remaining,
+            entries,
+            consumed,
+        } = &mut self.stage
+        else {
             unreachable!("only called inside a frame of entries");
         };
-        while *left > 0 {
+        while *remaining > 0 {
             let Some(length) = peek_u64(&self.buffer) else {
                 return Ok(None);
             };
-            let total = taken.saturating_add(length).saturating_add(8);
+            let total = consumed.saturating_add(length).saturating_add(8);
             checked_length(total, self.limit)?;
             let length = checked_length(length, self.limit)?;
             if self.buffer.len() - 8 < length {
@@ -200,8 +205,8 @@ impl MsgAppDecoder {
             }
             self.buffer.advance(8);
             entries.push(prost::Message::decode(self.buffer.split_to(length).freeze())?);
-            *taken = total;
-            *left -= 1;
+            *consumed = total;
+            *remaining -= 1;
         }
         let Some(commit) = peek_u64(&self.buffer) else {
             return Ok(None);
@@ -213,8 +218,8 @@ impl MsgAppDecoder {
     }
 
     fn rebuild(&mut self, entries: Vec<Entry>, commit: u64) -> Message {
-        let Place { term, index } = self.place;
-        self.place.advance(entries.len());
+        let Position { term, index } = self.position;
+        self.position.advance(entries.len());
         Message {
             r#type: Some(MessageType::MsgApp as i32),
             from: Some(self.from),

@@ -19,7 +19,7 @@ pub struct Conn {
 pub struct Capture {
     pub name: &'static str,
     /// The file's first line: the members, with their versions and IDs.
-    pub about: Value,
+    pub metadata: Value,
     pub conns: BTreeMap<i64, Conn>,
     /// The lines of the decoded file, except the first.
     pub decoded: Vec<Value>,
@@ -28,7 +28,7 @@ pub struct Capture {
 impl Capture {
     pub fn load(name: &'static str) -> Capture {
         let mut raw = lines(&format!("{name}.raw.jsonl.gz")).into_iter();
-        let about = raw.next().expect("a first line");
+        let metadata = raw.next().expect("a first line");
         let mut conns: BTreeMap<i64, Conn> = BTreeMap::new();
         for line in raw {
             let Some(number) = line["conn"].as_i64() else { continue };
@@ -43,18 +43,18 @@ impl Capture {
         let decoded = lines(&format!("{name}.decoded.jsonl.gz")).into_iter().skip(1).collect();
         Capture {
             name,
-            about,
+            metadata,
             conns,
             decoded,
         }
     }
 
     pub fn version_of(&self, member: &str) -> &str {
-        self.about["members"][member]["version"].as_str().expect("a version")
+        self.metadata["members"][member]["version"].as_str().expect("a version")
     }
 
     pub fn id_of(&self, member: &str) -> u64 {
-        hex(self.about["ids"][member].as_str().expect("an id"))
+        hex(self.metadata["ids"][member].as_str().expect("an id"))
     }
 
     /// The decoded lines of one kind.
@@ -64,8 +64,8 @@ impl Capture {
 }
 
 fn lines(file: &str) -> Vec<Value> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/fixtures/peer");
-    let file = std::fs::File::open(folder.join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/fixtures/peer");
+    let file = std::fs::File::open(dir.join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
     let mut text = String::new();
     GzDecoder::new(file).read_to_string(&mut text).expect("gzip");
     text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
@@ -78,14 +78,14 @@ pub fn hex(text: &str) -> u64 {
 pub fn base64(text: &str) -> Vec<u8> {
     const ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut bytes = Vec::with_capacity(text.len() / 4 * 3);
-    let (mut bits, mut held) = (0u32, 0);
+    let (mut bits, mut bit_count) = (0u32, 0);
     for digit in text.bytes().take_while(|digit| *digit != b'=') {
         let value = ALPHABET.iter().position(|letter| *letter == digit).expect("base64");
         bits = bits << 6 | value as u32;
-        held += 6;
-        if held >= 8 {
-            held -= 8;
-            bytes.push((bits >> held) as u8);
+        bit_count += 6;
+        if bit_count >= 8 {
+            bit_count -= 8;
+            bytes.push((bits >> bit_count) as u8);
         }
     }
     bytes

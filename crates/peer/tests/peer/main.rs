@@ -1,10 +1,10 @@
 //! Tests of the transport against captured etcd traffic, against itself, and against malformed input.
 
+mod captured_requests;
+mod captured_streams;
 mod captures;
-mod garbage;
 mod loopback;
-mod recorded;
-mod refusals;
-mod replayed;
+mod rejections;
 mod snapshots;
+mod stream_codecs;
 mod support;

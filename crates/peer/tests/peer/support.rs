@@ -14,8 +14,8 @@ use bytes::Bytes;
 use http::{Request, Response};
 use parking_lot::Mutex;
 use peer::{
-    BoxFuture, Config, Connect, Host, ImageReader, Io, Level, Log, Metrics, Pages, PeerUrl, Reception, Refusal,
-    RequestBody, StreamKind, Timing, Transport, Value,
+    BoxFuture, Config, Connect, Host, ImageReader, Io, Level, Log, Metrics, PeerEndpoints, PeerUrl, Refusal,
+    RequestBody, StreamKind, StreamVerdict, Timing, Transport, Value,
 };
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::watch;
@@ -25,7 +25,7 @@ pub const CLUSTER: ClusterId = ClusterId(0xd328a1d63d11b972);
 
 /// The messages, reports, log lines and metrics that a transport has produced.
 #[derive(Default)]
-pub struct Notes {
+pub struct Recorder {
     pub messages: Mutex<Vec<Message>>,
     pub proposals: Mutex<Vec<Message>>,
     pub images: Mutex<Vec<(Message, Vec<u8>)>>,
@@ -34,7 +34,7 @@ pub struct Notes {
     pub unreachable: Mutex<HashMap<u64, u64>>,
     pub gone: Mutex<Vec<MemberId>>,
     pub unsent: Mutex<Vec<Message>>,
-    pub receptions: Mutex<HashMap<u64, Reception>>,
+    pub verdicts: Mutex<HashMap<u64, StreamVerdict>>,
     /// If set, `process` fails with this error.
     pub refusal: Mutex<Option<Refusal>>,
     pub lines: Mutex<Vec<String>>,
@@ -43,7 +43,7 @@ pub struct Notes {
     pub probes: AtomicU64,
 }
 
-impl Notes {
+impl Recorder {
     pub fn count(&self, kind: MessageType) -> usize {
         self.messages.lock().iter().filter(|message| message.r#type() == kind).count()
     }
@@ -52,8 +52,8 @@ impl Notes {
         self.lines.lock().iter().any(|line| line.contains(text))
     }
 
-    pub fn reception(&self, id: MemberId) -> Option<Reception> {
-        self.receptions.lock().get(&id.0).copied()
+    pub fn verdict(&self, id: MemberId) -> Option<StreamVerdict> {
+        self.verdicts.lock().get(&id.0).copied()
     }
 
     pub fn unreachable(&self, id: MemberId) -> u64 {
@@ -61,9 +61,9 @@ impl Notes {
     }
 }
 
-pub struct NotingHost(pub Arc<Notes>);
+pub struct RecordingHost(pub Arc<Recorder>);
 
-impl Host for NotingHost {
+impl Host for RecordingHost {
     fn process(&self, message: Message) -> Result<(), Refusal> {
         if let Some(refusal) = *self.0.refusal.lock() {
             return Err(refusal);
@@ -97,24 +97,24 @@ impl Host for NotingHost {
         self.0.snapshot_reports.lock().push((id, arrived));
     }
 
-    fn received(&self, peer: MemberId, _: &PeerUrl, reception: Reception) {
-        self.0.receptions.lock().insert(peer.0, reception);
+    fn received(&self, peer: MemberId, _: &PeerUrl, verdict: StreamVerdict) {
+        self.0.verdicts.lock().insert(peer.0, verdict);
     }
 
     fn receive_snapshot<'a>(&'a self, message: &'a Message, mut image: ImageReader) -> BoxFuture<'a, io::Result<u64>> {
         Box::pin(async move {
-            let mut whole = Vec::new();
+            let mut bytes = Vec::new();
             while let Some(chunk) = image.chunk().await {
-                whole.extend_from_slice(&chunk?);
+                bytes.extend_from_slice(&chunk?);
             }
-            let size = whole.len() as u64;
-            self.0.images.lock().push((message.clone(), whole));
+            let size = bytes.len() as u64;
+            self.0.images.lock().push((message.clone(), bytes));
             Ok(size)
         })
     }
 }
 
-impl Metrics for Notes {
+impl Metrics for Recorder {
     fn sent_bytes(&self, _: MemberId, bytes: u64) {
         self.sent.fetch_add(bytes, Ordering::SeqCst);
     }
@@ -128,7 +128,7 @@ impl Metrics for Notes {
     }
 }
 
-impl Log for Notes {
+impl Log for Recorder {
     fn is_on(&self, _: Level) -> bool {
         true
     }
@@ -140,9 +140,9 @@ impl Log for Notes {
 }
 
 /// Connects over TCP or a Unix socket, without TLS.
-struct Plain;
+struct PlainConnector;
 
-impl Connect for Plain {
+impl Connect for PlainConnector {
     fn connect<'a>(&'a self, url: &'a PeerUrl) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
         Box::pin(async move {
             if url.is_unix() {
@@ -156,9 +156,9 @@ impl Connect for Plain {
 }
 
 /// Echoes the path and the body of any request outside `/raft`.
-pub struct OnePage;
+pub struct EchoEndpoints;
 
-impl Pages for OnePage {
+impl PeerEndpoints for EchoEndpoints {
     fn answer(&self, request: Request<RequestBody>) -> BoxFuture<'_, Response<Bytes>> {
         Box::pin(async move {
             let path = request.uri().path().to_owned();
@@ -169,7 +169,7 @@ impl Pages for OnePage {
 }
 
 /// Short intervals keep tests fast. The timeouts keep their defaults, to tolerate a busy machine.
-pub fn quick() -> Timing {
+pub fn test_timing() -> Timing {
     Timing {
         redial: Duration::from_millis(10),
         link_heartbeat: Duration::from_millis(50),
@@ -186,7 +186,7 @@ pub fn config(id: u64, urls: Vec<String>) -> Config {
         urls,
         version: "3.7.1".to_owned(),
         min_cluster_version: "3.0.0".to_owned(),
-        timing: quick(),
+        timing: test_timing(),
     }
 }
 
@@ -194,43 +194,46 @@ pub struct Member {
     pub id: MemberId,
     pub address: SocketAddr,
     pub transport: Transport,
-    pub notes: Arc<Notes>,
+    pub recorder: Arc<Recorder>,
     pub stop: watch::Sender<bool>,
     listening: JoinHandle<()>,
 }
 
 impl Member {
     pub async fn start(id: u64) -> Member {
-        Member::with(TcpListener::bind("127.0.0.1:0").await.expect("a port"), id, |_| {}).await
+        Member::start_with(TcpListener::bind("127.0.0.1:0").await.expect("a port"), id, |_| {}).await
     }
 
-    pub async fn with(listener: TcpListener, id: u64, change: impl FnOnce(&mut Config)) -> Member {
+    pub async fn start_with(listener: TcpListener, id: u64, change: impl FnOnce(&mut Config)) -> Member {
         let address = listener.local_addr().expect("an address");
         let mut config = config(id, vec![format!("http://{address}")]);
         change(&mut config);
-        let notes = Arc::new(Notes::default());
-        let host = Arc::new(NotingHost(notes.clone()));
+        let recorder = Arc::new(Recorder::default());
+        let host = Arc::new(RecordingHost(recorder.clone()));
         let runtime = tokio::runtime::Handle::current();
-        let transport = Transport::new(config, host, Arc::new(Plain), notes.clone(), notes.clone(), runtime)
-            .expect("a configuration");
+        let transport =
+            Transport::new(config, host, Arc::new(PlainConnector), recorder.clone(), recorder.clone(), runtime)
+                .expect("a configuration");
         let (stop, stopped) = watch::channel(false);
         let serving = transport.clone();
         let listening = tokio::spawn(async move {
-            let mut until = stopped.clone();
+            let mut stop_signal = stopped.clone();
             while let Some(accepted) = tokio::select! { accepted = listener.accept() => Some(accepted),
-            _ = until.wait_for(|stop| *stop) => None }
+            _ = stop_signal.wait_for(|stop| *stop) => None }
             {
                 let (socket, from) = accepted.expect("a connection");
                 socket.set_nodelay(true).expect("an open socket");
                 let (transport, stop) = (serving.clone(), stopped.clone());
-                tokio::spawn(async move { transport.serve(socket, from.to_string(), Arc::new(OnePage), stop).await });
+                tokio::spawn(
+                    async move { transport.serve(socket, from.to_string(), Arc::new(EchoEndpoints), stop).await },
+                );
             }
         });
         Member {
             id: MemberId(id),
             address,
             transport,
-            notes,
+            recorder,
             stop,
             listening,
         }
@@ -240,8 +243,8 @@ impl Member {
         format!("http://{}", self.address)
     }
 
-    pub fn knows(&self, other: &Member) {
-        self.transport.add_peer(other.id, &[other.url()]).expect("an URL");
+    pub fn add_peer(&self, other: &Member) {
+        self.transport.add_peer(other.id, &[other.url()]).expect("a valid URL");
     }
 
     pub fn message(&self, kind: MessageType, to: MemberId) -> Message {
@@ -263,7 +266,7 @@ impl Member {
         self.transport.stop();
     }
 
-    pub fn is_linked(&self, other: &Member) -> bool {
+    pub fn has_streams_to(&self, other: &Member) -> bool {
         let attached = |kind| self.transport.is_attached(other.id, kind);
         attached(StreamKind::MsgApp) && attached(StreamKind::Message)
     }
@@ -303,26 +306,26 @@ pub async fn cluster(size: u64) -> Vec<Member> {
     }
     for member in &members {
         for other in members.iter().filter(|other| other.id != member.id) {
-            member.knows(other);
+            member.add_peer(other);
         }
     }
-    linked(&members).await;
+    wait_for_streams(&members).await;
     members
 }
 
-pub async fn linked(members: &[Member]) {
-    until("all streams are open", || {
+pub async fn wait_for_streams(members: &[Member]) {
+    wait_until("all streams are open", || {
         let pairs = members.iter().flat_map(|a| members.iter().map(move |b| (a, b)));
-        pairs.filter(|(a, b)| a.id != b.id).all(|(a, b)| a.is_linked(b))
+        pairs.filter(|(a, b)| a.id != b.id).all(|(a, b)| a.has_streams_to(b))
     })
     .await;
 }
 
 /// Polls `condition`, and panics if it is still false after 60 seconds.
-pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let give_up = Instant::now() + Duration::from_secs(60);
+pub async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
     while !condition() {
-        assert!(Instant::now() < give_up, "waited in vain until {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }

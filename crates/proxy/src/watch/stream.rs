@@ -12,16 +12,16 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Notify;
 
-use super::Shared;
+use super::SharedWatch;
 
 /// With more queued than this, the stream fails with `Unavailable`, so that the client reconnects and resumes.
-const MAX_WAITING_BYTES: usize = 64 << 20;
+const MAX_QUEUED_BYTES: usize = 64 << 20;
 /// The watch ID of responses that belong to no single watch.
 pub const NO_WATCH: i64 = -1;
 
 pub struct Stream {
-    pub answers: MessageSender,
-    pub watches: Mutex<BTreeMap<i64, Arc<Shared>>>,
+    pub responses: MessageSender,
+    pub watches: Mutex<BTreeMap<i64, Arc<SharedWatch>>>,
     pub progress: Mutex<Option<Progress>>,
     pub failure: OnceLock<Status>,
     pub failed: Notify,
@@ -29,24 +29,24 @@ pub struct Stream {
 
 /// A pending progress request: the shared watches that have not reported yet, and the lowest revision so far.
 pub struct Progress {
-    pub awaited: Vec<Arc<Shared>>,
+    pub awaited: Vec<Arc<SharedWatch>>,
     pub header: ResponseHeader,
 }
 
 /// The event types that a watcher receives, and whether they include `prev_kv`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Wants {
+pub struct EventFilter {
     pub puts: bool,
     pub deletes: bool,
-    pub previous: bool,
+    pub prev_kv: bool,
 }
 
 pub fn revision(event: &Event) -> i64 {
-    event.kv.as_ref().map_or(0, |pair| pair.mod_revision)
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
 /// The response to a progress request.
-pub fn at(header: ResponseHeader) -> WatchResponse {
+pub fn progress_response(header: ResponseHeader) -> WatchResponse {
     WatchResponse {
         header: Some(header),
         watch_id: NO_WATCH,
@@ -54,7 +54,7 @@ pub fn at(header: ResponseHeader) -> WatchResponse {
     }
 }
 
-impl Wants {
+impl EventFilter {
     /// Encodes the matching events from revision `from` on as a partial `WatchResponse`, to be appended to a header.
     pub fn encode(self, events: &[Event], from: i64) -> Bytes {
         let wanted = |event: &&Event| {
@@ -65,12 +65,12 @@ impl Wants {
             };
             kind && revision(event) >= from
         };
-        let shown = |event: &Event| Event {
-            prev_kv: event.prev_kv.clone().filter(|_| self.previous),
+        let project = |event: &Event| Event {
+            prev_kv: event.prev_kv.clone().filter(|_| self.prev_kv),
             ..event.clone()
         };
         let part = WatchResponse {
-            events: events.iter().filter(wanted).map(shown).collect(),
+            events: events.iter().filter(wanted).map(project).collect(),
             ..WatchResponse::default()
         };
         part.encode_to_vec().into()
@@ -78,9 +78,9 @@ impl Wants {
 }
 
 impl Stream {
-    pub fn new(answers: MessageSender) -> Arc<Stream> {
+    pub fn new(responses: MessageSender) -> Arc<Stream> {
         Arc::new(Stream {
-            answers,
+            responses,
             watches: Mutex::default(),
             progress: Mutex::default(),
             failure: OnceLock::new(),
@@ -93,12 +93,12 @@ impl Stream {
         (0..).find(|id| !watches.contains_key(id)).unwrap_or_default()
     }
 
-    pub fn tell(&self, answer: &WatchResponse) {
-        self.queue(Encoded::message(answer));
+    pub fn send_response(&self, response: &WatchResponse) {
+        self.queue(Encoded::message(response));
     }
 
     /// Sends encoded events without copying them, so that watchers can share the bytes.
-    pub fn send(&self, header: ResponseHeader, watch_id: i64, events: &Bytes) {
+    pub fn send_events(&self, header: ResponseHeader, watch_id: i64, events: &Bytes) {
         let mut message = Encoded::builder();
         let head = WatchResponse {
             header: Some(header),
@@ -111,11 +111,11 @@ impl Stream {
     }
 
     fn queue(&self, message: Encoded) {
-        if self.answers.queued_bytes() > MAX_WAITING_BYTES {
+        if self.responses.queued_bytes() > MAX_QUEUED_BYTES {
             return self.fail(Status::new(Code::UNAVAILABLE, "the client is too slow for its watches"));
         }
         // Fails only if the client has disconnected.
-        let _ = self.answers.send_now(message);
+        let _ = self.responses.send_now(message);
     }
 
     pub fn fail(&self, status: Status) {
@@ -125,9 +125,9 @@ impl Stream {
 
     /// Records that `shared` has delivered all events up to `header`. Responds to the progress request after the last
     /// report.
-    pub fn is_at(&self, shared: &Shared, header: ResponseHeader) {
-        let mut place = self.progress.lock();
-        let Some(progress) = place.as_mut() else { return };
+    pub fn on_progress(&self, shared: &SharedWatch, header: ResponseHeader) {
+        let mut pending = self.progress.lock();
+        let Some(progress) = pending.as_mut() else { return };
         let before = progress.awaited.len();
         progress.awaited.retain(|awaited| !std::ptr::eq(Arc::as_ptr(awaited), shared));
         if progress.awaited.len() < before && header.revision < progress.header.revision {
@@ -135,8 +135,8 @@ impl Stream {
         }
         if progress.awaited.is_empty() {
             let header = progress.header;
-            *place = None;
-            self.tell(&at(header));
+            *pending = None;
+            self.send_response(&progress_response(header));
         }
     }
 }

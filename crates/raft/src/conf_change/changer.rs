@@ -40,7 +40,7 @@ impl Changer<'_> {
             return Err(ChangeError::NoVotersToJoin);
         }
         draft.config.voters.outgoing = draft.config.voters.incoming.clone();
-        draft.change_all(changes)?;
+        draft.apply_all(changes)?;
         draft.config.auto_leave = auto_leave;
         draft.finish()
     }
@@ -70,7 +70,7 @@ impl Changer<'_> {
         if draft.config.voters.is_joint() {
             return Err(ChangeError::SimpleInJoint);
         }
-        draft.change_all(changes)?;
+        draft.apply_all(changes)?;
         if self.tracker.config.voters.incoming.differing(&draft.config.voters.incoming) > 1 {
             return Err(ChangeError::TooManyVoters);
         }
@@ -83,7 +83,7 @@ impl Changer<'_> {
             config: self.tracker.config.clone(),
             progress: self.tracker.progress.clone(),
         };
-        check(&draft.config, &draft.progress)?;
+        check_invariants(&draft.config, &draft.progress)?;
         Ok(draft)
     }
 }
@@ -97,11 +97,11 @@ struct Draft<'a> {
 
 impl Draft<'_> {
     fn finish(self) -> Result<Changed, ChangeError> {
-        check(&self.config, &self.progress)?;
+        check_invariants(&self.config, &self.progress)?;
         Ok((self.config, self.progress))
     }
 
-    fn change_all(&mut self, changes: &[ConfChangeSingle]) -> Result<(), ChangeError> {
+    fn apply_all(&mut self, changes: &[ConfChangeSingle]) -> Result<(), ChangeError> {
         for change in changes {
             let id = change.node_id.unwrap_or_default();
             // The application zeroes the node ID of a change that it has rejected.
@@ -126,7 +126,7 @@ impl Draft<'_> {
     fn make_voter(&mut self, id: u64) {
         match self.progress.get_mut(&id) {
             Some(progress) => progress.is_learner = false,
-            None => self.start_progress(id, false),
+            None => self.init_progress(id, false),
         }
         self.config.learners.remove(id);
         self.config.learners_next.remove(id);
@@ -136,7 +136,7 @@ impl Draft<'_> {
     /// A voter of the outgoing half goes to `learners_next`: it votes until the joint configuration is left.
     fn make_learner(&mut self, id: u64) {
         let Some(progress) = self.progress.get_mut(&id) else {
-            self.start_progress(id, true);
+            self.init_progress(id, true);
             self.config.learners.insert(id);
             return;
         };
@@ -162,7 +162,7 @@ impl Draft<'_> {
         }
     }
 
-    fn start_progress(&mut self, id: u64, is_learner: bool) {
+    fn init_progress(&mut self, id: u64, is_learner: bool) {
         // Probe from the leader's last index, although the new member's log is probably empty. Its rejection carries a
         // hint.
         let next = self.changer.last_index.max(1);
@@ -174,8 +174,8 @@ impl Draft<'_> {
 }
 
 /// Checks the invariants that hold before and after every change.
-fn check(config: &Config, progress: &ProgressMap) -> Result<(), ChangeError> {
-    let learns = |id| progress.get(&id).is_some_and(|progress| progress.is_learner);
+fn check_invariants(config: &Config, progress: &ProgressMap) -> Result<(), ChangeError> {
+    let is_learner = |id| progress.get(&id).is_some_and(|progress| progress.is_learner);
     let (voters, learners, next) = (&config.voters, &config.learners, &config.learners_next);
     if let Some(id) = voters
         .ids()
@@ -189,7 +189,7 @@ fn check(config: &Config, progress: &ProgressMap) -> Result<(), ChangeError> {
         if !voters.outgoing.contains(id) {
             return Err(ChangeError::NextLearnerNotOutgoing(id));
         }
-        if learns(id) {
+        if is_learner(id) {
             return Err(ChangeError::NextLearnerLearns(id));
         }
     }
@@ -200,7 +200,7 @@ fn check(config: &Config, progress: &ProgressMap) -> Result<(), ChangeError> {
         if voters.incoming.contains(id) {
             return Err(ChangeError::LearnerIsIncoming(id));
         }
-        if !learns(id) {
+        if !is_learner(id) {
             return Err(ChangeError::LearnerNotMarked(id));
         }
     }

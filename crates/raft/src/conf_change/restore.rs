@@ -12,10 +12,10 @@ use crate::progress::Tracker;
 /// No sequence of valid changes produces `state`.
 pub fn restore(tracker: &Tracker, last_index: u64, state: &ConfState) -> Result<Changed, ChangeError> {
     let mut tracker = tracker.emptied();
-    let (outgoing, incoming) = changes_towards(state);
+    let (outgoing, incoming) = to_changes(state);
     // Build the outgoing half first, as a simple configuration. `enter_joint` then makes it the outgoing half.
-    let one_by_one = if outgoing.is_empty() { &incoming } else { &outgoing };
-    for change in one_by_one {
+    let simple_changes = if outgoing.is_empty() { &incoming } else { &outgoing };
+    for change in simple_changes {
         (tracker.config, tracker.progress) = Changer {
             tracker: &tracker,
             last_index,
@@ -36,7 +36,7 @@ pub fn restore(tracker: &Tracker, last_index: u64, state: &ConfState) -> Result<
 ///
 /// For voters (1 2 3), learners (5), outgoing (1 2 4 6) and learners_next (4): add 1 2 4 6; then remove 1 2 4 6, add 1
 /// 2 3, and add learners 5 and 4. Whether 5 was a learner before the joint configuration is unknown and irrelevant.
-fn changes_towards(state: &ConfState) -> (Vec<ConfChangeSingle>, Vec<ConfChangeSingle>) {
+fn to_changes(state: &ConfState) -> (Vec<ConfChangeSingle>, Vec<ConfChangeSingle>) {
     let each = |kind: ConfChangeType, ids: &[u64]| ids.iter().map(|&id| single(kind, id)).collect::<Vec<_>>();
     let outgoing = each(ConfChangeType::ConfChangeAddNode, &state.voters_outgoing);
     let incoming = [

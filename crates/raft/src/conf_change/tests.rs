@@ -21,23 +21,23 @@ fn changes() -> impl Strategy<Value = Vec<ConfChangeSingle>> {
 }
 
 #[derive(Debug, Clone)]
-enum Move {
+enum Transition {
     Simple(Vec<ConfChangeSingle>),
     Enter(bool, Vec<ConfChangeSingle>),
     Leave,
 }
 
-fn moves() -> impl Strategy<Value = Vec<Move>> {
+fn transitions() -> impl Strategy<Value = Vec<Transition>> {
     let one = prop_oneof![
-        3 => changes().prop_map(Move::Simple),
-        2 => (any::<bool>(), changes()).prop_map(|(auto_leave, changes)| Move::Enter(auto_leave, changes)),
-        2 => Just(Move::Leave),
+        3 => changes().prop_map(Transition::Simple),
+        2 => (any::<bool>(), changes()).prop_map(|(auto_leave, changes)| Transition::Enter(auto_leave, changes)),
+        2 => Just(Transition::Leave),
     ];
     proptest::collection::vec(one, 1..20)
 }
 
 /// Applies the valid transitions, and returns every configuration reached.
-fn walk(moves: &[Move]) -> Vec<Tracker> {
+fn apply_transitions(transitions: &[Transition]) -> Vec<Tracker> {
     let mut tracker = Tracker::new(10, 0);
     (tracker.config, tracker.progress) = Changer {
         tracker: &tracker,
@@ -46,15 +46,15 @@ fn walk(moves: &[Move]) -> Vec<Tracker> {
     .simple(&[single(ConfChangeType::ConfChangeAddNode, 1)])
     .expect("the first voter");
     let mut seen = vec![tracker.clone()];
-    for step in moves {
+    for step in transitions {
         let changer = Changer {
             tracker: &tracker,
             last_index: 5,
         };
         let changed = match step {
-            Move::Simple(changes) => changer.simple(changes),
-            Move::Enter(auto_leave, changes) => changer.enter_joint(*auto_leave, changes),
-            Move::Leave => changer.leave_joint(),
+            Transition::Simple(changes) => changer.simple(changes),
+            Transition::Enter(auto_leave, changes) => changer.enter_joint(*auto_leave, changes),
+            Transition::Leave => changer.leave_joint(),
         };
         if let Ok(changed) = changed {
             (tracker.config, tracker.progress) = changed;
@@ -66,8 +66,8 @@ fn walk(moves: &[Move]) -> Vec<Tracker> {
 
 proptest! {
     #[test]
-    fn members_are_voters_or_learners_and_have_a_progress(moves in moves()) {
-        for tracker in walk(&moves) {
+    fn members_are_voters_or_learners_and_have_a_progress(transitions in transitions()) {
+        for tracker in apply_transitions(&transitions) {
             let voters: BTreeSet<u64> = tracker.config.voters.ids().collect();
             let learners: BTreeSet<u64> = tracker.config.learners.iter().collect();
             prop_assert!(!tracker.config.voters.incoming.is_empty());
@@ -81,11 +81,11 @@ proptest! {
     }
 
     #[test]
-    fn what_is_stored_is_restored(moves in moves()) {
-        for tracker in walk(&moves) {
+    fn conf_state_round_trips(transitions in transitions()) {
+        for tracker in apply_transitions(&transitions) {
             let state = tracker.conf_state();
             let mut restored = Tracker::new(10, 0);
-            (restored.config, restored.progress) = restore(&tracker, 20, &state).expect("a configuration that stood");
+            (restored.config, restored.progress) = restore(&tracker, 20, &state).expect("a valid configuration");
             prop_assert!(equivalent(&state, &restored.conf_state()));
             prop_assert_eq!(&tracker.config, &restored.config);
         }
@@ -93,8 +93,8 @@ proptest! {
 
     /// Consecutive configurations have overlapping quorums: at most one voter changed, or one of them is joint.
     #[test]
-    fn steps_keep_the_quorums_overlapping(moves in moves()) {
-        for pair in walk(&moves).windows(2) {
+    fn consecutive_quorums_overlap(transitions in transitions()) {
+        for pair in apply_transitions(&transitions).windows(2) {
             let (before, after) = (&pair[0].config.voters, &pair[1].config.voters);
             if before.is_joint() == after.is_joint() {
                 prop_assert!(before.incoming.differing(&after.incoming) <= 1);
@@ -107,13 +107,13 @@ proptest! {
     }
 
     #[test]
-    fn texts_are_read_as_they_are_written(changes in changes()) {
+    fn text_form_round_trips(changes in changes()) {
         prop_assert_eq!(parse_changes(&show_changes(&changes)), Ok(changes));
     }
 }
 
 #[test]
-fn the_transition_and_the_number_of_changes_decide_the_way() {
+fn plan_depends_on_transition_and_change_count() {
     use ConfChangeTransition::{Auto, JointExplicit, JointImplicit};
     let auto = Plan::EnterJoint { auto_leave: true };
     let explicit = Plan::EnterJoint { auto_leave: false };
@@ -141,34 +141,34 @@ fn the_transition_and_the_number_of_changes_decide_the_way() {
 }
 
 #[test]
-fn an_unknown_type_is_refused() {
+fn unknown_change_type_is_rejected() {
     let tracker = Tracker::new(10, 0);
     let change = ConfChangeSingle {
         r#type: Some(7),
         node_id: Some(1),
     };
-    let refused = Changer {
+    let error = Changer {
         tracker: &tracker,
         last_index: 1,
     }
     .simple(&[change])
     .expect_err("type 7");
-    assert_eq!(refused.to_string(), "unexpected conf type 7");
+    assert_eq!(error.to_string(), "unexpected conf type 7");
 }
 
 #[test]
-fn words_that_are_no_changes_are_named() {
-    for (text, said) in [
+fn parse_errors_name_the_invalid_token() {
+    for (text, expected) in [
         ("v", "unknown token v"),
         ("v1 x2", "unknown input: x2"),
         ("v1 lz", "strconv.ParseUint: parsing \"z\": invalid syntax"),
     ] {
-        assert_eq!(parse_changes(text).expect_err(text).to_string(), said);
+        assert_eq!(parse_changes(text).expect_err(text).to_string(), expected);
     }
 }
 
 #[test]
-fn a_conf_state_that_no_change_leads_to_is_refused() {
+fn restore_rejects_conf_state_without_voters() {
     let tracker = Tracker::new(10, 0);
     let state = ConfState {
         learners: vec![1],

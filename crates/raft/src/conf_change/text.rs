@@ -23,18 +23,18 @@ pub enum ParseChangesError {
 /// A token is not one of those letters followed by a node ID.
 pub fn parse_changes(text: &str) -> Result<Vec<ConfChangeSingle>, ParseChangesError> {
     text.split_whitespace()
-        .map(|word| {
-            let mut letters = word.chars();
+        .map(|token| {
+            let mut letters = token.chars();
             let (letter, number) = (letters.next(), letters.as_str());
             if number.is_empty() {
-                return Err(ParseChangesError::Token(word.to_owned()));
+                return Err(ParseChangesError::Token(token.to_owned()));
             }
             let kind = match letter {
                 Some('v') => ConfChangeType::ConfChangeAddNode,
                 Some('l') => ConfChangeType::ConfChangeAddLearnerNode,
                 Some('r') => ConfChangeType::ConfChangeRemoveNode,
                 Some('u') => ConfChangeType::ConfChangeUpdateNode,
-                _ => return Err(ParseChangesError::Letter(word.to_owned())),
+                _ => return Err(ParseChangesError::Letter(token.to_owned())),
             };
             let id = number.parse().map_err(|_| ParseChangesError::Number(number.to_owned()))?;
             Ok(single(kind, id))
@@ -46,7 +46,7 @@ pub fn parse_changes(text: &str) -> Result<Vec<ConfChangeSingle>, ParseChangesEr
 pub fn show_changes(changes: &[ConfChangeSingle]) -> String {
     let mut text = String::new();
     for change in changes {
-        let gap = if text.is_empty() { "" } else { " " };
+        let separator = if text.is_empty() { "" } else { " " };
         let letter = match ConfChangeType::try_from(change.r#type.unwrap_or_default()) {
             Ok(ConfChangeType::ConfChangeAddNode) => "v",
             Ok(ConfChangeType::ConfChangeAddLearnerNode) => "l",
@@ -54,7 +54,7 @@ pub fn show_changes(changes: &[ConfChangeSingle]) -> String {
             Ok(ConfChangeType::ConfChangeUpdateNode) => "u",
             Err(_) => "unknown",
         };
-        let _ = write!(text, "{gap}{letter}{}", change.node_id.unwrap_or_default());
+        let _ = write!(text, "{separator}{letter}{}", change.node_id.unwrap_or_default());
     }
     text
 }
@@ -63,12 +63,12 @@ pub fn show_changes(changes: &[ConfChangeSingle]) -> String {
 pub fn describe_changes(changes: &[ConfChangeSingle]) -> String {
     let mut text = String::new();
     for change in changes {
-        let gap = if text.is_empty() { "" } else { " " };
+        let separator = if text.is_empty() { "" } else { " " };
         let number = change.r#type.unwrap_or_default();
         let id = change.node_id.unwrap_or_default();
         let _ = match ConfChangeType::try_from(number) {
-            Ok(kind) => write!(text, "{gap}{}({id})", kind.as_str_name()),
-            Err(_) => write!(text, "{gap}{number}({id})"),
+            Ok(kind) => write!(text, "{separator}{}({id})", kind.as_str_name()),
+            Err(_) => write!(text, "{separator}{number}({id})"),
         };
     }
     text

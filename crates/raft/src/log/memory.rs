@@ -45,8 +45,8 @@ impl MemoryStorage {
     /// # Errors
     /// `SnapOutOfDate` if the stored snapshot is at least as recent.
     pub fn apply_snapshot(&mut self, snapshot: Snapshot) -> Result<(), StorageError> {
-        let (index, term) = position(&snapshot);
-        let stored = position(&self.snapshot).0;
+        let (index, term) = index_and_term(&snapshot);
+        let stored = index_and_term(&self.snapshot).0;
         if stored >= index && stored > 0 {
             return Err(StorageError::SnapOutOfDate);
         }
@@ -68,13 +68,13 @@ impl MemoryStorage {
         conf_state: Option<ConfState>,
         data: Bytes,
     ) -> Result<&Snapshot, StorageError> {
-        if index <= position(&self.snapshot).0 {
+        if index <= index_and_term(&self.snapshot).0 {
             return Err(StorageError::SnapOutOfDate);
         }
         let term = self.term(index)?;
-        let before = self.snapshot.metadata.take();
+        let previous = self.snapshot.metadata.take();
         self.snapshot.metadata = Some(SnapshotMetadata {
-            conf_state: conf_state.or(before.and_then(|metadata| metadata.conf_state)),
+            conf_state: conf_state.or(previous.and_then(|metadata| metadata.conf_state)),
             index: Some(index),
             term: Some(term),
         });
@@ -83,7 +83,7 @@ impl MemoryStorage {
     }
 
     /// The lowest index such that the entries after it, up to `index`, hold at most `bytes` of payload.
-    pub fn back_from(&self, index: u64, bytes: u64) -> u64 {
+    pub fn retention_boundary(&self, index: u64, bytes: u64) -> u64 {
         let held = index.saturating_sub(self.offset).min(self.entries.len() as u64) as usize;
         let mut room = bytes;
         let fitting = self.entries.range(..held).rev().take_while(|entry| {
@@ -121,17 +121,17 @@ impl MemoryStorage {
             return Err(StorageError::Unavailable);
         }
         // Skip entries that are already compacted.
-        let gone = (self.offset + 1).saturating_sub(first).min(entries.len() as u64) as usize;
-        let Some(start) = entries[gone..].first().map(Entry::index) else {
+        let compacted = (self.offset + 1).saturating_sub(first).min(entries.len() as u64) as usize;
+        let Some(start) = entries[compacted..].first().map(Entry::index) else {
             return Ok(());
         };
         self.entries.truncate((start - self.offset - 1) as usize);
-        self.entries.extend(entries[gone..].iter().cloned());
+        self.entries.extend(entries[compacted..].iter().cloned());
         Ok(())
     }
 }
 
-fn position(snapshot: &Snapshot) -> (u64, u64) {
+fn index_and_term(snapshot: &Snapshot) -> (u64, u64) {
     snapshot
         .metadata
         .as_ref()

@@ -96,7 +96,7 @@ impl<S: Storage> RaftLog<S> {
     /// The first index at which the leader's `prev` or `entries` differ from a committed entry. By Leader Completeness
     /// (Raft thesis, section 3.6.3), there is none unless a disk lost data. Compacted entries are not compared, and
     /// entries that are only on disk are compared by term.
-    pub fn contradiction(&self, prev: EntryId, entries: &[Entry]) -> Option<u64> {
+    pub fn find_committed_conflict(&self, prev: EntryId, entries: &[Entry]) -> Option<u64> {
         if prev.index > self.committed {
             return None;
         }
@@ -210,15 +210,17 @@ impl<S: Storage> RaftLog<S> {
     pub fn first_index(&self) -> u64 {
         self.unstable
             .first_index()
-            .unwrap_or_else(|| self.stored(self.storage.first_index()))
+            .unwrap_or_else(|| self.expect_bound(self.storage.first_index()))
     }
 
     pub fn last_index(&self) -> u64 {
-        self.unstable.last_index().unwrap_or_else(|| self.stored(self.storage.last_index()))
+        self.unstable
+            .last_index()
+            .unwrap_or_else(|| self.expect_bound(self.storage.last_index()))
     }
 
     /// Unwraps the storage's first or last index. A storage that cannot return them is broken.
-    fn stored(&self, index: Result<u64, StorageError>) -> u64 {
+    fn expect_bound(&self, index: Result<u64, StorageError>) -> u64 {
         match index {
             Ok(index) => index,
             Err(error) => fatal!(self.logger, "the log's storage does not know its bounds: {error}"),
@@ -351,14 +353,14 @@ impl<S: Storage> RaftLog<S> {
     }
 
     /// Whether any entry in `[lo, hi)` satisfies `predicate`. Reads in pages, to bound memory use.
-    pub fn any(&self, lo: u64, hi: u64, wanted: impl Fn(&Entry) -> bool) -> Result<bool, StorageError> {
+    pub fn any(&self, lo: u64, hi: u64, predicate: impl Fn(&Entry) -> bool) -> Result<bool, StorageError> {
         let mut lo = lo;
         while lo < hi {
             let page = self.slice(lo, hi, self.max_applying_size)?;
             if page.is_empty() {
                 return Err(StorageError::Unavailable);
             }
-            if page.iter().any(&wanted) {
+            if page.iter().any(&predicate) {
                 return Ok(true);
             }
             lo += page.len() as u64;

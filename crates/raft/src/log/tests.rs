@@ -41,9 +41,9 @@ fn snapshot(index: u64, term: u64) -> Snapshot {
 /// A Raft log compacted at 3, with stable entries 4 to 6 and unstable entries 7 to 9.
 fn log(max_applying_size: u64) -> RaftLog<MemoryStorage> {
     let mut storage = MemoryStorage::new();
-    storage.apply_snapshot(snapshot(3, 1)).expect("an empty storage takes any");
-    storage.append(&entries(1, 4, 6)).expect("follows");
-    let mut log = RaftLog::new(storage, Arc::new(Silent), max_applying_size).expect("sound");
+    storage.apply_snapshot(snapshot(3, 1)).expect("the storage is empty");
+    storage.append(&entries(1, 4, 6)).expect("no gap");
+    let mut log = RaftLog::new(storage, Arc::new(Silent), max_applying_size).expect("valid storage");
     log.append(entries(2, 7, 9));
     log
 }
@@ -51,37 +51,37 @@ fn log(max_applying_size: u64) -> RaftLog<MemoryStorage> {
 /// Writes the unstable entries to the storage, and marks them stable.
 fn store_all(log: &mut RaftLog<MemoryStorage>) {
     let next = log.unstable.next_entries();
-    log.storage.append(&next).expect("follows");
+    log.storage.append(&next).expect("no gap");
     log.unstable.accept_in_progress();
     log.unstable.stable_to(log.last_id());
 }
 
 #[test]
-fn stored_and_unstored_entries_read_as_one() {
+fn reads_span_stable_and_unstable_entries() {
     let log = log(NO_LIMIT);
     assert_eq!((log.first_index(), log.last_index()), (4, 9));
     assert_eq!(
         (log.committed, log.applying, log.applied),
         (3, 3, 3),
-        "what is compacted was committed and applied"
+        "compacted entries are committed and applied"
     );
     let terms: Vec<_> = (2..=10).map(|index| log.term(index)).collect();
     let (compacted, missing) = (Err(StorageError::Compacted), Err(StorageError::Unavailable));
     assert_eq!(terms, [compacted, Ok(1), Ok(1), Ok(1), Ok(1), Ok(2), Ok(2), Ok(2), missing]);
-    assert_eq!(indexes(&log.entries(4, NO_LIMIT).expect("there")), [4, 5, 6, 7, 8, 9]);
+    assert_eq!(indexes(&log.entries(4, NO_LIMIT).expect("in range")), [4, 5, 6, 7, 8, 9]);
     assert_eq!(log.entries(3, NO_LIMIT), Err(StorageError::Compacted));
     assert_eq!(log.entries(10, NO_LIMIT), Ok(Vec::new()));
 }
 
 #[test]
-fn sizes_are_kept_but_for_the_first_entry() {
+fn size_limit_always_allows_one_entry() {
     let log = log(NO_LIMIT);
     let one = encoded_size(&[entry(1, 4)]);
     for from in 4..=9 {
-        let there = 10 - from;
+        let available = 10 - from;
         for limit in [0, 1, one - 1, one, one + 1, 2 * one, 3 * one - 1, 4 * one, 6 * one, NO_LIMIT] {
-            let expected = (limit / one).clamp(1, there);
-            let got = log.entries(from, limit).expect("there");
+            let expected = (limit / one).clamp(1, available);
+            let got = log.entries(from, limit).expect("in range");
             let wanted: Vec<u64> = (from..from + expected).collect();
             assert_eq!(indexes(&got), wanted, "from {from}, at most {limit} of {one} each");
         }
@@ -89,7 +89,7 @@ fn sizes_are_kept_but_for_the_first_entry() {
 }
 
 #[test]
-fn nothing_is_given_out_twice_to_be_written() {
+fn next_entries_skips_entries_in_progress() {
     let mut log = log(NO_LIMIT);
     assert_eq!(indexes(&log.unstable.next_entries()), [7, 8, 9]);
     log.unstable.accept_in_progress();
@@ -103,13 +103,13 @@ fn nothing_is_given_out_twice_to_be_written() {
 }
 
 #[test]
-fn a_write_counts_only_for_what_still_stands_there() {
+fn stable_to_ignores_replaced_entries() {
     let mut log = log(NO_LIMIT);
     log.unstable.accept_in_progress();
     log.append(entries(3, 8, 9));
     for (term, index) in [(2, 9), (2, 8), (9, 7), (2, 10), (1, 6)] {
         log.unstable.stable_to(EntryId { term, index });
-        assert_eq!(log.unstable.offset(), 7, "{term}/{index} is not there any more, or was long stored");
+        assert_eq!(log.unstable.offset(), 7, "{term}/{index} is not an unstable entry");
     }
     log.unstable.stable_to(EntryId { term: 2, index: 7 });
     assert_eq!(log.unstable.offset(), 8);
@@ -117,7 +117,7 @@ fn a_write_counts_only_for_what_still_stands_there() {
 }
 
 #[test]
-fn only_what_is_stored_is_applied_unless_allowed() {
+fn unstable_entries_are_applied_only_if_allowed() {
     let mut log = log(NO_LIMIT);
     log.commit_to(8);
     assert_eq!(indexes(&log.next_committed(false)), [4, 5, 6]);
@@ -129,7 +129,7 @@ fn only_what_is_stored_is_applied_unless_allowed() {
 }
 
 #[test]
-fn applying_pauses_at_its_limit_and_goes_on_as_entries_are_applied() {
+fn applying_pauses_at_size_limit_and_resumes() {
     let one = encoded_size(&[entry(1, 4)]);
     let mut log = log(2 * one + 1);
     log.commit_to(9);
@@ -145,7 +145,7 @@ fn applying_pauses_at_its_limit_and_goes_on_as_entries_are_applied() {
 }
 
 #[test]
-fn a_snapshot_stands_for_all_before_it_until_it_is_stored() {
+fn unstable_snapshot_replaces_log_and_blocks_apply() {
     let mut log = log(NO_LIMIT);
     log.restore(snapshot(20, 5));
     assert_eq!((log.first_index(), log.last_index(), log.committed), (21, 20, 20));
@@ -159,14 +159,14 @@ fn a_snapshot_stands_for_all_before_it_until_it_is_stored() {
     assert!(!log.has_next_committed(true), "the snapshot comes first");
     log.storage.apply_snapshot(snapshot(20, 5)).expect("newer");
     log.unstable.stable_snapshot_to(19);
-    assert!(log.has_snapshot(), "another one was stored");
+    assert!(log.has_snapshot(), "a different index must not clear the snapshot");
     log.unstable.stable_snapshot_to(20);
     log.applied_to(20, 0);
     assert_eq!(indexes(&log.next_committed(true)), [21, 22]);
 }
 
 #[test]
-fn a_guess_of_where_logs_match_skips_later_terms() {
+fn find_conflict_by_term_skips_later_terms() {
     let log = log(NO_LIMIT);
     // Indexes 3 to 6 have term 1, and 7 to 9 have term 2.
     let cases = [
@@ -184,13 +184,13 @@ fn a_guess_of_where_logs_match_skips_later_terms() {
 
 #[test]
 #[should_panic(expected = "tocommit(10) is out of range [lastIndex(9)]")]
-fn a_log_that_lacks_what_is_committed_is_lost() {
+fn commit_beyond_last_index_panics() {
     log(NO_LIMIT).commit_to(10);
 }
 
 #[test]
 #[should_panic(expected = "is out of range [committed(8)]")]
-fn what_is_committed_is_never_replaced() {
+fn overwriting_committed_entries_panics() {
     let mut log = log(NO_LIMIT);
     log.commit_to(8);
     log.append(entries(3, 8, 9));
@@ -199,7 +199,7 @@ fn what_is_committed_is_never_replaced() {
 #[test]
 fn memory_storage_drops_old_entries_and_replaces_newer_ones() {
     let mut storage = MemoryStorage::new();
-    storage.append(&entries(1, 1, 5)).expect("from the beginning");
+    storage.append(&entries(1, 1, 5)).expect("no gap");
     storage.compact(3).expect("stored");
     assert_eq!(storage.compact(3), Err(StorageError::Compacted));
     assert_eq!(storage.compact(9), Err(StorageError::Unavailable));
@@ -208,17 +208,17 @@ fn memory_storage_drops_old_entries_and_replaces_newer_ones() {
     assert_eq!(storage.entries(3, 5, NO_LIMIT), Err(StorageError::Compacted));
     assert_eq!(storage.entries(4, 7, NO_LIMIT), Err(StorageError::Unavailable));
     // Appends that overlap the compacted prefix, replace entries, leave a gap, and are entirely compacted.
-    storage.append(&entries(1, 2, 4)).expect("known");
-    assert_eq!(storage.last_index(), Ok(4), "what was behind gave way");
+    storage.append(&entries(1, 2, 4)).expect("overlaps the compacted prefix");
+    assert_eq!(storage.last_index(), Ok(4), "later entries are truncated");
     storage.append(&entries(2, 4, 6)).expect("replaces");
     assert_eq!((storage.term(4), storage.last_index()), (Ok(2), Ok(6)));
     assert_eq!(storage.append(&entries(2, 8, 8)), Err(StorageError::Unavailable));
-    storage.append(&entries(1, 1, 3)).expect("long gone");
+    storage.append(&entries(1, 1, 3)).expect("compacted entries are ignored");
     assert_eq!(storage.last_index(), Ok(6));
 }
 
 #[test]
-fn memory_storage_knows_how_far_back_some_bytes_reach() {
+fn retention_boundary_follows_payload_sizes() {
     let mut storage = MemoryStorage::new();
     let sized = |index, bytes| Entry {
         data: Some(Bytes::from(vec![0; bytes])),
@@ -226,17 +226,17 @@ fn memory_storage_knows_how_far_back_some_bytes_reach() {
     };
     storage
         .append(&[sized(1, 50), sized(2, 30), sized(3, 20), sized(4, 10)])
-        .expect("from the beginning");
-    let back_from = |index| [0, 10, 29, 30, 59, 60, 1_000].map(|bytes| storage.back_from(index, bytes));
-    assert_eq!(back_from(4), [4, 3, 3, 2, 2, 1, 0]);
-    assert_eq!(back_from(2), [2, 2, 2, 1, 1, 1, 0]);
+        .expect("no gap");
+    let boundaries = |index| [0, 10, 29, 30, 59, 60, 1_000].map(|bytes| storage.retention_boundary(index, bytes));
+    assert_eq!(boundaries(4), [4, 3, 3, 2, 2, 1, 0]);
+    assert_eq!(boundaries(2), [2, 2, 2, 1, 1, 1, 0]);
 }
 
 #[test]
 fn memory_storage_keeps_the_newest_snapshot() {
     let mut storage = MemoryStorage::new();
     storage.apply_snapshot(snapshot(0, 0)).expect("just a configuration");
-    storage.append(&entries(1, 1, 5)).expect("follows");
+    storage.append(&entries(1, 1, 5)).expect("no gap");
     let members = ConfState {
         voters: vec![1, 2],
         ..ConfState::default()
@@ -245,22 +245,22 @@ fn memory_storage_keeps_the_newest_snapshot() {
         .create_snapshot(4, Some(members.clone()), Bytes::from_static(b"data"))
         .expect("newer")
         .clone();
-    let metadata = taken.metadata.expect("it says where it stands");
+    let metadata = taken.metadata.expect("a snapshot has metadata");
     assert_eq!(
         (metadata.index(), metadata.term(), metadata.conf_state),
         (4, 1, Some(members.clone()))
     );
     assert_eq!(storage.create_snapshot(4, None, Bytes::new()), Err(StorageError::SnapOutOfDate));
     assert_eq!(storage.create_snapshot(9, None, Bytes::new()), Err(StorageError::Unavailable));
-    let kept = storage.snapshot().expect("there").metadata.expect("there");
-    assert_eq!(kept.index(), 4, "a refusal changes nothing");
+    let kept = storage.snapshot().expect("a snapshot").metadata.expect("there");
+    assert_eq!(kept.index(), 4, "a failed call changes nothing");
     let next = storage
         .create_snapshot(5, None, Bytes::new())
         .expect("newer")
         .metadata
         .clone()
-        .expect("there");
-    assert_eq!(next.conf_state, Some(members), "the members are the ones of before");
+        .expect("a snapshot has metadata");
+    assert_eq!(next.conf_state, Some(members), "the previous configuration is kept");
     assert_eq!(storage.apply_snapshot(snapshot(5, 1)), Err(StorageError::SnapOutOfDate));
     storage.apply_snapshot(snapshot(9, 3)).expect("newer");
     assert_eq!(

@@ -37,7 +37,7 @@ impl Inflights {
         assert!(!self.is_full(), "cannot add into a Full inflights");
         assert!(
             self.appends.back().is_none_or(|newest| newest.last_index <= last_index),
-            "appends are noted in the order of the log"
+            "appends must be added in index order"
         );
         self.appends.push_back(Append { last_index, bytes });
         self.bytes += bytes;

@@ -80,7 +80,7 @@ impl Progress {
         }
     }
 
-    fn enter(&mut self, state: ProgressState) {
+    fn reset_state(&mut self, state: ProgressState) {
         self.flow_paused = false;
         self.pending_snapshot = 0;
         self.state = state;
@@ -94,19 +94,19 @@ impl Progress {
         } else {
             0
         };
-        self.enter(ProgressState::Probe);
+        self.reset_state(ProgressState::Probe);
         self.next = self.matched.max(delivered) + 1;
         self.sent_commit = self.sent_commit.min(self.next - 1);
     }
 
     pub fn become_replicate(&mut self) {
-        self.enter(ProgressState::Replicate);
+        self.reset_state(ProgressState::Replicate);
         self.next = self.matched + 1;
     }
 
     /// Pauses appends while the snapshot at `index` is in flight.
     pub fn become_snapshot(&mut self, index: u64) {
-        self.enter(ProgressState::Snapshot);
+        self.reset_state(ProgressState::Snapshot);
         self.pending_snapshot = index;
         self.next = index + 1;
         self.sent_commit = index;

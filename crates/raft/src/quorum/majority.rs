@@ -7,7 +7,7 @@ use std::fmt;
 use super::{ShownIndex, UNBOUNDED, VoteResult};
 
 /// Up to this many voters, `committed_index` does not allocate. Larger clusters are rare.
-const ON_STACK: usize = 7;
+const MAX_VOTERS_ON_STACK: usize = 7;
 
 /// A set of IDs, more than half of which form a quorum. It is ordered because log lines and `ConfState` expose the
 /// order.
@@ -65,9 +65,9 @@ impl Majority {
         if count == 0 {
             return UNBOUNDED;
         }
-        let mut stack = [0; ON_STACK];
+        let mut stack = [0; MAX_VOTERS_ON_STACK];
         let mut heap = Vec::new();
-        let indexes = if count <= ON_STACK {
+        let indexes = if count <= MAX_VOTERS_ON_STACK {
             &mut stack[..count]
         } else {
             heap.resize(count, 0);
@@ -142,16 +142,16 @@ impl FromIterator<u64> for Majority {
 
 impl fmt::Display for Majority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        show_ids(f, &self.0)
+        fmt_ids(f, &self.0)
     }
 }
 
 /// `(1 2 3)`.
-fn show_ids(f: &mut fmt::Formatter<'_>, ids: &BTreeSet<u64>) -> fmt::Result {
+fn fmt_ids(f: &mut fmt::Formatter<'_>, ids: &BTreeSet<u64>) -> fmt::Result {
     f.write_str("(")?;
     for (nth, id) in ids.iter().enumerate() {
-        let gap = if nth > 0 { " " } else { "" };
-        write!(f, "{gap}{id}")?;
+        let separator = if nth > 0 { " " } else { "" };
+        write!(f, "{separator}{id}")?;
     }
     f.write_str(")")
 }

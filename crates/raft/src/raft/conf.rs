@@ -20,11 +20,11 @@ impl<S: Storage> Raft<S> {
             last_index: self.log.last_index(),
         };
         let (config, progress) = changer.apply(change)?;
-        Ok(self.switch_to(config, progress))
+        Ok(self.switch_to_config(config, progress))
     }
 
     /// Activates a configuration. A leader may then step down, commit more entries, or abort a transfer.
-    pub(super) fn switch_to(&mut self, config: Config, progress: ProgressMap) -> ConfState {
+    pub(super) fn switch_to_config(&mut self, config: Config, progress: ProgressMap) -> ConfState {
         self.tracker.config = config;
         self.tracker.progress = progress;
         info!(self.logger, "{:x} switched to configuration {}", self.id, self.tracker.config);

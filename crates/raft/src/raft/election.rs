@@ -123,7 +123,7 @@ impl<S: Storage> Raft<S> {
             // Between the pre-vote and here a configuration change may have removed this node.
             warning!(self.logger, "{:x} is unpromotable; campaign() should have been called", self.id);
         }
-        let (term, ask, answer) = if campaign == Campaign::PreElection {
+        let (term, request_kind, response_kind) = if campaign == Campaign::PreElection {
             self.become_pre_candidate();
             (self.term + 1, MessageType::MsgPreVote, MessageType::MsgPreVoteResp)
         } else {
@@ -136,7 +136,7 @@ impl<S: Storage> Raft<S> {
                 // The node's own vote counts only once it is durable, so it is delivered after the write.
                 self.send(Message {
                     term: Some(term),
-                    ..message(answer, id)
+                    ..message(response_kind, id)
                 });
                 continue;
             }
@@ -146,7 +146,7 @@ impl<S: Storage> Raft<S> {
                 self.id,
                 last.term,
                 last.index,
-                ask.as_str_name(),
+                request_kind.as_str_name(),
                 self.term
             );
             self.send(Message {
@@ -154,7 +154,7 @@ impl<S: Storage> Raft<S> {
                 index: Some(last.index),
                 log_term: Some(last.term),
                 context: (campaign == Campaign::Transfer).then(|| Bytes::from_static(TRANSFER_CONTEXT)),
-                ..message(ask, id)
+                ..message(request_kind, id)
             });
         }
     }
@@ -185,7 +185,7 @@ impl<S: Storage> Raft<S> {
             theirs.index,
             self.term
         );
-        let answer = if kind == MessageType::MsgVote {
+        let response_kind = if kind == MessageType::MsgVote {
             MessageType::MsgVoteResp
         } else {
             MessageType::MsgPreVoteResp
@@ -194,7 +194,7 @@ impl<S: Storage> Raft<S> {
             // Use the request's term: a pre-candidate could discard a response with the local term as stale.
             self.send(Message {
                 term: Some(request.term()),
-                ..message(answer, candidate)
+                ..message(response_kind, candidate)
             });
             if kind == MessageType::MsgVote {
                 self.election_elapsed = 0;
@@ -204,7 +204,7 @@ impl<S: Storage> Raft<S> {
             self.send(Message {
                 term: Some(self.term),
                 reject: Some(true),
-                ..message(answer, candidate)
+                ..message(response_kind, candidate)
             });
         }
     }

@@ -18,7 +18,7 @@ impl<S: Storage> Raft<S> {
         if self.election_elapsed >= self.config.election_ticks {
             self.election_elapsed = 0;
             if self.config.check_quorum {
-                self.local(MessageType::MsgCheckQuorum);
+                self.step_local(MessageType::MsgCheckQuorum);
             }
             // A leadership transfer times out after one election timeout.
             if self.role == Role::Leader {
@@ -27,11 +27,11 @@ impl<S: Storage> Raft<S> {
         }
         if self.role == Role::Leader && self.heartbeat_elapsed >= self.config.heartbeat_ticks {
             self.heartbeat_elapsed = 0;
-            self.local(MessageType::MsgBeat);
+            self.step_local(MessageType::MsgBeat);
         }
     }
 
-    fn local(&mut self, kind: MessageType) {
+    fn step_local(&mut self, kind: MessageType) {
         if let Err(error) = self.step(Message {
             from: Some(self.id),
             ..message(kind, self.id)

@@ -43,7 +43,7 @@ pub(crate) struct Raft<S> {
     /// Messages that may be sent immediately.
     pub messages: Vec<Message>,
     /// Messages to send once all currently unstable state is durable. Some are addressed to this node.
-    pub after_append: Vec<Message>,
+    pub messages_after_append: Vec<Message>,
     pub read_states: Vec<ReadState>,
     read_only: ReadOnly,
     /// Read index requests that arrived before the leader's first commit in its term.
@@ -79,7 +79,7 @@ impl<S: Storage> Raft<S> {
             lead: NONE,
             lead_transferee: NONE,
             messages: Vec::new(),
-            after_append: Vec::new(),
+            messages_after_append: Vec::new(),
             read_states: Vec::new(),
             read_only: ReadOnly::default(),
             pending_reads: Vec::new(),
@@ -95,19 +95,19 @@ impl<S: Storage> Raft<S> {
         let last = raft.log.last_id();
         let (members, progress) = restore(&raft.tracker, last.index, &conf_state)
             .map_err(|error| ConfigError::Stored(format!("unable to restore config {conf_state:?}: {error}")))?;
-        let became = raft.switch_to(members, progress);
-        if !equivalent(&conf_state, &became) {
+        let restored = raft.switch_to_config(members, progress);
+        if !equivalent(&conf_state, &restored) {
             return Err(ConfigError::Stored(format!(
-                "ConfStates not equivalent: {conf_state:?}, {became:?}"
+                "ConfStates not equivalent: {conf_state:?}, {restored:?}"
             )));
         }
-        raft.load(&hard_state)?;
+        raft.load_state(&hard_state)?;
         raft.become_follower(raft.term, NONE);
-        raft.announce(last);
+        raft.log_startup(last);
         Ok(raft)
     }
 
-    fn load(&mut self, hard_state: &HardState) -> Result<(), ConfigError> {
+    fn load_state(&mut self, hard_state: &HardState) -> Result<(), ConfigError> {
         if *hard_state != HardState::default() {
             let (commit, committed, last) = (hard_state.commit(), self.log.committed, self.log.last_index());
             if commit < committed || commit > last {
@@ -133,7 +133,7 @@ impl<S: Storage> Raft<S> {
         Ok(())
     }
 
-    fn announce(&self, last: EntryId) {
+    fn log_startup(&self, last: EntryId) {
         let peers: Vec<String> = self.tracker.voter_nodes().iter().map(|id| format!("{id:x}")).collect();
         info!(
             self.logger,
@@ -177,7 +177,7 @@ impl<S: Storage> Raft<S> {
     /// Rejections may depend on that state too.
     fn send(&mut self, mut message: Message) {
         use MessageType::*;
-        let kind = kind_of(&message).expect("own messages have a type");
+        let kind = kind_of(&message).expect("local messages have a known type");
         if message.from() == NONE {
             message.from = Some(self.id);
         }
@@ -190,7 +190,7 @@ impl<S: Storage> Raft<S> {
             _ => message.term = Some(self.term),
         }
         if matches!(kind, MsgAppResp | MsgVoteResp | MsgPreVoteResp) {
-            self.after_append.push(message);
+            self.messages_after_append.push(message);
         } else {
             assert!(
                 message.to() != self.id,

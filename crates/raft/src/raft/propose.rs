@@ -45,7 +45,7 @@ impl<S: Storage> Raft<S> {
             return Err(StepError::ProposalDropped);
         }
         if entries.iter().any(|entry| entry.r#type.unwrap_or_default() != 0) {
-            self.check_changes(&mut entries)?;
+            self.validate_conf_changes(&mut entries)?;
         }
         if !self.append_entries(entries) {
             return Err(StepError::ProposalDropped);
@@ -56,7 +56,7 @@ impl<S: Storage> Raft<S> {
 
     /// Allows one configuration change at a time. A rejected change becomes an empty entry, and its proposer gets no
     /// error.
-    fn check_changes(&mut self, entries: &mut [Entry]) -> Result<(), StepError> {
+    fn validate_conf_changes(&mut self, entries: &mut [Entry]) -> Result<(), StepError> {
         let changes = entries.iter().map(decode_change).collect::<Result<Vec<_>, _>>()?;
         let first = self.log.last_index() + 1;
         for ((change, entry), index) in changes.into_iter().zip(entries).zip(first..) {

@@ -18,7 +18,7 @@ use crate::quorum::Joint;
 use crate::{NONE, ReadOnlyOption, ReadState};
 
 /// A read index request that waits for a quorum.
-pub(super) struct Read {
+pub(super) struct PendingRead {
     request: Message,
     /// The commit index when the request arrived.
     index: u64,
@@ -29,14 +29,14 @@ pub(super) struct Read {
 pub(super) struct ReadOnly {
     /// How many reads each member has confirmed.
     acks: BTreeMap<u64, u64>,
-    waiting: VecDeque<Read>,
+    waiting: VecDeque<PendingRead>,
     /// The number of confirmed requests, which all precede those in `waiting`.
     confirmed: u64,
 }
 
 impl ReadOnly {
     fn add(&mut self, index: u64, request: Message) {
-        self.waiting.push_back(Read { request, index });
+        self.waiting.push_back(PendingRead { request, index });
     }
 
     /// How many reads there have been in this term.
@@ -62,7 +62,7 @@ impl ReadOnly {
     }
 
     /// Removes and returns the requests that a quorum has confirmed.
-    fn advance(&mut self, voters: &Joint) -> impl Iterator<Item = Read> + use<> {
+    fn advance(&mut self, voters: &Joint) -> impl Iterator<Item = PendingRead> + use<> {
         let confirmed = voters
             .committed_index(|id| self.acks.get(&id).copied())
             .clamp(self.confirmed, self.count());
@@ -76,7 +76,7 @@ impl<S: Storage> Raft<S> {
     /// Handles a read index request on the leader, whether local or forwarded by a follower.
     pub(super) fn handle_read_index(&mut self, request: Message) {
         if self.is_only_voter() {
-            self.answer_read(request, self.log.committed);
+            self.respond_to_read(request, self.log.committed);
         } else if !self.committed_in_term() {
             // Until then, the commit index may lag writes that an earlier leader has acknowledged.
             self.pending_reads.push(request);
@@ -104,7 +104,7 @@ impl<S: Storage> Raft<S> {
                 self.read_only.acknowledge(self.id, &count.to_le_bytes());
                 self.broadcast_heartbeat();
             }
-            ReadOnlyOption::LeaseBased => self.answer_read(request, committed),
+            ReadOnlyOption::LeaseBased => self.respond_to_read(request, committed),
         }
     }
 
@@ -132,12 +132,12 @@ impl<S: Storage> Raft<S> {
         }
         self.read_only.acknowledge(from, context);
         for read in self.read_only.advance(&self.tracker.config.voters) {
-            self.answer_read(read.request, read.index);
+            self.respond_to_read(read.request, read.index);
         }
     }
 
     /// Returns the read index to the local application, or to the follower that forwarded the request.
-    fn answer_read(&mut self, mut request: Message, index: u64) {
+    fn respond_to_read(&mut self, mut request: Message, index: u64) {
         let from = request.from();
         if from == NONE || from == self.id {
             let context = request.entries.first_mut().and_then(|entry| entry.data.take());

@@ -18,7 +18,7 @@ impl<S: Storage> Raft<S> {
 
     /// Sends an append or a snapshot, unless the peer is paused. An empty append, which carries only the commit index,
     /// requires `send_if_empty`. Returns whether a message was sent.
-    pub(crate) fn try_send_append(&mut self, to: u64, if_empty: bool) -> bool {
+    pub(crate) fn try_send_append(&mut self, to: u64, send_if_empty: bool) -> bool {
         let Some(progress) = self.tracker.progress.get(&to) else {
             return false;
         };
@@ -39,11 +39,11 @@ impl<S: Storage> Raft<S> {
             match self.log.entries(prev + 1, self.config.max_size_per_msg) {
                 Ok(entries) => entries,
                 Err(StorageError::EntriesTemporarilyUnavailable) => return false,
-                Err(_) if if_empty => return self.try_send_snapshot(to),
+                Err(_) if send_if_empty => return self.try_send_snapshot(to),
                 Err(_) => return false,
             }
         };
-        if entries.is_empty() && !if_empty {
+        if entries.is_empty() && !send_if_empty {
             return false;
         }
         let commit = self.log.committed;
@@ -85,15 +85,15 @@ impl<S: Storage> Raft<S> {
             progress.recent_active = true;
         }
         if response.reject() {
-            self.probe_lower(response);
+            self.handle_append_rejection(response);
         } else {
-            self.advance(response.from(), response.index());
+            self.handle_append_ack(response.from(), response.index());
         }
         Ok(())
     }
 
     /// Retries from a lower index, because the peer's Raft log did not match at the append's previous entry.
-    fn probe_lower(&mut self, response: &Message) {
+    fn handle_append_rejection(&mut self, response: &Message) {
         let (from, hint, hint_term) = (response.from(), response.reject_hint(), response.log_term());
         debug!(
             self.logger,
@@ -121,7 +121,7 @@ impl<S: Storage> Raft<S> {
     }
 
     /// Handles the acknowledgement that `from` matches up to `index`.
-    fn advance(&mut self, from: u64, index: u64) {
+    fn handle_append_ack(&mut self, from: u64, index: u64) {
         let first = self.log.first_index();
         let Some(progress) = self.tracker.progress.get_mut(&from) else {
             return;
@@ -149,11 +149,11 @@ impl<S: Storage> Raft<S> {
             ProgressState::Snapshot => {}
             ProgressState::Replicate => progress.inflights.free_to(index),
         }
-        let news_of_commit = from != self.id && progress.can_bump_commit(self.log.committed);
+        let can_bump_commit = from != self.id && progress.can_bump_commit(self.log.committed);
         if self.try_commit() {
             self.release_pending_reads();
             self.broadcast_append();
-        } else if news_of_commit {
+        } else if can_bump_commit {
             // Do not make the peer wait for the next heartbeat.
             self.send_append(from);
         }
@@ -162,7 +162,7 @@ impl<S: Storage> Raft<S> {
         }
         // The window may have opened for more than one append.
         while self.try_send_append(from, false) {}
-        self.finish_transfer(from);
+        self.try_finish_transfer(from);
     }
 
     /// The transport could not reach the peer, so the appends in flight are probably lost.
@@ -186,7 +186,7 @@ impl<S: Storage> Raft<S> {
             term: append.log_term(),
             index: append.index(),
         };
-        if let Some(index) = self.log.contradiction(prev, &append.entries) {
+        if let Some(index) = self.log.find_committed_conflict(prev, &append.entries) {
             let error = StepError::Conflict {
                 index,
                 committed: self.log.committed,
@@ -194,7 +194,7 @@ impl<S: Storage> Raft<S> {
             error!(self.logger, "{error}");
             return Err(error);
         }
-        let mut answer = message(MessageType::MsgAppResp, leader);
+        let mut response = message(MessageType::MsgAppResp, leader);
         if prev.index < self.log.committed {
             // A stale append: committed entries normally match. But a leader whose disk was rolled back can lead the
             // same term twice. If the last committed entry has its term, acknowledge only what was compared, so that it
@@ -202,9 +202,9 @@ impl<S: Storage> Raft<S> {
             let compared = prev.index + append.entries.len() as u64;
             let committed = self.log.committed;
             let is_own_term = self.log.term_or_zero(committed) == append.term();
-            answer.index = Some(if is_own_term { compared.min(committed) } else { committed });
+            response.index = Some(if is_own_term { compared.min(committed) } else { committed });
         } else if let Some(last) = self.log.try_append(prev, append.entries, commit) {
-            answer.index = Some(last);
+            response.index = Some(last);
         } else {
             debug!(
                 self.logger,
@@ -218,17 +218,17 @@ impl<S: Storage> Raft<S> {
             // Hint where the Raft logs may match: the last local entry up to `prev.index` whose term is at most
             // `prev.term`.
             let (hint, hint_term) = self.log.find_conflict_by_term(prev.index.min(self.log.last_index()), prev.term);
-            answer.index = Some(prev.index);
-            answer.reject = Some(true);
-            answer.reject_hint = Some(hint);
-            answer.log_term = Some(hint_term);
+            response.index = Some(prev.index);
+            response.reject = Some(true);
+            response.reject_hint = Some(hint);
+            response.log_term = Some(hint_term);
         }
-        self.send(answer);
+        self.send(response);
         Ok(())
     }
 
     /// Sends `MsgTimeoutNow` if `from` is the transferee and has caught up.
-    fn finish_transfer(&mut self, from: u64) {
+    fn try_finish_transfer(&mut self, from: u64) {
         let Some(progress) = self.tracker.progress.get(&from) else {
             return;
         };

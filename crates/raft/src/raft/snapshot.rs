@@ -162,11 +162,11 @@ impl<S: Storage> Raft<S> {
             self.log.commit_to(id.index);
             return Ok(false);
         }
-        self.replace_by(snapshot, id, &conf_state)?;
+        self.install_snapshot(snapshot, id, &conf_state)?;
         Ok(true)
     }
 
-    fn replace_by(&mut self, snapshot: Snapshot, id: EntryId, conf_state: &ConfState) -> Result<(), StepError> {
+    fn install_snapshot(&mut self, snapshot: Snapshot, id: EntryId, conf_state: &ConfState) -> Result<(), StepError> {
         let (config, progress) = restore(&self.tracker, id.index, conf_state).map_err(|error| {
             error!(self.logger, "unable to restore config {}: {error}", ProtoText(conf_state));
             StepError::Malformed
@@ -183,7 +183,7 @@ impl<S: Storage> Raft<S> {
         }
         self.log.restore(snapshot);
         self.tracker = tracker;
-        self.switch_to(config, progress);
+        self.switch_to_config(config, progress);
         let last = self.log.last_id();
         info!(
             self.logger,

@@ -16,11 +16,11 @@ impl<S: Storage> Raft<S> {
         // Local and forwarded messages have term 0.
         let term = message.term();
         if term > self.term {
-            if !self.meet_higher_term(&message, kind) {
+            if !self.handle_higher_term(&message, kind) {
                 return Ok(());
             }
         } else if term != 0 && term < self.term {
-            self.meet_lower_term(message, kind);
+            self.handle_lower_term(message, kind);
             return Ok(());
         }
         match kind {
@@ -54,7 +54,7 @@ impl<S: Storage> Raft<S> {
     }
 
     /// Becomes a follower in the message's term, except for pre-votes. Returns false if the message must be dropped.
-    fn meet_higher_term(&mut self, message: &Message, kind: MessageType) -> bool {
+    fn handle_higher_term(&mut self, message: &Message, kind: MessageType) -> bool {
         use MessageType::*;
         if matches!(kind, MsgVote | MsgPreVote) {
             let forced = message.context() == TRANSFER_CONTEXT;
@@ -105,13 +105,13 @@ impl<S: Storage> Raft<S> {
 
     /// Ignores most stale messages. Responds with the current term only where the sender might otherwise never learn
     /// it.
-    fn meet_lower_term(&mut self, old: Message, kind: MessageType) {
+    fn handle_lower_term(&mut self, stale: Message, kind: MessageType) {
         use MessageType::*;
         match kind {
             // With CheckQuorum or PreVote, the leader of a lower term may never learn this term from an election. This
             // response makes it step down.
             MsgHeartbeat | MsgApp if self.config.check_quorum || self.config.pre_vote => {
-                self.send(message(MsgAppResp, old.from()))
+                self.send(message(MsgAppResp, stale.from()))
             }
             // After PreVote is enabled on a running cluster, this node may have a higher term and a shorter Raft log
             // than the pre-candidate. Dropping the request would deadlock the election.
@@ -126,19 +126,19 @@ impl<S: Storage> Raft<S> {
                     last.index,
                     self.vote,
                     kind.as_str_name(),
-                    old.from(),
-                    old.log_term(),
-                    old.index(),
+                    stale.from(),
+                    stale.log_term(),
+                    stale.index(),
                     self.term
                 );
                 self.send(Message {
                     term: Some(self.term),
                     reject: Some(true),
-                    ..message(MsgPreVoteResp, old.from())
+                    ..message(MsgPreVoteResp, stale.from())
                 });
             }
             MsgStorageAppendResp => {
-                if old.index() != 0 {
+                if stale.index() != 0 {
                     // Another leader's entries may have replaced them, with that write still in flight. See storage.rs.
                     info!(
                         self.logger,
@@ -146,11 +146,11 @@ impl<S: Storage> Raft<S> {
                         self.id,
                         self.term,
                         kind.as_str_name(),
-                        old.term()
+                        stale.term()
                     );
                 }
                 // A snapshot holds only committed state, so it is valid in any term.
-                if let Some(snapshot) = &old.snapshot {
+                if let Some(snapshot) = &stale.snapshot {
                     self.applied_snapshot(snapshot);
                 }
             }
@@ -160,8 +160,8 @@ impl<S: Storage> Raft<S> {
                 self.id,
                 self.term,
                 kind.as_str_name(),
-                old.from(),
-                old.term()
+                stale.from(),
+                stale.term()
             ),
         }
     }
@@ -210,7 +210,7 @@ impl<S: Storage> Raft<S> {
             // Another node has won this term.
             MsgApp | MsgHeartbeat | MsgSnap => {
                 self.become_follower(message.term(), message.from());
-                return self.obey(message, kind);
+                return self.handle_leader_message(message, kind);
             }
             _ if kind == my_response => self.handle_vote_response(&message, kind),
             MsgTimeoutNow => debug!(
@@ -244,12 +244,12 @@ impl<S: Storage> Raft<S> {
                     );
                     return Err(StepError::ProposalDropped);
                 }
-                self.pass_on(message);
+                self.forward_to_leader(message);
             }
             MsgApp | MsgHeartbeat | MsgSnap => {
                 self.election_elapsed = 0;
                 self.lead = message.from();
-                return self.obey(message, kind);
+                return self.handle_leader_message(message, kind);
             }
             MsgTransferLeader => {
                 if self.lead == NONE {
@@ -258,7 +258,7 @@ impl<S: Storage> Raft<S> {
                         "{:x} no leader at term {}; dropping leader transfer msg", self.id, self.term
                     );
                 } else {
-                    self.pass_on(message);
+                    self.forward_to_leader(message);
                 }
             }
             MsgForgetLeader => self.handle_forget_leader(),
@@ -280,7 +280,7 @@ impl<S: Storage> Raft<S> {
                         "{:x} no leader at term {}; dropping index reading msg", self.id, self.term
                     );
                 } else {
-                    self.pass_on(message);
+                    self.forward_to_leader(message);
                 }
             }
             MsgReadIndexResp => {
@@ -304,13 +304,13 @@ impl<S: Storage> Raft<S> {
         Ok(())
     }
 
-    fn pass_on(&mut self, mut message: Message) {
+    fn forward_to_leader(&mut self, mut message: Message) {
         message.to = Some(self.lead);
         self.send(message);
     }
 
     /// Handles `MsgApp`, `MsgSnap` or `MsgHeartbeat` from the current leader.
-    fn obey(&mut self, message: Message, kind: MessageType) -> Result<(), StepError> {
+    fn handle_leader_message(&mut self, message: Message, kind: MessageType) -> Result<(), StepError> {
         match kind {
             MessageType::MsgApp => self.handle_append(message),
             MessageType::MsgSnap => self.handle_snapshot(message),

@@ -18,14 +18,14 @@ impl<S: Storage> Raft<S> {
     /// Builds the `MsgStorageAppend` for the entries, hard state and snapshot of `ready`. Its `responses` are to be
     /// delivered after the write. Returns `None` if there is nothing to write and no waiting response.
     pub fn storage_append(&mut self, ready: &Ready) -> Option<Message> {
-        let wanted = !ready.entries.is_empty()
+        let is_needed = !ready.entries.is_empty()
             || ready.hard_state.is_some()
             || ready.snapshot.is_some()
-            || !self.after_append.is_empty();
-        if !wanted {
+            || !self.messages_after_append.is_empty();
+        if !is_needed {
             return None;
         }
-        let mut responses = std::mem::take(&mut self.after_append);
+        let mut responses = std::mem::take(&mut self.messages_after_append);
         // This follows the node's own `MsgAppResp`, so that handling it finds the entries' terms in the unstable log.
         responses.extend(self.storage_append_response(ready));
         let hard_state = ready.hard_state.unwrap_or_default();

@@ -19,9 +19,9 @@ impl<S: Storage> Raft<S> {
             return;
         }
         let matched = progress.matched;
-        let before = self.lead_transferee;
-        if before != NONE {
-            if before == transferee {
+        let previous = self.lead_transferee;
+        if previous != NONE {
+            if previous == transferee {
                 info!(
                     self.logger,
                     "{:x} [term {}] transfer leadership to {transferee:x} is in progress, ignores request to same \
@@ -34,7 +34,7 @@ impl<S: Storage> Raft<S> {
             self.abort_leader_transfer();
             info!(
                 self.logger,
-                "{:x} [term {}] abort previous transferring leadership to {before:x}", self.id, self.term
+                "{:x} [term {}] abort previous transferring leadership to {previous:x}", self.id, self.term
             );
         }
         if transferee == self.id {

@@ -9,38 +9,38 @@ mod world;
 
 use world::{Options, World};
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
 #[test]
-fn promises_hold_under_bad_luck() {
-    let seeds = match number("RAFT_MODEL_SEED") {
+fn safety_and_liveness_hold_under_random_faults() {
+    let seeds = match env_number("RAFT_MODEL_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("RAFT_MODEL_RUNS").unwrap_or(80),
+        None => 0..env_number("RAFT_MODEL_RUNS").unwrap_or(80),
     };
-    let mut done = world::Counts::default();
+    let mut totals = world::Counts::default();
     for seed in seeds.clone() {
         let options = Options::derive(seed);
-        let told = format!("seed {seed}: {options:?}");
+        let description = format!("seed {seed}: {options:?}");
         let result = std::panic::catch_unwind(|| {
             let mut world = World::new(options);
             for _ in 0..3000 {
-                world.mishap();
+                world.random_step();
             }
             world.recover();
             world.counts
         });
         match result {
-            Ok(counts) => done += counts,
+            Ok(counts) => totals += counts,
             Err(panic) => {
-                println!("{told}");
+                println!("{description}");
                 std::panic::resume_unwind(panic);
             }
         }
     }
     if seeds.end - seeds.start >= 80 {
         // Guard against runs that pass because nothing happened.
-        assert!(done.all_happened(), "{done:?}");
+        assert!(totals.all_happened(), "{totals:?}");
     }
 }

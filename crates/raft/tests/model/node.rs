@@ -64,7 +64,7 @@ pub struct Outcome {
 impl Node {
     pub fn start(config: Config, disk: Disk) -> Node {
         Node {
-            raft: RawNode::new(config.clone(), disk).expect("a sound disk"),
+            raft: RawNode::new(config.clone(), disk).expect("valid stored state"),
             config,
             appends: VecDeque::new(),
             applies: VecDeque::new(),
@@ -88,7 +88,7 @@ impl Node {
     }
 
     /// Takes the next `Ready`, and queues its storage messages.
-    pub fn take(&mut self) -> Outcome {
+    pub fn take_ready(&mut self) -> Outcome {
         let mut outcome = Outcome::default();
         if !self.raft.has_ready() {
             return outcome;
@@ -114,7 +114,7 @@ impl Node {
         let disk = self.raft.storage_mut();
         if let Some(snapshot) = work.snapshot.take() {
             let metadata = snapshot.metadata.clone().unwrap_or_default();
-            disk.log.apply_snapshot(snapshot).expect("newer than what there is");
+            disk.log.apply_snapshot(snapshot).expect("newer than the stored snapshot");
             disk.applied = metadata.index();
             disk.members = metadata.conf_state.unwrap_or_default();
             outcome.snapshot = true;
@@ -127,7 +127,7 @@ impl Node {
                 commit: work.commit,
             });
         }
-        outcome.messages = self.answer(work.responses);
+        outcome.messages = self.deliver_responses(work.responses);
         outcome
     }
 
@@ -142,7 +142,7 @@ impl Node {
             if entry.index() <= self.raft.storage().applied {
                 continue;
             }
-            assert_eq!(entry.index(), self.raft.storage().applied + 1, "in the order of the log");
+            assert_eq!(entry.index(), self.raft.storage().applied + 1, "entries are applied in index order");
             let members = (entry.r#type() == EntryType::EntryConfChange).then(|| {
                 let change = ConfChange::decode(entry.data.clone().unwrap_or_default()).expect("raft has checked it");
                 self.raft.apply_conf_change(&to_v2(&change))
@@ -155,12 +155,12 @@ impl Node {
             }
             outcome.applied.push(entry);
         }
-        outcome.messages = self.answer(work.responses);
+        outcome.messages = self.deliver_responses(work.responses);
         outcome
     }
 
     /// Steps the responses addressed to this node, and returns the others for the network.
-    fn answer(&mut self, responses: Vec<Message>) -> Vec<Message> {
+    fn deliver_responses(&mut self, responses: Vec<Message>) -> Vec<Message> {
         let (own, others): (Vec<_>, Vec<_>) =
             responses.into_iter().partition(|response| response.to() == self.config.id);
         for response in own {

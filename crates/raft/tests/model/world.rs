@@ -24,25 +24,25 @@ pub struct Options {
     max_committed_size: u64,
     max_inflight_msgs: usize,
     /// The percentages of messages that are lost and duplicated.
-    lost: u64,
-    repeated: u64,
+    loss_percent: u64,
+    duplicate_percent: u64,
 }
 
 impl Options {
     pub fn derive(seed: u64) -> Options {
-        let mut chance = SplitMix(seed);
+        let mut rng = SplitMix(seed);
         Options {
             seed,
-            voters: [3, 3, 4, 5][chance.below(4) as usize],
-            pre_vote: chance.below(2) == 0,
-            check_quorum: chance.below(2) == 0,
-            step_down_on_removal: chance.below(2) == 0,
-            membership: chance.below(2) == 0,
-            max_size_per_msg: [0, 40, 1 << 20][chance.below(3) as usize],
-            max_committed_size: [1, 60, 1 << 20][chance.below(3) as usize],
-            max_inflight_msgs: [1, 3, 256][chance.below(3) as usize],
-            lost: [0, 5, 20][chance.below(3) as usize],
-            repeated: [0, 10][chance.below(2) as usize],
+            voters: [3, 3, 4, 5][rng.below(4) as usize],
+            pre_vote: rng.below(2) == 0,
+            check_quorum: rng.below(2) == 0,
+            step_down_on_removal: rng.below(2) == 0,
+            membership: rng.below(2) == 0,
+            max_size_per_msg: [0, 40, 1 << 20][rng.below(3) as usize],
+            max_committed_size: [1, 60, 1 << 20][rng.below(3) as usize],
+            max_inflight_msgs: [1, 3, 256][rng.below(3) as usize],
+            loss_percent: [0, 5, 20][rng.below(3) as usize],
+            duplicate_percent: [0, 10][rng.below(2) as usize],
         }
     }
 }
@@ -79,11 +79,11 @@ impl AddAssign for Counts {
 
 pub struct World {
     options: Options,
-    chance: SplitMix,
+    rng: SplitMix,
     nodes: BTreeMap<u64, Node>,
-    wire: Vec<Message>,
+    network: Vec<Message>,
     /// The node that is partitioned from all others.
-    alone: Option<u64>,
+    isolated: Option<u64>,
     /// The leader of each term that had one.
     leaders: BTreeMap<u64, u64>,
     /// The entry that was first applied at each index, on any node.
@@ -104,14 +104,14 @@ impl World {
             ..ConfState::default()
         };
         let nodes = (1..=NODES)
-            .map(|id| (id, Node::start(settings(&options, id), first_disk(&members, id))))
+            .map(|id| (id, Node::start(node_config(&options, id), initial_disk(&members, id))))
             .collect();
         World {
-            chance: SplitMix(options.seed ^ 0x5eed),
+            rng: SplitMix(options.seed ^ 0x5eed),
             options,
             nodes,
-            wire: Vec::new(),
-            alone: None,
+            network: Vec::new(),
+            isolated: None,
             leaders: BTreeMap::new(),
             history: BTreeMap::new(),
             reads: BTreeMap::new(),
@@ -124,38 +124,38 @@ impl World {
     }
 
     /// Performs one random action or fault, and checks election safety.
-    pub fn mishap(&mut self) {
-        let id = 1 + self.chance.below(NODES);
-        match self.chance.below(100) {
-            0..40 => self.deliver(),
+    pub fn random_step(&mut self) {
+        let id = 1 + self.rng.below(NODES);
+        match self.rng.below(100) {
+            0..40 => self.deliver_random(),
             40..80 => self.work(id),
             80..83 => self.node(id).raft.tick(),
             83..89 => self.propose(id),
             89..93 => self.read(id),
-            93 if self.chance.below(3) == 0 => {
+            93 if self.rng.below(3) == 0 => {
                 self.node(id).restart();
                 self.counts.restarts += 1;
             }
-            94 => self.alone = (self.alone.is_none()).then_some(id),
+            94 => self.isolated = (self.isolated.is_none()).then_some(id),
             95 => {
-                let keep = self.chance.below(4);
+                let keep = self.rng.below(4);
                 self.node(id).compact(keep);
             }
-            96 if self.options.membership => self.change(id),
+            96 if self.options.membership => self.propose_conf_change(id),
             97 => {
-                let to = 1 + self.chance.below(NODES);
+                let to = 1 + self.rng.below(NODES);
                 self.node(id).raft.transfer_leader(to);
             }
-            98 => self.report(id),
+            98 => self.random_report(id),
             // Jump by an election timeout, or elections would be rare.
-            99 if self.chance.below(3) == 0 => (0..10).for_each(|_| self.node(id).raft.tick()),
+            99 if self.rng.below(3) == 0 => (0..10).for_each(|_| self.node(id).raft.tick()),
             _ => {}
         }
-        self.look(id);
+        self.check_election_safety(id);
     }
 
     fn propose(&mut self, id: u64) {
-        let payload = self.chance.below(1 << 40).to_be_bytes();
+        let payload = self.rng.below(1 << 40).to_be_bytes();
         // Without a leader it is dropped.
         let _ = self.node(id).raft.propose(Bytes::copy_from_slice(&payload));
     }
@@ -163,19 +163,19 @@ impl World {
     fn read(&mut self, id: u64) {
         let context = self.reads.len() as u64;
         // An entry that any node has applied may have been acknowledged, so a new read must see it.
-        let least = self.history.keys().next_back().copied().unwrap_or(0);
-        self.reads.insert(context, least);
+        let min_index = self.history.keys().next_back().copied().unwrap_or(0);
+        self.reads.insert(context, min_index);
         self.node(id).raft.read_index(Bytes::copy_from_slice(&context.to_be_bytes()));
     }
 
-    fn change(&mut self, id: u64) {
+    fn propose_conf_change(&mut self, id: u64) {
         let kinds = [
             ConfChangeType::ConfChangeAddNode,
             ConfChangeType::ConfChangeAddLearnerNode,
             ConfChangeType::ConfChangeRemoveNode,
         ];
-        let kind = kinds[self.chance.below(3) as usize];
-        let target = 1 + self.chance.below(NODES);
+        let kind = kinds[self.rng.below(3) as usize];
+        let target = 1 + self.rng.below(NODES);
         let members = &self.nodes[&id].raft.status().config;
         // Keep at least two voters: with only two, a removed leader may be the only node that knows of its removal.
         // Never demote a voter to a learner.
@@ -194,70 +194,72 @@ impl World {
     }
 
     /// Makes a random transport report about a peer, which may be false.
-    fn report(&mut self, id: u64) {
-        let peer = 1 + self.chance.below(NODES);
-        match self.chance.below(3) {
+    fn random_report(&mut self, id: u64) {
+        let peer = 1 + self.rng.below(NODES);
+        match self.rng.below(3) {
             0 => self.node(id).raft.report_unreachable(peer),
             nth => self.node(id).raft.report_snapshot(peer, nth == 1),
         }
     }
 
     /// Delivers, drops or duplicates a random message in flight.
-    fn deliver(&mut self) {
-        if self.wire.is_empty() {
+    fn deliver_random(&mut self) {
+        if self.network.is_empty() {
             return;
         }
-        let at = self.chance.below(self.wire.len() as u64) as usize;
-        let message = if self.chance.below(100) < self.options.repeated {
-            self.wire[at].clone()
+        let at = self.rng.below(self.network.len() as u64) as usize;
+        let message = if self.rng.below(100) < self.options.duplicate_percent {
+            self.network[at].clone()
         } else {
-            self.wire.swap_remove(at)
+            self.network.swap_remove(at)
         };
-        let cut = self.alone.is_some_and(|alone| message.from() == alone || message.to() == alone);
-        if !cut && self.chance.below(100) >= self.options.lost {
-            self.arrive(message);
+        let is_partitioned = self
+            .isolated
+            .is_some_and(|isolated| message.from() == isolated || message.to() == isolated);
+        if !is_partitioned && self.rng.below(100) >= self.options.loss_percent {
+            self.deliver(message);
         } else {
-            self.sent(&message, false);
+            self.report_if_snapshot(&message, false);
         }
     }
 
     /// Reports a snapshot's outcome, as the transport must: the leader pauses appends to its recipient until then.
-    fn sent(&mut self, message: &Message, ok: bool) {
+    fn report_if_snapshot(&mut self, message: &Message, ok: bool) {
         if message.r#type() == MessageType::MsgSnap {
             self.node(message.from()).raft.report_snapshot(message.to(), ok);
         }
     }
 
-    fn arrive(&mut self, message: Message) {
+    fn deliver(&mut self, message: Message) {
         let to = message.to();
         // Some errors are expected: responses from removed nodes, and proposals without a leader. A contradiction is
         // not, because these disks lose nothing.
         if let Err(error) = self.node(to).raft.step(message.clone()) {
-            assert!(!error.is_contradiction(), "{to} refuses {message:?}: {error}");
+            assert!(!error.is_contradiction(), "{to} rejects {message:?}: {error}");
         }
-        self.look(to);
-        self.sent(&message, true);
+        self.check_election_safety(to);
+        self.report_if_snapshot(&message, true);
     }
 
     fn work(&mut self, id: u64) {
-        for work in [Node::take, Node::write, Node::apply] {
+        for work in [Node::take_ready, Node::write, Node::apply] {
             // Each stage may lag the others.
-            if self.chance.below(3) != 0 {
+            if self.rng.below(3) != 0 {
                 let outcome = work(self.node(id));
-                self.note(outcome);
+                self.record(outcome);
             }
         }
         // Bound the backlog, or old messages would crowd out all other activity.
-        while self.wire.len() > 60 {
-            let at = self.chance.below(self.wire.len() as u64) as usize;
-            let message = self.wire.swap_remove(at);
-            self.sent(&message, false);
+        while self.network.len() > 60 {
+            let at = self.rng.below(self.network.len() as u64) as usize;
+            let message = self.network.swap_remove(at);
+            self.report_if_snapshot(&message, false);
         }
     }
 
-    fn note(&mut self, outcome: Outcome) {
+    fn record(&mut self, outcome: Outcome) {
         self.counts.snapshots += u64::from(outcome.snapshot);
-        self.wire.extend(outcome.messages);
+        self.network.extend(outcome.messages);
         for entry in outcome.applied {
             self.counts.applied += 1;
             self.counts.changes += u64::from(entry.r#type.unwrap_or_default() != 0);
@@ -266,17 +268,14 @@ impl World {
             assert_eq!(*first, entry, "two entries were applied at index {}", entry.index());
         }
         for read in outcome.reads {
-            let context = u64::from_be_bytes(read.request_ctx[..].try_into().expect("ours has 8 bytes"));
-            assert!(
-                read.index >= self.reads[&context],
-                "read {context} would see less than what was there when it came"
-            );
+            let context = u64::from_be_bytes(read.request_ctx[..].try_into().expect("contexts have 8 bytes"));
+            assert!(read.index >= self.reads[&context], "read {context} is stale");
             self.counts.reads += 1;
         }
     }
 
     /// Election Safety: at most one leader per term.
-    fn look(&mut self, id: u64) {
+    fn check_election_safety(&mut self, id: u64) {
         let status = self.nodes[&id].raft.basic_status();
         if status.soft_state.role == Role::Leader {
             let term = status.hard_state.term();
@@ -291,18 +290,18 @@ impl World {
 
     /// Stops injecting faults, and checks that every member applies a new proposal.
     pub fn recover(&mut self) {
-        const AT_LAST: &[u8] = b"at last";
-        self.alone = None;
+        const FINAL_PROPOSAL: &[u8] = b"at last";
+        self.isolated = None;
         for round in 0..1000 {
-            self.calm_round();
-            let Some((leader, members)) = self.settled_leader() else { continue };
-            let found = self.history.values().find(|entry| entry.data() == AT_LAST).map(Entry::index);
+            self.fault_free_round();
+            let Some((leader, members)) = self.latest_leader() else { continue };
+            let found = self.history.values().find(|entry| entry.data() == FINAL_PROPOSAL).map(Entry::index);
             match found {
                 Some(index) if members.iter().all(|id| self.nodes[id].applied() >= index) => return,
                 Some(_) => {}
                 // Retry periodically, because a leader change can lose the proposal.
                 None if round % 10 == 0 => {
-                    let _ = self.node(leader).raft.propose(Bytes::from_static(AT_LAST));
+                    let _ = self.node(leader).raft.propose(Bytes::from_static(FINAL_PROPOSAL));
                 }
                 None => {}
             }
@@ -311,14 +310,14 @@ impl World {
             let status = node.raft.status();
             println!("{id}: applied {} {:?} {}", node.applied(), status.basic, status.config);
         }
-        panic!("nothing gets done though nothing is broken");
+        panic!("no progress after the faults stopped");
     }
 
     /// Ticks every node, then completes all work and delivers all messages.
-    fn calm_round(&mut self) {
+    fn fault_free_round(&mut self) {
         for id in 1..=NODES {
             self.node(id).raft.tick();
-            self.look(id);
+            self.check_election_safety(id);
             // A member stops when it applies its own removal. A removed leader that kept running would prevent an
             // election.
             let status = self.nodes[&id].raft.status();
@@ -327,21 +326,21 @@ impl World {
                 self.node(id).restart();
             }
         }
-        while self.nodes.values().any(Node::has_work) || !self.wire.is_empty() {
+        while self.nodes.values().any(Node::has_work) || !self.network.is_empty() {
             for id in 1..=NODES {
-                for work in [Node::take, Node::write, Node::apply] {
+                for work in [Node::take_ready, Node::write, Node::apply] {
                     let outcome = work(self.node(id));
-                    self.note(outcome);
+                    self.record(outcome);
                 }
             }
-            for message in std::mem::take(&mut self.wire) {
-                self.arrive(message);
+            for message in std::mem::take(&mut self.network) {
+                self.deliver(message);
             }
         }
     }
 
     /// The leader of the latest term and its members.
-    fn settled_leader(&self) -> Option<(u64, Vec<u64>)> {
+    fn latest_leader(&self) -> Option<(u64, Vec<u64>)> {
         let leads = |node: &&Node| node.raft.basic_status().soft_state.role == Role::Leader;
         let leader = self
             .nodes
@@ -354,7 +353,7 @@ impl World {
     }
 }
 
-fn settings(options: &Options, id: u64) -> Config {
+fn node_config(options: &Options, id: u64) -> Config {
     Config {
         seed: options.seed,
         async_storage_writes: true,
@@ -370,7 +369,7 @@ fn settings(options: &Options, id: u64) -> Config {
 }
 
 /// Initial members start with a snapshot at index 1. Later members start empty, so they need a snapshot.
-fn first_disk(members: &ConfState, id: u64) -> Disk {
+fn initial_disk(members: &ConfState, id: u64) -> Disk {
     let mut log = MemoryStorage::new();
     if !members.voters.contains(&id) {
         return Disk {
@@ -387,7 +386,7 @@ fn first_disk(members: &ConfState, id: u64) -> Disk {
             term: Some(1),
         }),
     };
-    log.apply_snapshot(snapshot).expect("an empty log takes any");
+    log.apply_snapshot(snapshot).expect("the storage is empty");
     log.set_hard_state(api::pb::raftpb::HardState {
         term: Some(1),
         vote: Some(0),

@@ -47,12 +47,12 @@ pub fn storage(state: ConfState) -> MemoryStorage {
         }),
         data: None,
     };
-    storage.apply_snapshot(snapshot).expect("an empty storage takes any");
+    storage.apply_snapshot(snapshot).expect("the storage is empty");
     storage
 }
 
 /// Settings without CheckQuorum and PreVote, so that only tests that enable them are affected.
-pub fn plain(id: u64) -> Config {
+pub fn basic_config(id: u64) -> Config {
     Config {
         check_quorum: false,
         pre_vote: false,
@@ -62,17 +62,17 @@ pub fn plain(id: u64) -> Config {
 
 /// A node of a cluster of `voters`, with an empty Raft log.
 pub fn node(id: u64, voters: &[u64]) -> Node {
-    RawNode::new(plain(id), storage(members(voters, &[]))).expect("a sound start")
+    RawNode::new(basic_config(id), storage(members(voters, &[]))).expect("valid settings and storage")
 }
 
 /// Stores and applies one `Ready`. The caller delivers its messages.
-pub fn work(node: &mut Node) -> Ready {
+pub fn process_ready(node: &mut Node) -> Ready {
     let ready = node.ready();
     let storage = node.storage_mut();
     if let Some(snapshot) = &ready.snapshot {
-        storage.apply_snapshot(snapshot.clone()).expect("raft hands out newer ones only");
+        storage.apply_snapshot(snapshot.clone()).expect("Ready has only newer snapshots");
     }
-    storage.append(&ready.entries).expect("raft hands out what follows");
+    storage.append(&ready.entries).expect("Ready entries leave no gap");
     if let Some(state) = ready.hard_state {
         storage.set_hard_state(state);
     }
@@ -83,17 +83,17 @@ pub fn work(node: &mut Node) -> Ready {
             EntryType::EntryConfChange => to_v2(&ConfChange::decode(data).expect("a change")),
             EntryType::EntryConfChangeV2 => api::pb::raftpb::ConfChangeV2::decode(data).expect("a change"),
         };
-        node.apply_conf_change(&change).expect("a change that fits");
+        node.apply_conf_change(&change).expect("a valid change");
     }
     node.advance();
     ready
 }
 
 /// Calls [`process_ready`] until the node is idle, and returns all messages.
-pub fn work_off(node: &mut Node) -> Vec<Message> {
+pub fn drain_ready(node: &mut Node) -> Vec<Message> {
     let mut messages = Vec::new();
     while node.has_ready() {
-        messages.extend(work(node).messages);
+        messages.extend(process_ready(node).messages);
     }
     messages
 }
@@ -104,34 +104,34 @@ pub struct Cluster {
     pub applied: BTreeMap<u64, Vec<String>>,
     pub reads: BTreeMap<u64, Vec<ReadState>>,
     /// Messages in flight.
-    pub wire: VecDeque<Message>,
+    pub network: VecDeque<Message>,
     /// Partitioned links, as `(from, to)`.
-    pub cut: BTreeSet<(u64, u64)>,
+    pub blocked_links: BTreeSet<(u64, u64)>,
     /// Message types that the network drops.
-    pub lost: BTreeSet<i32>,
+    pub dropped_types: BTreeSet<i32>,
 }
 
 impl Cluster {
     pub fn new(size: u64) -> Cluster {
-        Cluster::with(size, |_| {})
+        Cluster::with_config(size, |_| {})
     }
 
-    pub fn with(size: u64, tweak: impl Fn(&mut Config)) -> Cluster {
+    pub fn with_config(size: u64, tweak: impl Fn(&mut Config)) -> Cluster {
         let voters: Vec<u64> = (1..=size).collect();
-        Cluster::of(&members(&voters, &[]), tweak)
+        Cluster::with_conf_state(&members(&voters, &[]), tweak)
     }
 
-    pub fn of(state: &ConfState, tweak: impl Fn(&mut Config)) -> Cluster {
+    pub fn with_conf_state(state: &ConfState, tweak: impl Fn(&mut Config)) -> Cluster {
         let mut cluster = Cluster {
             nodes: BTreeMap::new(),
             applied: BTreeMap::new(),
             reads: BTreeMap::new(),
-            wire: VecDeque::new(),
-            cut: BTreeSet::new(),
-            lost: BTreeSet::new(),
+            network: VecDeque::new(),
+            blocked_links: BTreeSet::new(),
+            dropped_types: BTreeSet::new(),
         };
         for id in state.voters.iter().chain(&state.learners) {
-            let mut config = plain(*id);
+            let mut config = basic_config(*id);
             tweak(&mut config);
             cluster.add(config, storage(state.clone()));
         }
@@ -140,7 +140,8 @@ impl Cluster {
 
     pub fn add(&mut self, config: Config, storage: MemoryStorage) {
         let id = config.id;
-        self.nodes.insert(id, RawNode::new(config, storage).expect("a sound start"));
+        self.nodes
+            .insert(id, RawNode::new(config, storage).expect("valid settings and storage"));
     }
 
     pub fn node(&mut self, id: u64) -> &mut Node {
@@ -148,11 +149,11 @@ impl Cluster {
     }
 
     /// Processes every node's pending `Ready`, and queues the messages. Returns whether there was any.
-    pub fn work(&mut self) -> bool {
+    pub fn process_all_ready(&mut self) -> bool {
         let mut any = false;
         for (id, node) in &mut self.nodes {
             while node.has_ready() {
-                let ready = work(node);
+                let ready = process_ready(node);
                 let texts = ready
                     .committed_entries
                     .iter()
@@ -162,22 +163,23 @@ impl Cluster {
                     .filter(|text| !text.is_empty());
                 self.applied.entry(*id).or_default().extend(texts);
                 self.reads.entry(*id).or_default().extend(ready.read_states);
-                self.wire.extend(ready.messages);
+                self.network.extend(ready.messages);
                 any = true;
             }
         }
         any
     }
 
-    fn passes(&self, message: &Message) -> bool {
-        !self.cut.contains(&(message.from(), message.to())) && !self.lost.contains(&message.r#type.unwrap_or_default())
+    fn is_deliverable(&self, message: &Message) -> bool {
+        !self.blocked_links.contains(&(message.from(), message.to()))
+            && !self.dropped_types.contains(&message.r#type.unwrap_or_default())
     }
 
     /// Processes work and delivers messages until the cluster is idle.
-    pub fn settle(&mut self) {
-        while self.work() || !self.wire.is_empty() {
-            for message in std::mem::take(&mut self.wire) {
-                if self.passes(&message)
+    pub fn stabilize(&mut self) {
+        while self.process_all_ready() || !self.network.is_empty() {
+            for message in std::mem::take(&mut self.network) {
+                if self.is_deliverable(&message)
                     && let Some(node) = self.nodes.get_mut(&message.to())
                 {
                     // Errors are expected here, such as for a response from a removed node.
@@ -189,8 +191,8 @@ impl Cluster {
 
     /// Makes `id` campaign, and asserts that it wins.
     pub fn elect(&mut self, id: u64) {
-        self.node(id).campaign().expect("never refused");
-        self.settle();
+        self.node(id).campaign().expect("campaign cannot fail");
+        self.stabilize();
         assert_eq!(self.role(id), Role::Leader, "{id} was elected");
     }
 
@@ -198,14 +200,14 @@ impl Cluster {
         self.node(id)
             .propose(Bytes::copy_from_slice(text.as_bytes()))
             .expect("there is a leader");
-        self.settle();
+        self.stabilize();
     }
 
     pub fn tick(&mut self, id: u64, ticks: u64) {
         for _ in 0..ticks {
             self.node(id).tick();
         }
-        self.settle();
+        self.stabilize();
     }
 
     pub fn role(&self, id: u64) -> Role {
@@ -234,17 +236,17 @@ impl Cluster {
     /// Partitions `id` from all other nodes.
     pub fn isolate(&mut self, id: u64) {
         for other in self.nodes.keys().filter(|other| **other != id) {
-            self.cut.insert((id, *other));
-            self.cut.insert((*other, id));
+            self.blocked_links.insert((id, *other));
+            self.blocked_links.insert((*other, id));
         }
     }
 
     pub fn heal(&mut self) {
-        self.cut.clear();
-        self.lost.clear();
+        self.blocked_links.clear();
+        self.dropped_types.clear();
     }
 
-    pub fn lose(&mut self, kind: MessageType) {
-        self.lost.insert(kind as i32);
+    pub fn drop_messages(&mut self, kind: MessageType) {
+        self.dropped_types.insert(kind as i32);
     }
 }

@@ -3,13 +3,13 @@
 use api::pb::raftpb::{HardState, MessageType};
 use raft::{MemoryStorage, RawNode, Role};
 
-use crate::cluster::{Cluster, entry, members, message, node, plain, storage, work, work_off};
+use crate::cluster::{Cluster, basic_config, drain_ready, entry, members, message, node, process_ready, storage};
 
 /// A storage with entries of these terms. Its current term is that of the last entry.
-fn log_of(terms: &[u64]) -> MemoryStorage {
+fn storage_with_terms(terms: &[u64]) -> MemoryStorage {
     let mut storage = storage(members(&[1, 2, 3], &[]));
     let entries: Vec<_> = terms.iter().zip(1..).map(|(term, index)| entry(*term, index, "x")).collect();
-    storage.append(&entries).expect("from the beginning");
+    storage.append(&entries).expect("no gap");
     storage.set_hard_state(HardState {
         term: Some(terms.last().copied().unwrap_or(1)),
         ..HardState::default()
@@ -18,43 +18,43 @@ fn log_of(terms: &[u64]) -> MemoryStorage {
 }
 
 #[test]
-fn a_vote_goes_to_logs_that_hold_at_least_ours() {
+fn vote_requires_up_to_date_log() {
     // The candidate's last term and index, and whether a node with terms [1, 2, 2] grants its vote (Raft thesis,
     // section 3.6.1).
     for (log_term, index, granted) in [(1, 9, false), (2, 2, false), (2, 3, true), (2, 4, true), (3, 1, true)] {
-        let mut node = RawNode::new(plain(1), log_of(&[1, 2, 2])).expect("starts");
+        let mut node = RawNode::new(basic_config(1), storage_with_terms(&[1, 2, 2])).expect("starts");
         let mut request = message(MessageType::MsgVote, 2, 1, 5);
         request.log_term = Some(log_term);
         request.index = Some(index);
-        node.step(request).expect("taken");
-        let answers = work(&mut node).messages;
-        assert_eq!(answers.len(), 1);
-        assert_eq!(answers[0].r#type(), MessageType::MsgVoteResp);
-        assert_eq!(answers[0].reject(), !granted, "log {log_term}/{index}");
-        assert_eq!(answers[0].term(), 5);
+        node.step(request).expect("accepted");
+        let responses = process_ready(&mut node).messages;
+        assert_eq!(responses.len(), 1);
+        assert_eq!(responses[0].r#type(), MessageType::MsgVoteResp);
+        assert_eq!(responses[0].reject(), !granted, "log {log_term}/{index}");
+        assert_eq!(responses[0].term(), 5);
     }
 }
 
 #[test]
-fn one_vote_a_term() {
+fn one_vote_per_term() {
     let mut node = node(1, &[1, 2, 3]);
-    let mut ask = |from| {
-        node.step(message(MessageType::MsgVote, from, 1, 4)).expect("taken");
-        work(&mut node).messages[0].reject()
+    let mut rejects_vote_from = |from| {
+        node.step(message(MessageType::MsgVote, from, 1, 4)).expect("accepted");
+        process_ready(&mut node).messages[0].reject()
     };
-    assert!(!ask(2));
-    assert!(ask(3), "the vote of term 4 is given");
-    assert!(!ask(2), "the same candidate may ask again");
+    assert!(!rejects_vote_from(2));
+    assert!(rejects_vote_from(3), "the node has already voted in term 4");
+    assert!(!rejects_vote_from(2), "the same candidate may ask again");
 }
 
 #[test]
 fn a_vote_is_not_sent_before_it_is_stored() {
-    let mut config = plain(1);
+    let mut config = basic_config(1);
     config.async_storage_writes = true;
     let mut node = RawNode::new(config, storage(members(&[1, 2, 3], &[]))).expect("starts");
-    node.step(message(MessageType::MsgVote, 2, 1, 4)).expect("taken");
+    node.step(message(MessageType::MsgVote, 2, 1, 4)).expect("accepted");
     let ready = node.ready();
-    assert_eq!(ready.messages.len(), 1, "nothing but the write goes out");
+    assert_eq!(ready.messages.len(), 1, "only the storage append is sent");
     let append = &ready.messages[0];
     assert_eq!(append.r#type(), MessageType::MsgStorageAppend);
     assert_eq!((append.term(), append.vote()), (4, 2));
@@ -63,14 +63,14 @@ fn a_vote_is_not_sent_before_it_is_stored() {
 }
 
 #[test]
-fn the_longest_log_wins_and_the_others_follow_it() {
+fn most_up_to_date_log_wins_and_overwrites_the_others() {
     let mut cluster = Cluster::new(0);
     for (id, terms) in [(1, vec![1]), (2, vec![1, 2, 2]), (3, vec![1, 3])] {
-        cluster.add(plain(id), log_of(&terms));
+        cluster.add(basic_config(id), storage_with_terms(&terms));
     }
-    cluster.node(1).campaign().expect("never refused");
-    cluster.settle();
-    assert_ne!(cluster.role(1), Role::Leader, "both others hold more");
+    cluster.node(1).campaign().expect("campaign cannot fail");
+    cluster.stabilize();
+    assert_ne!(cluster.role(1), Role::Leader, "both others are more up-to-date");
     cluster.elect(3);
     for id in 1..=3 {
         assert_eq!(cluster.terms(id), [1, 3, cluster.term(3)], "node {id}");
@@ -78,7 +78,7 @@ fn the_longest_log_wins_and_the_others_follow_it() {
 }
 
 #[test]
-fn followers_campaign_when_the_leader_is_silent_and_not_before() {
+fn follower_campaigns_only_after_election_timeout() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.isolate(1);
@@ -93,7 +93,7 @@ fn followers_campaign_when_the_leader_is_silent_and_not_before() {
 fn timeouts_spread_between_one_and_two_election_timeouts() {
     let mut seen = std::collections::BTreeSet::new();
     for seed in 0..200 {
-        let mut config = plain(1);
+        let mut config = basic_config(1);
         config.seed = seed;
         let mut node = RawNode::new(config, storage(members(&[1, 2, 3], &[]))).expect("starts");
         let mut ticks = 0;
@@ -108,8 +108,8 @@ fn timeouts_spread_between_one_and_two_election_timeouts() {
 }
 
 #[test]
-fn a_pre_vote_disturbs_nobody() {
-    let mut cluster = Cluster::with(3, |config| config.pre_vote = true);
+fn pre_vote_does_not_disrupt_the_leader() {
+    let mut cluster = Cluster::with_config(3, |config| config.pre_vote = true);
     cluster.elect(1);
     cluster.propose(1, "x");
     let term = cluster.term(1);
@@ -117,7 +117,7 @@ fn a_pre_vote_disturbs_nobody() {
     for _ in 0..5 {
         cluster.tick(3, 20);
     }
-    assert_eq!(cluster.term(3), term, "it only asked");
+    assert_eq!(cluster.term(3), term, "a pre-vote must not increment the term");
     assert_eq!(cluster.role(3), Role::PreCandidate);
     cluster.propose(1, "y");
     cluster.heal();
@@ -125,7 +125,7 @@ fn a_pre_vote_disturbs_nobody() {
     assert_eq!(
         (cluster.role(1), cluster.term(1)),
         (Role::Leader, term),
-        "its log is behind: nobody would vote for it"
+        "node 3 lags, so it cannot win a pre-vote"
     );
     cluster.tick(1, 1);
     assert_eq!(cluster.lead(3), 1);
@@ -133,24 +133,24 @@ fn a_pre_vote_disturbs_nobody() {
 }
 
 #[test]
-fn within_the_lease_nobody_votes_but_by_the_leaders_order() {
-    let mut cluster = Cluster::with(3, |config| config.check_quorum = true);
+fn lease_blocks_votes_except_for_leadership_transfer() {
+    let mut cluster = Cluster::with_config(3, |config| config.check_quorum = true);
     cluster.elect(1);
     let term = cluster.term(2);
     let mut request = message(MessageType::MsgVote, 3, 2, term + 1);
     request.log_term = Some(term);
     request.index = Some(9);
-    cluster.node(2).step(request.clone()).expect("taken");
-    assert!(!cluster.node(2).has_ready(), "no answer, no new term");
+    cluster.node(2).step(request.clone()).expect("accepted");
+    assert!(!cluster.node(2).has_ready(), "no response and no new term");
     request.context = Some(bytes::Bytes::from_static(b"CampaignTransfer"));
-    cluster.node(2).step(request).expect("taken");
-    let answer = work(cluster.node(2)).messages;
-    assert_eq!((answer[0].reject(), answer[0].term()), (false, term + 1));
+    cluster.node(2).step(request).expect("accepted");
+    let responses = process_ready(cluster.node(2)).messages;
+    assert_eq!((responses[0].reject(), responses[0].term()), (false, term + 1));
 }
 
 #[test]
 fn a_leader_without_a_quorum_steps_down() {
-    let mut cluster = Cluster::with(3, |config| config.check_quorum = true);
+    let mut cluster = Cluster::with_config(3, |config| config.check_quorum = true);
     cluster.elect(1);
     cluster.isolate(1);
     // Responses from before the partition count for the first election timeout.
@@ -161,50 +161,50 @@ fn a_leader_without_a_quorum_steps_down() {
 }
 
 #[test]
-fn a_node_that_is_stuck_in_a_later_term_is_freed_by_the_leaders_heartbeat() {
-    let mut cluster = Cluster::with(3, |config| config.check_quorum = true);
+fn heartbeat_to_node_with_higher_term_deposes_the_leader() {
+    let mut cluster = Cluster::with_config(3, |config| config.check_quorum = true);
     cluster.elect(1);
     cluster.isolate(3);
     cluster.tick(3, 20);
     let stuck = cluster.term(3);
     assert!(stuck > cluster.term(1));
     cluster.heal();
-    cluster.wire.clear();
+    cluster.network.clear();
     cluster.tick(1, 1);
-    assert_eq!(cluster.role(1), Role::Follower, "it has learnt of the later term");
+    assert_eq!(cluster.role(1), Role::Follower, "the leader has learned the higher term");
     assert_eq!(cluster.term(1), stuck);
 }
 
 #[test]
 fn learners_vote_when_asked_but_do_not_campaign() {
-    let mut cluster = Cluster::of(&members(&[1, 2], &[3]), |_| {});
+    let mut cluster = Cluster::with_conf_state(&members(&[1, 2], &[3]), |_| {});
     cluster.tick(3, 40);
     assert_eq!((cluster.role(3), cluster.term(3)), (Role::Follower, 0));
-    cluster.node(3).campaign().expect("never refused");
+    cluster.node(3).campaign().expect("campaign cannot fail");
     assert!(!cluster.node(3).has_ready());
-    cluster.node(3).step(message(MessageType::MsgVote, 1, 3, 4)).expect("taken");
+    cluster.node(3).step(message(MessageType::MsgVote, 1, 3, 4)).expect("accepted");
     assert!(
-        !work(cluster.node(3)).messages[0].reject(),
-        "it may have been made a voter without knowing"
+        !process_ready(cluster.node(3)).messages[0].reject(),
+        "a learner may not know yet that it was promoted"
     );
 }
 
 #[test]
-fn a_candidate_gives_way_to_a_leader_of_its_term() {
+fn candidate_follows_a_leader_of_its_term() {
     for kind in [MessageType::MsgApp, MessageType::MsgHeartbeat] {
         let mut node = node(1, &[1, 2, 3]);
-        node.campaign().expect("never refused");
-        work_off(&mut node);
-        node.step(message(kind, 2, 1, 1)).expect("taken");
+        node.campaign().expect("campaign cannot fail");
+        drain_ready(&mut node);
+        node.step(message(kind, 2, 1, 1)).expect("accepted");
         let state = node.basic_status();
         assert_eq!((state.soft_state.role, state.soft_state.lead), (Role::Follower, 2));
-        assert_eq!(state.hard_state.vote(), 1, "the vote of the term stays given");
+        assert_eq!(state.hard_state.vote(), 1, "the vote is kept within the term");
     }
 }
 
 #[test]
-fn a_lone_voter_elects_itself() {
-    let mut cluster = Cluster::with(1, |config| {
+fn single_voter_elects_itself() {
+    let mut cluster = Cluster::with_config(1, |config| {
         config.pre_vote = true;
         config.check_quorum = true;
     });

@@ -4,7 +4,7 @@
 
 mod cluster;
 mod elections;
-mod hostile;
+mod invalid_messages;
 mod limits;
 mod membership;
 mod reads;

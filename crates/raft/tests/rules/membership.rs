@@ -3,7 +3,7 @@
 use api::pb::raftpb::{ConfChange, ConfChangeType, EntryType};
 use raft::{RawNode, Role, StepError, Storage};
 
-use crate::cluster::{Cluster, members, plain, storage};
+use crate::cluster::{Cluster, basic_config, members, storage};
 
 fn change(kind: ConfChangeType, id: u64) -> ConfChange {
     ConfChange {
@@ -15,7 +15,7 @@ fn change(kind: ConfChangeType, id: u64) -> ConfChange {
 
 fn propose(cluster: &mut Cluster, at: u64, kind: ConfChangeType, id: u64) {
     cluster.node(at).propose_conf_change(&change(kind, id)).expect("there is a leader");
-    cluster.settle();
+    cluster.stabilize();
 }
 
 fn voters(cluster: &Cluster, id: u64) -> Vec<u64> {
@@ -23,11 +23,11 @@ fn voters(cluster: &Cluster, id: u64) -> Vec<u64> {
 }
 
 #[test]
-fn a_learner_learns_and_becomes_a_voter() {
+fn learner_catches_up_and_is_promoted() {
     let mut cluster = Cluster::new(1);
     cluster.elect(1);
     cluster.propose(1, "before");
-    cluster.add(plain(2), storage(members(&[1], &[])));
+    cluster.add(basic_config(2), storage(members(&[1], &[])));
     propose(&mut cluster, 1, ConfChangeType::ConfChangeAddLearnerNode, 2);
     cluster.tick(1, 1);
     assert_eq!(cluster.applied[&2], ["before"]);
@@ -47,7 +47,7 @@ fn a_learner_learns_and_becomes_a_voter() {
 }
 
 #[test]
-fn only_one_change_may_be_under_way() {
+fn only_one_conf_change_may_be_pending() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.isolate(1);
@@ -69,10 +69,10 @@ fn only_one_change_may_be_under_way() {
 }
 
 #[test]
-fn a_new_leader_waits_for_the_tail_of_its_log() {
+fn new_leader_rejects_conf_changes_until_its_log_is_applied() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
-    cluster.lose(api::pb::raftpb::MessageType::MsgAppResp);
+    cluster.drop_messages(api::pb::raftpb::MessageType::MsgAppResp);
     // The next leader assumes that its unapplied entries may contain a change, without scanning them.
     cluster.propose(1, "tail");
     cluster.elect(2);
@@ -81,15 +81,15 @@ fn a_new_leader_waits_for_the_tail_of_its_log() {
     cluster.heal();
     cluster.tick(2, 1);
     cluster.tick(2, 1);
-    assert_eq!(voters(&cluster, 2), [1, 2, 3], "refused: it became an empty entry");
+    assert_eq!(voters(&cluster, 2), [1, 2, 3], "the change became an empty entry");
     propose(&mut cluster, 2, ConfChangeType::ConfChangeAddNode, 4);
     assert_eq!(voters(&cluster, 2), [1, 2, 3, 4]);
 }
 
 #[test]
-fn a_removed_leader_goes_on_until_another_is_elected_or_steps_down() {
+fn removed_leader_steps_down_only_if_configured() {
     for step_down in [false, true] {
-        let mut cluster = Cluster::with(3, |config| config.step_down_on_removal = step_down);
+        let mut cluster = Cluster::with_config(3, |config| config.step_down_on_removal = step_down);
         cluster.elect(1);
         propose(&mut cluster, 1, ConfChangeType::ConfChangeRemoveNode, 1);
         let expected = if step_down { Role::Follower } else { Role::Leader };
@@ -99,12 +99,12 @@ fn a_removed_leader_goes_on_until_another_is_elected_or_steps_down() {
         cluster.elect(2);
         cluster.propose(2, "x");
         assert_eq!(cluster.applied[&3], ["x"]);
-        assert!(!cluster.applied[&1].contains(&"x".to_owned()), "it gets nothing any more");
+        assert!(!cluster.applied[&1].contains(&"x".to_owned()), "a removed node receives no entries");
     }
 }
 
 #[test]
-fn a_removal_commits_what_the_smaller_quorum_holds() {
+fn removal_shrinks_the_quorum() {
     let mut cluster = Cluster::new(4);
     cluster.elect(1);
     cluster.isolate(4);
@@ -112,7 +112,7 @@ fn a_removal_commits_what_the_smaller_quorum_holds() {
         .node(1)
         .propose_conf_change(&change(ConfChangeType::ConfChangeRemoveNode, 4))
         .expect("there is a leader");
-    cluster.settle();
+    cluster.stabilize();
     assert_eq!(voters(&cluster, 1), [1, 2, 3]);
     cluster.isolate(3);
     cluster.propose(1, "x");
@@ -120,7 +120,7 @@ fn a_removal_commits_what_the_smaller_quorum_holds() {
 }
 
 #[test]
-fn a_transfer_to_one_that_is_removed_ends() {
+fn removing_the_transferee_aborts_the_transfer() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.isolate(3);
@@ -129,44 +129,44 @@ fn a_transfer_to_one_that_is_removed_ends() {
         .propose_conf_change(&change(ConfChangeType::ConfChangeRemoveNode, 3))
         .expect("there is a leader");
     cluster.node(1).transfer_leader(3);
-    cluster.settle();
+    cluster.stabilize();
     assert_eq!(cluster.nodes[&1].basic_status().lead_transferee, 0);
     cluster.propose(1, "x");
 }
 
 #[test]
-fn no_campaign_with_a_change_that_is_committed_and_not_applied() {
+fn unapplied_conf_change_blocks_campaign() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     propose(&mut cluster, 1, ConfChangeType::ConfChangeAddNode, 4);
     // As after a restart: everything committed, nothing applied.
-    let mut node = RawNode::new(plain(2), cluster.nodes[&2].storage().clone()).expect("starts");
-    node.campaign().expect("never refused");
+    let mut node = RawNode::new(basic_config(2), cluster.nodes[&2].storage().clone()).expect("starts");
+    node.campaign().expect("campaign cannot fail");
     assert_eq!(node.basic_status().soft_state.role, Role::Follower);
-    crate::cluster::work_off(&mut node);
-    node.campaign().expect("never refused");
+    crate::cluster::drain_ready(&mut node);
+    node.campaign().expect("campaign cannot fail");
     assert_eq!(node.basic_status().soft_state.role, Role::Candidate);
 }
 
 #[test]
-fn a_candidate_that_is_removed_and_still_wins_leads_no_one() {
+fn removed_candidate_drops_proposals_after_winning() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
-    cluster.lose(api::pb::raftpb::MessageType::MsgVoteResp);
-    cluster.node(3).campaign().expect("never refused");
-    cluster.settle();
+    cluster.drop_messages(api::pb::raftpb::MessageType::MsgVoteResp);
+    cluster.node(3).campaign().expect("campaign cannot fail");
+    cluster.stabilize();
     assert_eq!(cluster.role(3), Role::Candidate);
     let removal = raft::conf_change::to_v2(&change(ConfChangeType::ConfChangeRemoveNode, 3));
-    cluster.node(3).apply_conf_change(&removal).expect("fits");
+    cluster.node(3).apply_conf_change(&removal).expect("a valid change");
     cluster.heal();
     let term = cluster.term(3);
     for from in [1, 2] {
         let vote = crate::cluster::message(api::pb::raftpb::MessageType::MsgVoteResp, from, 3, term);
-        cluster.node(3).step(vote).expect("taken");
+        cluster.node(3).step(vote).expect("accepted");
     }
     assert_eq!(
         cluster.node(3).propose(bytes::Bytes::new()),
         Err(StepError::ProposalDropped),
-        "Go ends the process here"
+        "Go raft panics here"
     );
 }

@@ -4,7 +4,7 @@ use api::pb::raftpb::MessageType;
 use bytes::Bytes;
 use raft::{ReadOnlyOption, Role};
 
-use crate::cluster::{Cluster, message, work};
+use crate::cluster::{Cluster, message, process_ready};
 
 fn contexts(cluster: &Cluster, id: u64) -> Vec<Bytes> {
     let reads = cluster.reads.get(&id).map(Vec::as_slice).unwrap_or_default();
@@ -12,26 +12,26 @@ fn contexts(cluster: &Cluster, id: u64) -> Vec<Bytes> {
 }
 
 #[test]
-fn a_read_is_answered_with_the_commit_index_at_leader_and_follower() {
-    for asked in [1, 2] {
+fn read_index_returns_commit_index_on_leader_and_follower() {
+    for requester in [1, 2] {
         let mut cluster = Cluster::new(3);
         cluster.elect(1);
         cluster.propose(1, "x");
-        cluster.node(asked).read_index(Bytes::from_static(b"ctx"));
-        cluster.settle();
-        let reads = &cluster.reads[&asked];
-        assert_eq!(reads.len(), 1, "asked at {asked}");
+        cluster.node(requester).read_index(Bytes::from_static(b"ctx"));
+        cluster.stabilize();
+        let reads = &cluster.reads[&requester];
+        assert_eq!(reads.len(), 1, "requested on node {requester}");
         assert_eq!((reads[0].index, reads[0].request_ctx.as_ref()), (cluster.commit(1), &b"ctx"[..]));
     }
 }
 
 #[test]
-fn heartbeats_carry_the_leaders_own_count() {
+fn heartbeat_context_is_the_request_count() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     for (context, count) in [(&b"same"[..], 1u64), (&b"same"[..], 2)] {
         cluster.node(1).read_index(Bytes::from_static(context));
-        let messages = work(cluster.node(1)).messages;
+        let messages = process_ready(cluster.node(1)).messages;
         assert_eq!(messages.len(), 2);
         for heartbeat in messages {
             assert_eq!(heartbeat.r#type(), MessageType::MsgHeartbeat);
@@ -41,45 +41,45 @@ fn heartbeats_carry_the_leaders_own_count() {
 }
 
 #[test]
-fn an_echo_confirms_no_later_read_even_of_the_same_context() {
+fn echo_does_not_confirm_later_read_with_same_context() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.propose(1, "x");
     // The response to the first request's heartbeat is delayed.
     cluster.node(1).read_index(Bytes::from_static(b"try"));
     let term = cluster.term(1);
-    work(cluster.node(1));
+    process_ready(cluster.node(1));
     let mut echo = message(MessageType::MsgHeartbeatResp, 2, 1, term);
     echo.context = Some(Bytes::copy_from_slice(&1u64.to_le_bytes()));
     // The retry has the same context, and another leader may have committed more by then.
     cluster.node(1).read_index(Bytes::from_static(b"try"));
-    work(cluster.node(1));
-    cluster.node(1).step(echo.clone()).expect("taken");
-    let ready = work(cluster.node(1));
+    process_ready(cluster.node(1));
+    cluster.node(1).step(echo.clone()).expect("accepted");
+    let ready = process_ready(cluster.node(1));
     assert_eq!(ready.read_states.len(), 1, "the first is confirmed, the second is not");
-    cluster.node(1).step(echo.clone()).expect("taken");
-    assert!(work_reads(&mut cluster).is_empty(), "an echo counts once");
+    cluster.node(1).step(echo.clone()).expect("accepted");
+    assert!(drain_read_states(&mut cluster).is_empty(), "an echo counts once");
     echo.context = Some(Bytes::copy_from_slice(&2u64.to_le_bytes()));
-    cluster.node(1).step(echo).expect("taken");
-    assert_eq!(work_reads(&mut cluster).len(), 1);
+    cluster.node(1).step(echo).expect("accepted");
+    assert_eq!(drain_read_states(&mut cluster).len(), 1);
 }
 
-fn work_reads(cluster: &mut Cluster) -> Vec<raft::ReadState> {
+fn drain_read_states(cluster: &mut Cluster) -> Vec<raft::ReadState> {
     let node = cluster.node(1);
     let mut reads = Vec::new();
     while node.has_ready() {
-        reads.extend(work(node).read_states);
+        reads.extend(process_ready(node).read_states);
     }
     reads
 }
 
 #[test]
-fn what_is_no_context_of_ours_confirms_nothing() {
+fn invalid_heartbeat_context_confirms_nothing() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     let term = cluster.term(1);
     cluster.node(1).read_index(Bytes::from_static(b"ctx"));
-    work(cluster.node(1));
+    process_ready(cluster.node(1));
     // Contexts that are too short, a count not yet reached, and a client's 8-byte ID as leaders up to etcd 3.6 send it.
     for context in [
         &b"\x01"[..],
@@ -90,34 +90,34 @@ fn what_is_no_context_of_ours_confirms_nothing() {
     ] {
         let mut echo = message(MessageType::MsgHeartbeatResp, 2, 1, term);
         echo.context = Some(Bytes::copy_from_slice(context));
-        cluster.node(1).step(echo).expect("taken, and of no effect");
-        assert!(work_reads(&mut cluster).is_empty(), "{context:?}");
+        cluster.node(1).step(echo).expect("accepted and ignored");
+        assert!(drain_read_states(&mut cluster).is_empty(), "{context:?}");
     }
     let mut echo = message(MessageType::MsgHeartbeatResp, 2, 1, term);
     echo.context = Some(Bytes::copy_from_slice(&[1, 0, 0, 0, 0, 0, 0, 0, 9]));
-    cluster.node(1).step(echo).expect("taken");
-    assert_eq!(work_reads(&mut cluster).len(), 1, "what follows the count does not matter");
+    cluster.node(1).step(echo).expect("accepted");
+    assert_eq!(drain_read_states(&mut cluster).len(), 1, "bytes after the count are ignored");
 }
 
 #[test]
 fn one_round_of_heartbeats_confirms_all_reads_before_it() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
-    let asked: Vec<Bytes> = (0..50u8).map(|nth| Bytes::copy_from_slice(&[nth])).collect();
-    for context in &asked {
+    let requested: Vec<Bytes> = (0..50u8).map(|nth| Bytes::copy_from_slice(&[nth])).collect();
+    for context in &requested {
         cluster.node(1).read_index(context.clone());
     }
-    cluster.settle();
-    assert_eq!(contexts(&cluster, 1), asked, "all, once, in order");
+    cluster.stabilize();
+    assert_eq!(contexts(&cluster, 1), requested, "all, once, in order");
 }
 
 #[test]
-fn lost_heartbeats_are_made_up_for_by_the_next_ones() {
+fn next_heartbeat_confirms_reads_after_loss() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
-    cluster.lose(MessageType::MsgHeartbeat);
+    cluster.drop_messages(MessageType::MsgHeartbeat);
     cluster.node(1).read_index(Bytes::from_static(b"ctx"));
-    cluster.settle();
+    cluster.stabilize();
     assert!(contexts(&cluster, 1).is_empty());
     cluster.heal();
     cluster.tick(1, 1);
@@ -125,14 +125,14 @@ fn lost_heartbeats_are_made_up_for_by_the_next_ones() {
 }
 
 #[test]
-fn a_leader_waits_for_its_first_commit() {
+fn reads_wait_for_first_commit_of_the_term() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.propose(1, "x");
-    cluster.lose(MessageType::MsgAppResp);
+    cluster.drop_messages(MessageType::MsgAppResp);
     cluster.elect(2);
     cluster.node(2).read_index(Bytes::from_static(b"ctx"));
-    cluster.settle();
+    cluster.stabilize();
     assert!(contexts(&cluster, 2).is_empty(), "it may not know the newest commit yet");
     cluster.heal();
     cluster.tick(2, 1);
@@ -142,12 +142,12 @@ fn a_leader_waits_for_its_first_commit() {
 }
 
 #[test]
-fn a_leader_that_is_cut_off_answers_no_read() {
+fn partitioned_leader_serves_no_read() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.isolate(1);
     cluster.node(1).read_index(Bytes::from_static(b"ctx"));
-    cluster.settle();
+    cluster.stabilize();
     cluster.elect(2);
     cluster.propose(2, "new");
     cluster.heal();
@@ -161,14 +161,14 @@ fn a_leader_that_is_cut_off_answers_no_read() {
 }
 
 #[test]
-fn with_a_lease_no_one_is_asked() {
-    let mut cluster = Cluster::with(3, |config| {
+fn lease_based_read_sends_no_heartbeats() {
+    let mut cluster = Cluster::with_config(3, |config| {
         config.read_only_option = ReadOnlyOption::LeaseBased;
         config.check_quorum = true;
     });
     cluster.elect(1);
     cluster.node(1).read_index(Bytes::from_static(b"ctx"));
-    let ready = work(cluster.node(1));
+    let ready = process_ready(cluster.node(1));
     assert_eq!(ready.read_states.len(), 1);
     assert!(ready.messages.is_empty());
 }
@@ -177,15 +177,15 @@ fn with_a_lease_no_one_is_asked() {
 fn without_a_leader_a_read_is_dropped() {
     let mut cluster = Cluster::new(3);
     cluster.node(1).read_index(Bytes::from_static(b"ctx"));
-    cluster.settle();
+    cluster.stabilize();
     assert!(contexts(&cluster, 1).is_empty());
     cluster.elect(1);
-    assert!(contexts(&cluster, 1).is_empty(), "who asked has long tried again");
+    assert!(contexts(&cluster, 1).is_empty(), "a dropped request is not revived");
 }
 
 /// Removing the leader of a two-node cluster leaves one voter, which is not the leader.
 #[test]
-fn a_leader_that_is_no_voter_asks_the_one_that_is() {
+fn removed_leader_needs_confirmation_from_the_remaining_voter() {
     let mut cluster = Cluster::new(2);
     cluster.elect(1);
     cluster.propose(1, "x");
@@ -200,17 +200,17 @@ fn a_leader_that_is_no_voter_asks_the_one_that_is() {
     assert!(!cluster.node(1).is_only_voter() && cluster.node(2).is_only_voter());
     cluster.isolate(1);
     cluster.node(1).read_index(Bytes::from_static(b"ctx"));
-    cluster.settle();
-    assert!(contexts(&cluster, 1).is_empty(), "the other one may lead by now");
+    cluster.stabilize();
+    assert!(contexts(&cluster, 1).is_empty(), "node 2 may be the leader by now");
     cluster.heal();
     cluster.tick(1, 1);
-    assert_eq!(contexts(&cluster, 1).len(), 1, "it still follows");
+    assert_eq!(contexts(&cluster, 1).len(), 1, "node 2 still follows node 1");
 }
 
 #[test]
-fn a_lone_voter_answers_at_once() {
+fn single_voter_serves_reads_immediately() {
     let mut cluster = Cluster::new(1);
     cluster.elect(1);
     cluster.node(1).read_index(Bytes::from_static(b"ctx"));
-    assert_eq!(work(cluster.node(1)).read_states.len(), 1);
+    assert_eq!(process_ready(cluster.node(1)).read_states.len(), 1);
 }

@@ -5,10 +5,10 @@ use bytes::Bytes;
 use raft::progress::ProgressState;
 use raft::{RawNode, StepError, Storage};
 
-use crate::cluster::{Cluster, members, message, node, plain, storage, work_off};
+use crate::cluster::{Cluster, basic_config, drain_ready, members, message, node, storage};
 
 /// A cluster in which node 3 was partitioned while the others committed, and the leader compacted.
-fn left_behind() -> Cluster {
+fn cluster_with_lagging_follower() -> Cluster {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.isolate(3);
@@ -30,17 +30,17 @@ fn state_of_3(cluster: &Cluster) -> ProgressState {
 }
 
 #[test]
-fn a_snapshot_and_what_follows_it() {
-    let mut cluster = left_behind();
+fn follower_restores_snapshot_and_resumes_replication() {
+    let mut cluster = cluster_with_lagging_follower();
     cluster.tick(1, 1);
     assert_eq!(
         state_of_3(&cluster),
         ProgressState::Replicate,
-        "its answer to the snapshot is as good as one to an append"
+        "the response to a snapshot resumes replication"
     );
     assert_eq!(cluster.commit(3), cluster.commit(1));
     assert_eq!(
-        cluster.nodes[&3].storage().snapshot().expect("there").data.as_deref(),
+        cluster.nodes[&3].storage().snapshot().expect("present").data.as_deref(),
         Some(&b"abc"[..])
     );
     cluster.propose(1, "d");
@@ -49,9 +49,9 @@ fn a_snapshot_and_what_follows_it() {
 }
 
 #[test]
-fn nothing_else_is_sent_until_it_arrives_or_fails() {
-    let mut cluster = left_behind();
-    cluster.lose(MessageType::MsgSnap);
+fn appends_pause_until_snapshot_arrives_or_fails() {
+    let mut cluster = cluster_with_lagging_follower();
+    cluster.drop_messages(MessageType::MsgSnap);
     cluster.tick(1, 1);
     assert_eq!(state_of_3(&cluster), ProgressState::Snapshot);
     cluster.propose(1, "d");
@@ -66,14 +66,14 @@ fn nothing_else_is_sent_until_it_arrives_or_fails() {
 }
 
 #[test]
-fn a_report_of_success_is_enough_if_the_answer_is_lost() {
-    let mut cluster = left_behind();
+fn success_report_resumes_replication_if_response_is_lost() {
+    let mut cluster = cluster_with_lagging_follower();
     cluster.node(1).tick();
     // Node 3 rejects an append and receives the snapshot, but its acknowledgement is lost.
-    while cluster.work() || !cluster.wire.is_empty() {
-        for message in std::mem::take(&mut cluster.wire) {
-            let thanks = message.from() == 3 && message.r#type() == MessageType::MsgAppResp && !message.reject();
-            if !thanks {
+    while cluster.process_all_ready() || !cluster.network.is_empty() {
+        for message in std::mem::take(&mut cluster.network) {
+            let is_ack = message.from() == 3 && message.r#type() == MessageType::MsgAppResp && !message.reject();
+            if !is_ack {
                 cluster.node(message.to()).step(message).expect("well formed");
             }
         }
@@ -85,9 +85,9 @@ fn a_report_of_success_is_enough_if_the_answer_is_lost() {
 }
 
 #[test]
-fn a_silent_peer_gets_no_snapshot() {
-    let mut cluster = left_behind();
-    cluster.lose(MessageType::MsgHeartbeatResp);
+fn unresponsive_peer_gets_no_snapshot() {
+    let mut cluster = cluster_with_lagging_follower();
+    cluster.drop_messages(MessageType::MsgHeartbeatResp);
     cluster.tick(1, 1);
     assert_ne!(state_of_3(&cluster), ProgressState::Snapshot);
 }
@@ -103,7 +103,7 @@ fn snapshot(index: u64, term: u64, voters: &[u64]) -> Snapshot {
     }
 }
 
-fn sent(snapshot: Snapshot) -> Message {
+fn snapshot_message(snapshot: Snapshot) -> Message {
     Message {
         snapshot: Some(snapshot),
         ..message(MessageType::MsgSnap, 2, 1, 7)
@@ -111,7 +111,7 @@ fn sent(snapshot: Snapshot) -> Message {
 }
 
 #[test]
-fn a_snapshot_replaces_the_log_only_if_it_brings_news() {
+fn snapshot_replaces_log_only_if_needed() {
     // Three entries of term 1, of which two are committed.
     let fresh = || {
         let mut node = node(1, &[1, 2, 3]);
@@ -119,7 +119,7 @@ fn a_snapshot_replaces_the_log_only_if_it_brings_news() {
         append.entries = (1..=3).map(|index| crate::cluster::entry(1, index, "x")).collect();
         append.commit = Some(2);
         node.step(append).expect("well formed");
-        work_off(&mut node);
+        drain_ready(&mut node);
         node
     };
     // Columns: the snapshot, the acknowledged index, whether it is restored.
@@ -133,39 +133,43 @@ fn a_snapshot_replaces_the_log_only_if_it_brings_news() {
         (snapshot(9, 6, &[2, 3]), 2, false),
         (Snapshot::default(), 2, false),
     ];
-    for (snapshot, answered, taken) in cases {
+    for (snapshot, acknowledged, restored) in cases {
         let mut node = fresh();
-        node.step(sent(snapshot.clone())).expect("taken or ignored");
-        let answer = work_off(&mut node);
-        assert_eq!(answer.last().expect("an answer").index(), answered, "{snapshot:?}");
-        assert_eq!(node.storage().snapshot().expect("there") == snapshot, taken, "{snapshot:?}");
+        node.step(snapshot_message(snapshot.clone())).expect("restored or ignored");
+        let responses = drain_ready(&mut node);
+        assert_eq!(responses.last().expect("a response").index(), acknowledged, "{snapshot:?}");
+        assert_eq!(node.storage().snapshot().expect("present") == snapshot, restored, "{snapshot:?}");
     }
 }
 
 #[test]
-fn a_snapshot_with_a_configuration_that_can_not_be_changes_nothing() {
+fn snapshot_with_invalid_configuration_changes_nothing() {
     let mut node = node(1, &[1, 2, 3]);
-    node.step(message(MessageType::MsgHeartbeat, 2, 1, 7)).expect("taken");
-    work_off(&mut node);
+    node.step(message(MessageType::MsgHeartbeat, 2, 1, 7)).expect("accepted");
+    drain_ready(&mut node);
     let mut broken = snapshot(9, 6, &[1, 2, 3]);
     // `learners_next` is invalid outside a joint configuration.
     broken
         .metadata
         .as_mut()
         .and_then(|metadata| metadata.conf_state.as_mut())
-        .expect("there")
+        .expect("present")
         .learners_next = vec![2];
-    assert_eq!(node.step(sent(broken)), Err(StepError::Malformed), "Go ends the process here");
+    assert_eq!(
+        node.step(snapshot_message(broken)),
+        Err(StepError::Malformed),
+        "Go raft panics here"
+    );
     assert!(!node.has_ready());
     assert_eq!(node.status().config.voters.ids().count(), 3);
 }
 
 #[test]
-fn no_campaign_and_no_other_work_before_a_snapshot_is_applied() {
-    let mut config = plain(1);
+fn pending_snapshot_blocks_campaign_and_apply() {
+    let mut config = basic_config(1);
     config.async_storage_writes = true;
     let mut node = RawNode::new(config, storage(members(&[1, 2, 3], &[]))).expect("starts");
-    node.step(sent(snapshot(9, 6, &[1, 2, 3]))).expect("taken");
+    node.step(snapshot_message(snapshot(9, 6, &[1, 2, 3]))).expect("accepted");
     let write = node.ready().messages.remove(0);
     let mut append = message(MessageType::MsgApp, 2, 1, 7);
     append.log_term = Some(6);
@@ -173,24 +177,27 @@ fn no_campaign_and_no_other_work_before_a_snapshot_is_applied() {
     append.entries = vec![crate::cluster::entry(7, 10, "x")];
     append.commit = Some(10);
     node.step(append).expect("well formed");
-    node.campaign().expect("never refused");
+    node.campaign().expect("campaign cannot fail");
     let ready = node.ready();
-    assert!(ready.committed_entries.is_empty(), "10 is committed, but 9 is not there yet");
+    assert!(
+        ready.committed_entries.is_empty(),
+        "index 10 is committed, but the snapshot is pending"
+    );
     assert!(ready.soft_state.is_none(), "no candidate");
     node.storage_mut()
-        .apply_snapshot(write.snapshot.clone().expect("that is what is written"))
+        .apply_snapshot(write.snapshot.clone().expect("the write carries the snapshot"))
         .expect("newer");
     for response in write.responses.into_iter().filter(|response| response.to() == 1) {
-        node.step(response).expect("own");
+        node.step(response).expect("a local response");
     }
-    node.storage_mut().append(&ready.entries).expect("follows");
+    node.storage_mut().append(&ready.entries).expect("no gap");
     for response in ready
         .messages
         .into_iter()
         .flat_map(|message| message.responses)
         .filter(|response| response.to() == 1)
     {
-        node.step(response).expect("own");
+        node.step(response).expect("a local response");
     }
     assert_eq!(node.ready().committed_entries.len(), 1);
 }

@@ -7,35 +7,35 @@ use raft::{Role, StepError};
 use crate::cluster::{Cluster, members};
 
 #[test]
-fn the_one_asked_for_leads_at_once_if_it_is_up_to_date() {
-    for asked in [1, 3] {
-        let mut cluster = Cluster::with(3, |config| config.check_quorum = true);
+fn up_to_date_transferee_takes_over_immediately() {
+    for requester in [1, 3] {
+        let mut cluster = Cluster::with_config(3, |config| config.check_quorum = true);
         cluster.elect(1);
-        cluster.node(asked).transfer_leader(2);
-        cluster.settle();
+        cluster.node(requester).transfer_leader(2);
+        cluster.stabilize();
         assert_eq!(
             (cluster.role(2), cluster.role(1)),
             (Role::Leader, Role::Follower),
-            "asked at {asked}"
+            "requested on node {requester}"
         );
     }
 }
 
 #[test]
-fn it_catches_up_first() {
+fn lagging_transferee_catches_up_first() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.isolate(3);
     cluster.propose(1, "x");
     cluster.heal();
     cluster.node(1).transfer_leader(3);
-    cluster.settle();
+    cluster.stabilize();
     assert_eq!(cluster.role(3), Role::Leader);
     assert_eq!(cluster.applied[&3], ["x"]);
 }
 
 #[test]
-fn no_proposals_meanwhile_and_an_end_after_an_election_timeout() {
+fn transfer_drops_proposals_until_it_times_out() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.isolate(3);
@@ -50,24 +50,24 @@ fn no_proposals_meanwhile_and_an_end_after_an_election_timeout() {
 }
 
 #[test]
-fn another_choice_replaces_the_first() {
+fn new_transfer_replaces_the_pending_one() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.isolate(3);
     cluster.node(1).transfer_leader(3);
-    cluster.settle();
+    cluster.stabilize();
     cluster.node(1).transfer_leader(2);
-    cluster.settle();
+    cluster.stabilize();
     assert_eq!(cluster.role(2), Role::Leader);
 }
 
 #[test]
-fn not_to_oneself_to_learners_or_to_strangers() {
-    let mut cluster = Cluster::of(&members(&[1, 2], &[3]), |_| {});
+fn transfer_to_self_learner_or_unknown_node_is_ignored() {
+    let mut cluster = Cluster::with_conf_state(&members(&[1, 2], &[3]), |_| {});
     cluster.elect(1);
     for to in [1, 3, 9] {
         cluster.node(1).transfer_leader(to);
-        cluster.settle();
+        cluster.stabilize();
         assert_eq!(cluster.role(1), Role::Leader, "to {to}");
         assert_eq!(cluster.nodes[&1].basic_status().lead_transferee, 0, "to {to}");
     }
@@ -75,14 +75,14 @@ fn not_to_oneself_to_learners_or_to_strangers() {
 }
 
 #[test]
-fn the_order_overrides_pre_vote_and_lease() {
-    let mut cluster = Cluster::with(3, |config| {
+fn transfer_overrides_pre_vote_and_lease() {
+    let mut cluster = Cluster::with_config(3, |config| {
         config.check_quorum = true;
         config.pre_vote = true;
     });
     cluster.elect(1);
-    cluster.lose(MessageType::MsgPreVote);
+    cluster.drop_messages(MessageType::MsgPreVote);
     cluster.node(1).transfer_leader(2);
-    cluster.settle();
+    cluster.stabilize();
     assert_eq!(cluster.role(2), Role::Leader);
 }

@@ -35,7 +35,7 @@ impl Environment {
         };
         self.last_index += 1;
         match changed {
-            Err(refusal) => format!("{refusal}\n"),
+            Err(rejection) => format!("{rejection}\n"),
             Ok((config, progress)) => {
                 (self.tracker.config, self.tracker.progress) = (config, progress);
                 let mut text = format!("{}\n", self.tracker.config);

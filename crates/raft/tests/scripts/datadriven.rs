@@ -142,14 +142,14 @@ fn parse_directive(text: &str) -> (String, Vec<Arg>) {
             return (command.to_owned(), args);
         }
         let end = rest.find([' ', '=']).unwrap_or(rest.len());
-        let (key, behind) = rest.split_at(end);
+        let (key, after) = rest.split_at(end);
         let mut values = Vec::new();
-        rest = behind;
-        if let Some(value) = behind.strip_prefix('=') {
+        rest = after;
+        if let Some(value) = after.strip_prefix('=') {
             if let Some(list) = value.strip_prefix('(') {
-                let (list, behind) = list.split_once(')').unwrap_or_else(|| panic!("unclosed list in {text:?}"));
+                let (list, after) = list.split_once(')').unwrap_or_else(|| panic!("unclosed list in {text:?}"));
                 values.extend(list.split(',').map(|value| value.trim().to_owned()));
-                rest = behind;
+                rest = after;
             } else {
                 let end = value.find(' ').unwrap_or(value.len());
                 values.push(value[..end].to_owned());
@@ -167,29 +167,29 @@ fn parse_directive(text: &str) -> (String, Vec<Arg>) {
 pub fn run(file: &Path, mut handle: impl FnMut(&Case) -> String) -> Vec<String> {
     let cases = read(file);
     assert!(!cases.is_empty(), "{} holds no case", file.display());
-    let mut faults = Vec::new();
-    let mut printed = Vec::new();
+    let mut mismatches = Vec::new();
+    let mut outputs = Vec::new();
     for case in &cases {
         let mut actual = handle(case);
         if !actual.is_empty() && !actual.ends_with('\n') {
             actual.push('\n');
         }
         if actual != case.expected {
-            faults.push(fault(file, case, &actual));
+            mismatches.push(describe_mismatch(file, case, &actual));
         }
-        printed.push(actual);
+        outputs.push(actual);
     }
-    if !faults.is_empty()
+    if !mismatches.is_empty()
         && std::env::var_os("RAFT_SCRIPTS_REWRITE").is_some()
         && file.starts_with(env!("CARGO_MANIFEST_DIR"))
     {
-        rewrite(file, &cases, &printed);
+        rewrite(file, &cases, &outputs);
     }
-    faults
+    mismatches
 }
 
 /// Shows the expected and the actual output, from two lines before the first difference.
-fn fault(file: &Path, case: &Case, actual: &str) -> String {
+fn describe_mismatch(file: &Path, case: &Case, actual: &str) -> String {
     let same = case
         .expected
         .lines()
@@ -217,23 +217,23 @@ fn fault(file: &Path, case: &Case, actual: &str) -> String {
 }
 
 /// Replaces the script's expected outputs with the actual ones.
-fn rewrite(file: &Path, cases: &[Case], printed: &[String]) {
+fn rewrite(file: &Path, cases: &[Case], outputs: &[String]) {
     let text = std::fs::read_to_string(file).expect("read before");
     let lines: Vec<&str> = text.lines().collect();
-    let mut fresh = String::new();
+    let mut rewritten = String::new();
     let mut at = 0;
-    for (case, actual) in cases.iter().zip(printed) {
+    for (case, actual) in cases.iter().zip(outputs) {
         for line in &lines[at..case.expected_lines.start] {
-            fresh += line;
-            fresh.push('\n');
+            rewritten += line;
+            rewritten.push('\n');
         }
         let fence = if actual.contains("\n\n") { "----\n" } else { "" };
-        let _ = write!(fresh, "----\n{fence}{actual}{fence}{fence}");
+        let _ = write!(rewritten, "----\n{fence}{actual}{fence}{fence}");
         at = case.expected_lines.end;
     }
     for line in &lines[at..] {
-        fresh += line;
-        fresh.push('\n');
+        rewritten += line;
+        rewritten.push('\n');
     }
-    std::fs::write(file, fresh).expect("a script of our own can be written");
+    std::fs::write(file, rewritten).expect("the script is writable");
 }

@@ -15,19 +15,19 @@ use std::path::{Path, PathBuf};
 use datadriven::{Case, run};
 
 /// Go raft's scripts of one kind, sorted by name. Asserts that there are `count` of them.
-fn scripts_of_go(kind: &str, count: usize) -> Vec<PathBuf> {
+fn go_scripts(kind: &str, count: usize) -> Vec<PathBuf> {
     let shared = match std::env::var_os("QUORATE_SHARED") {
         Some(shared) => PathBuf::from(shared),
         None => Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared"),
     };
-    let folder = shared.join("raft-testdata").join(kind);
-    let files = scripts_in(&folder);
-    assert_eq!(files.len(), count, "scripts in {}", folder.display());
+    let dir = shared.join("raft-testdata").join(kind);
+    let files = scripts_in(&dir);
+    assert_eq!(files.len(), count, "scripts in {}", dir.display());
     files
 }
 
-fn scripts_in(folder: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+fn scripts_in(dir: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
     let mut files: Vec<PathBuf> = entries
         .map(|entry| entry.expect("an entry").path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "txt"))
@@ -37,29 +37,34 @@ fn scripts_in(folder: &Path) -> Vec<PathBuf> {
 }
 
 /// Runs each script with a new handler, and reports all mismatches together. `RAFT_SCRIPT` filters by path.
-fn run_all<H: FnMut(&Case) -> String>(files: &[PathBuf], mut fresh: impl FnMut() -> H) {
+fn run_all<H: FnMut(&Case) -> String>(files: &[PathBuf], mut new_handler: impl FnMut() -> H) {
     let only = std::env::var("RAFT_SCRIPT").ok();
-    let mut faults = Vec::new();
+    let mut mismatches = Vec::new();
     for file in files
         .iter()
         .filter(|file| only.as_deref().is_none_or(|only| file.to_string_lossy().contains(only)))
     {
-        faults.extend(run(file, fresh()));
+        mismatches.extend(run(file, new_handler()));
     }
-    assert!(faults.is_empty(), "{} cases differ\n{}", faults.len(), faults.join("\n"));
+    assert!(
+        mismatches.is_empty(),
+        "{} cases differ\n{}",
+        mismatches.len(),
+        mismatches.join("\n")
+    );
 }
 
 #[test]
 #[ignore = "needs the shared directory"]
-fn needs_shared_quorum_scripts_of_go() {
-    let files = scripts_of_go("quorum", 4);
+fn needs_shared_go_quorum_scripts() {
+    let files = go_scripts("quorum", 4);
     run_all(&files, || quorum::handle);
 }
 
 #[test]
 #[ignore = "needs the shared directory"]
-fn needs_shared_confchange_scripts_of_go() {
-    let files = scripts_of_go("confchange", 9);
+fn needs_shared_go_confchange_scripts() {
+    let files = go_scripts("confchange", 9);
     run_all(&files, || {
         let mut env = confchange::Environment::new();
         move |case: &Case| env.handle(case)
@@ -68,19 +73,19 @@ fn needs_shared_confchange_scripts_of_go() {
 
 #[test]
 #[ignore = "needs the shared directory"]
-fn needs_shared_interaction_scripts_of_go() {
-    let files = scripts_of_go("interaction", 28);
-    run_all(&files, interact);
+fn needs_shared_go_interaction_scripts() {
+    let files = go_scripts("interaction", 28);
+    run_all(&files, interaction_handler);
 }
 
 #[test]
-fn interaction_scripts_of_ours() {
+fn local_interaction_scripts() {
     let files = scripts_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts/data"));
-    assert!(!files.is_empty(), "no scripts of ours");
-    run_all(&files, interact);
+    assert!(!files.is_empty(), "no scripts in tests/scripts/data");
+    run_all(&files, interaction_handler);
 }
 
-fn interact() -> impl FnMut(&Case) -> String {
+fn interaction_handler() -> impl FnMut(&Case) -> String {
     let mut env = interaction::Environment::default();
     move |case| env.handle(case)
 }

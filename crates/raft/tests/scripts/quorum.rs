@@ -22,9 +22,9 @@ pub fn handle(case: &Case) -> String {
     let order: Vec<u64> = incoming.iter().chain(outgoing.iter().flatten()).copied().collect();
     let plain = outgoing.is_none().then_some(&joint.incoming);
     match case.command.as_str() {
-        "committed" => committed(plain, &joint, &given(case, "idx", &order)),
+        "committed" => committed(plain, &joint, &values_by_voter(case, "idx", &order)),
         "vote" => {
-            let ballots: BTreeMap<u64, char> = given(case, "votes", &order);
+            let ballots: BTreeMap<u64, char> = values_by_voter(case, "votes", &order);
             vote(
                 plain,
                 &joint,
@@ -36,7 +36,7 @@ pub fn handle(case: &Case) -> String {
 }
 
 /// The values of argument `key` by voter, in the order in which the voters first appear. `_` means no value.
-fn given<T: FromStr>(case: &Case, key: &str, order: &[u64]) -> BTreeMap<u64, T> {
+fn values_by_voter<T: FromStr>(case: &Case, key: &str, order: &[u64]) -> BTreeMap<u64, T> {
     let mut ids: Vec<u64> = Vec::new();
     for id in order {
         if !ids.contains(id) {
@@ -52,14 +52,14 @@ fn given<T: FromStr>(case: &Case, key: &str, order: &[u64]) -> BTreeMap<u64, T> 
 fn committed(plain: Option<&Majority>, joint: &Joint, acked: &BTreeMap<u64, u64>) -> String {
     let lookup = |id: u64| acked.get(&id).copied();
     let index = joint.committed_index(lookup);
-    let turned = Joint {
+    let swapped = Joint {
         incoming: joint.outgoing.clone(),
         outgoing: joint.incoming.clone(),
     };
-    assert_eq!(turned.committed_index(lookup), index, "halves turned");
+    assert_eq!(swapped.committed_index(lookup), index, "halves swapped");
     let table = match plain {
         Some(majority) => {
-            assert_eq!(majority.committed_index(lookup), index, "joint with nothing");
+            assert_eq!(majority.committed_index(lookup), index, "joint with an empty half");
             let twice = Joint {
                 incoming: majority.clone(),
                 outgoing: majority.clone(),
@@ -75,13 +75,13 @@ fn committed(plain: Option<&Majority>, joint: &Joint, acked: &BTreeMap<u64, u64>
 fn vote(plain: Option<&Majority>, joint: &Joint, votes: &BTreeMap<u64, bool>) -> String {
     let lookup = |id: u64| votes.get(&id).copied();
     let result = joint.vote_result(lookup);
-    let turned = Joint {
+    let swapped = Joint {
         incoming: joint.outgoing.clone(),
         outgoing: joint.incoming.clone(),
     };
-    assert_eq!(turned.vote_result(lookup), result, "halves turned");
+    assert_eq!(swapped.vote_result(lookup), result, "halves swapped");
     if let Some(majority) = plain {
-        assert_eq!(majority.vote_result(lookup), result, "joint with nothing");
+        assert_eq!(majority.vote_result(lookup), result, "joint with an empty half");
     }
     format!("{result}\n")
 }

@@ -22,7 +22,7 @@ pub enum Caller {
 }
 
 impl Caller {
-    pub(crate) fn field(&self, name: &str) -> Option<&[u8]> {
+    pub(crate) fn metadata_value(&self, name: &str) -> Option<&[u8]> {
         match self {
             Caller::Grpc(context) => context.metadata.get(name),
             Caller::Gateway(metadata) => metadata.get(name).map(|value| &value[..]),
@@ -62,12 +62,12 @@ impl Caller {
 
     /// Whether the client requires a leader (`WithRequireLeader` in clientv3).
     pub fn needs_leader(&self) -> bool {
-        self.field("hasleader") == Some(b"true")
+        self.metadata_value("hasleader") == Some(b"true")
     }
 
     /// The `client-api-version` metadata, which labels a metric.
     pub fn client_version(&self) -> Option<&[u8]> {
-        self.field("client-api-version")
+        self.metadata_value("client-api-version")
     }
 
     fn peer(&self) -> Option<&Peer> {
@@ -91,7 +91,7 @@ impl Caller {
 
     /// The auth token, from etcd's `token` metadata or else from `authorization`, without a `Bearer ` prefix.
     pub fn token(&self) -> Option<&[u8]> {
-        let token = self.field("token").or_else(|| self.field("authorization"))?;
+        let token = self.metadata_value("token").or_else(|| self.metadata_value("authorization"))?;
         Some(token.strip_prefix(b"Bearer ").unwrap_or(token))
     }
 
@@ -100,7 +100,7 @@ impl Caller {
         let Caller::Grpc(context) = self else { return self.clone() };
         let mut metadata = http2::Metadata::new();
         for name in ["token", "authorization", "grpcgateway-accept"] {
-            if let Some(value) = self.field(name) {
+            if let Some(value) = self.metadata_value(name) {
                 metadata.push(name, value.to_vec());
             }
         }
@@ -124,13 +124,13 @@ impl Caller {
     /// calls through a JSON gateway: an external gateway presents its own certificate, not its client's.
     pub fn common_name(&self) -> Option<&str> {
         let peer = self.peer().filter(|peer| peer.tls)?;
-        let passed_on = self.field("grpcgateway-accept").is_some();
-        (!passed_on).then(|| peer.common_name.as_deref().unwrap_or_default())
+        let is_proxied = self.metadata_value("grpcgateway-accept").is_some();
+        (!is_proxied).then(|| peer.common_name.as_deref().unwrap_or_default())
     }
 }
 
 /// The status of a call that was dropped before its response: it timed out, or the client cancelled it.
-pub(crate) fn given_up(deadline: Option<Instant>) -> Status {
+pub(crate) fn cancellation_status(deadline: Option<Instant>) -> Status {
     if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
         Status::new(Code::DeadlineExceeded, "context deadline exceeded")
     } else {

@@ -14,7 +14,7 @@ use aws_lc_rs::signature::{
 use aws_lc_rs::{error::Unspecified, hmac};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use member::auth::Asker;
+use member::auth::AuthInfo;
 use serde::{Deserialize, Serialize};
 use telemetry::log::{self, error_field, field};
 
@@ -78,15 +78,15 @@ enum Signer {
 
 impl Signer {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Unspecified> {
-        let chance = SystemRandom::new();
+        let rng = SystemRandom::new();
         Ok(match self {
             Signer::Hmac(key) => hmac::sign(key, message).as_ref().to_vec(),
             Signer::Rsa(pair, encoding) => {
                 let mut signature = vec![0; pair.public_modulus_len()];
-                pair.sign(*encoding, &chance, message, &mut signature)?;
+                pair.sign(*encoding, &rng, message, &mut signature)?;
                 signature
             }
-            Signer::Ecdsa(pair) => pair.sign(&chance, message)?.as_ref().to_vec(),
+            Signer::Ecdsa(pair) => pair.sign(&rng, message)?.as_ref().to_vec(),
             Signer::Ed25519(pair) => pair.sign(message).as_ref().to_vec(),
         })
     }
@@ -130,7 +130,7 @@ struct Claims<'c> {
 
 /// The claims that verification reads. An external issuer may omit `exp` and `nbf`.
 #[derive(Deserialize)]
-struct Said {
+struct ReceivedClaims {
     username: String,
     revision: f64,
     exp: Option<f64>,
@@ -151,16 +151,18 @@ impl Jwt {
             .collect();
         let time_to_live = match option("ttl") {
             "" => DEFAULT_TIME_TO_LIVE,
-            text => compat::duration::GoDuration::parse(text).map_err(|error| problem(&error))?.to_std(),
+            text => compat::duration::GoDuration::parse(text)
+                .map_err(|error| invalid_options(&error))?
+                .to_std(),
         };
         let read = |name: &str| match option(name) {
             "" => Ok(Vec::new()),
-            file => std::fs::read(file).map_err(|error| problem(&format!("{file}: {error}"))),
+            file => std::fs::read(file).map_err(|error| invalid_options(&format!("{file}: {error}"))),
         };
         let (public, private) = (read("pub-key")?, read("priv-key")?);
         let name = option("sign-method");
         let method = METHODS.iter().find(|method| method.name == name);
-        let method = method.ok_or_else(|| problem(&"auth: invalid auth signature method"))?;
+        let method = method.ok_or_else(|| invalid_options(&"auth: invalid auth signature method"))?;
         if !unknown.is_empty() {
             log::warn("unknown JWT options", &[field("keys", unknown.join(","))]);
         }
@@ -179,21 +181,21 @@ impl Jwt {
         }
         let signer = (!private.is_empty()).then(|| signer(method, private)).transpose()?;
         let given = (!public.is_empty() && !is_secret).then(|| public_key(method, public)).transpose()?;
-        let own = signer.as_ref().and_then(Signer::public_key);
+        let derived = signer.as_ref().and_then(Signer::public_key);
         let jwt = Jwt {
             method,
             signer,
-            public_key: given.or(own),
+            public_key: given.or(derived),
             time_to_live,
         };
-        let fits = jwt.signer.as_ref().is_none_or(|signer| {
+        let keys_match = jwt.signer.as_ref().is_none_or(|signer| {
             let signature = signer.sign(b"probe");
-            signature.is_ok_and(|signature| jwt.is_signed(b"probe", &signature))
+            signature.is_ok_and(|signature| jwt.verify_signature(b"probe", &signature))
         });
-        if fits { Ok(jwt) } else { Err(KeyError::Mismatch) }
+        if keys_match { Ok(jwt) } else { Err(KeyError::Mismatch) }
     }
 
-    fn is_signed(&self, message: &[u8], signature: &[u8]) -> bool {
+    fn verify_signature(&self, message: &[u8], signature: &[u8]) -> bool {
         let verifier: &'static dyn VerificationAlgorithm = match (&self.method.kind, &self.signer) {
             (Kind::Hmac(_), Some(Signer::Hmac(key))) => return hmac::verify(key, message, signature).is_ok(),
             (Kind::Hmac(_), _) => return false,
@@ -208,7 +210,7 @@ impl Jwt {
     ///
     /// # Errors
     /// Only a public key is configured, or signing fails.
-    pub fn sign(&self, asker: &Asker, unix_seconds: u64) -> Result<String, Status> {
+    pub fn sign(&self, auth_info: &AuthInfo, unix_seconds: u64) -> Result<String, Status> {
         let Some(signer) = &self.signer else {
             let text = "auth: token signing attempted with verify-only key";
             return Err(Status::new(Code::Unknown, text));
@@ -221,8 +223,8 @@ impl Jwt {
         };
         let claims = Claims {
             exp: unix_seconds + self.time_to_live.as_secs(),
-            revision: asker.revision,
-            username: &asker.username,
+            revision: auth_info.revision,
+            username: &auth_info.username,
         };
         let signed = format!("{}.{}", part(serde_json::to_vec(&header)), part(serde_json::to_vec(&claims)));
         let signature = signer
@@ -232,28 +234,28 @@ impl Jwt {
     }
 
     /// Returns the token's user and auth revision, if its signature is valid and `exp` and `nbf` allow its use now.
-    pub fn verify(&self, token: &str, unix_seconds: u64) -> Option<Asker> {
+    pub fn verify(&self, token: &str, unix_seconds: u64) -> Option<AuthInfo> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.').filter(|(_, claims)| !claims.contains('.'))?;
         let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).ok();
         let header: Header = serde_json::from_slice(&decode(header)?).ok()?;
-        if header.alg != self.method.name || !self.is_signed(signed.as_bytes(), &decode(signature)?) {
+        if header.alg != self.method.name || !self.verify_signature(signed.as_bytes(), &decode(signature)?) {
             return None;
         }
-        let said: Said = serde_json::from_slice(&decode(claims)?).ok()?;
+        let received: ReceivedClaims = serde_json::from_slice(&decode(claims)?).ok()?;
         let now = unix_seconds as f64;
-        if said.exp.is_some_and(|end| now >= end) || said.nbf.is_some_and(|begin| now < begin) {
+        if received.exp.is_some_and(|end| now >= end) || received.nbf.is_some_and(|begin| now < begin) {
             return None;
         }
-        Some(Asker {
-            username: said.username,
-            revision: said.revision as u64,
+        Some(AuthInfo {
+            username: received.username,
+            revision: received.revision as u64,
         })
     }
 }
 
 /// Logs the cause, because etcd's error says only that the options are invalid.
-fn problem(error: &dyn std::fmt::Display) -> KeyError {
+fn invalid_options(error: &dyn std::fmt::Display) -> KeyError {
     log::error("problem loading JWT options", &[error_field(error)]);
     KeyError::Options
 }

@@ -13,15 +13,16 @@ use config::startup::Refusal;
 use member::auth::password;
 use telemetry::log::{self, field};
 
+pub use crate::deprecated::auth::*;
 pub use caller::Caller;
-pub(crate) use caller::given_up;
+pub(crate) use caller::cancellation_status;
 use jwt::Jwt;
 
 /// The number of random letters in a simple token.
-const SIMPLE_LETTERS: usize = 16;
+const SIMPLE_TOKEN_LENGTH: usize = 16;
 
 /// `--auth-token`.
-pub(crate) enum Tokens {
+pub(crate) enum TokenProvider {
     /// Random letters, which reach every member through the Raft log.
     Simple,
     Jwt(Box<Jwt>),
@@ -31,34 +32,36 @@ pub(crate) enum Tokens {
 
 /// The authentication settings, with their keys loaded.
 #[derive(Clone)]
-pub struct Proofs {
-    pub(crate) tokens: Arc<Tokens>,
+pub struct AuthConfig {
+    pub(crate) tokens: Arc<TokenProvider>,
     /// `--client-cert-auth`: the common name of a client certificate is the user name.
-    pub(crate) certificates: bool,
+    pub(crate) client_cert_auth: bool,
     /// `--bcrypt-cost`.
-    pub(crate) cost: u32,
+    pub(crate) bcrypt_cost: u32,
 }
 
-impl Proofs {
+impl AuthConfig {
     /// Reads the keys of `--auth-token`.
     ///
     /// # Errors
     /// `--auth-token` is malformed, or its keys cannot be used.
-    pub fn new(config: &Config) -> Result<Proofs, Refusal> {
-        let (kind, options) = options(&config.auth_token)?;
+    pub fn new(config: &Config) -> Result<AuthConfig, Refusal> {
+        let (kind, options) = parse_token_flag(&config.auth_token)?;
         let tokens = match kind {
             "simple" => {
                 log::warn("simple token is not cryptographically signed", &[]);
-                Tokens::Simple
+                TokenProvider::Simple
             }
-            "jwt" => Tokens::Jwt(Box::new(Jwt::new(&options).map_err(|error| Refusal::Start(error.to_string()))?)),
-            "" => Tokens::None,
+            "jwt" => {
+                TokenProvider::Jwt(Box::new(Jwt::new(&options).map_err(|error| Refusal::Start(error.to_string()))?))
+            }
+            "" => TokenProvider::None,
             _ => return Err(Refusal::Start(jwt::INVALID_OPTIONS.to_owned())),
         };
-        Ok(Proofs {
+        Ok(AuthConfig {
             tokens: Arc::new(tokens),
-            certificates: config.client_cert_auth,
-            cost: cost(config.bcrypt_cost),
+            client_cert_auth: config.client_cert_auth,
+            bcrypt_cost: valid_bcrypt_cost(config.bcrypt_cost),
         })
     }
 }
@@ -67,7 +70,7 @@ impl Proofs {
 type Options<'t> = Vec<(&'t str, &'t str)>;
 
 /// Parses `--auth-token`: `simple`, or `jwt,name=value,...`. A repeated name is an error.
-fn options(text: &str) -> Result<(&str, Options<'_>), Refusal> {
+fn parse_token_flag(text: &str) -> Result<(&str, Options<'_>), Refusal> {
     let mut parts = text.split(',');
     let kind = parts.next().unwrap_or_default();
     let mut options = Options::new();
@@ -82,7 +85,7 @@ fn options(text: &str) -> Result<(&str, Options<'_>), Refusal> {
 }
 
 /// Falls back to the default outside bcrypt's range of 4 to 31.
-fn cost(given: u64) -> u32 {
+fn valid_bcrypt_cost(given: u64) -> u32 {
     match u32::try_from(given) {
         Ok(cost @ 4..=31) => cost,
         _ => {
@@ -103,19 +106,19 @@ pub(crate) fn unix_seconds() -> u64 {
 }
 
 /// The random part of a simple token, from a cryptographically secure RNG.
-pub(crate) fn letters() -> String {
+pub(crate) fn random_token_prefix() -> String {
     const ALPHABET: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
-    let mut letters = String::with_capacity(SIMPLE_LETTERS);
-    while letters.len() < SIMPLE_LETTERS {
+    let mut prefix = String::with_capacity(SIMPLE_TOKEN_LENGTH);
+    while prefix.len() < SIMPLE_TOKEN_LENGTH {
         let mut bytes = [0; 32];
-        fill(&mut bytes);
+        fill_random(&mut bytes);
         // Rejects bytes from 208 (4 × 52) on, to avoid modulo bias.
-        let fair = bytes.iter().filter(|byte| **byte < 208).map(|byte| ALPHABET[*byte as usize % 52]);
-        letters.extend(fair.map(char::from).take(SIMPLE_LETTERS - letters.len()));
+        let unbiased = bytes.iter().filter(|byte| **byte < 208).map(|byte| ALPHABET[*byte as usize % 52]);
+        prefix.extend(unbiased.map(char::from).take(SIMPLE_TOKEN_LENGTH - prefix.len()));
     }
-    letters
+    prefix
 }
 
-pub(crate) fn fill(bytes: &mut [u8]) {
-    aws_lc_rs::rand::fill(bytes).expect("the system has random numbers");
+pub(crate) fn fill_random(bytes: &mut [u8]) {
+    aws_lc_rs::rand::fill(bytes).expect("the secure RNG is available");
 }

@@ -54,7 +54,7 @@ impl Driver {
             State::default()
         });
         state.parameters = settings.target.parameters().to_owned();
-        let wanted = uploader::Settings {
+        let uploader_settings = uploader::Settings {
             target: handle.target.clone(),
             meta: Meta {
                 cluster: node.cluster_id().0,
@@ -79,7 +79,7 @@ impl Driver {
         };
         Ok(Driver {
             node: node.clone(),
-            uploader: Uploader::new(wanted, state),
+            uploader: Uploader::new(uploader_settings, state),
             entries: WalEntries::new(settings.disk.clone(), settings.wal_dir.clone(), node.progress().clone()),
             lanes: Lane::ALL.into_iter().map(start_lane).collect::<io::Result<_>>()?,
             settings,
@@ -97,10 +97,10 @@ impl Driver {
                 if matches!(input, Input::Stop) {
                     stopped = Some(std::time::Instant::now());
                 }
-                self.take(input);
+                self.handle_input(input);
             }
             for effect in self.uploader.step(self.handle.started.elapsed(), &mut self.entries) {
-                self.carry_out(effect);
+                self.run_effect(effect);
             }
             let status = self.uploader.status();
             let (served, error) = status.served.clone();
@@ -115,7 +115,7 @@ impl Driver {
         }
     }
 
-    fn take(&mut self, input: Input) {
+    fn handle_input(&mut self, input: Input) {
         match input {
             Input::Observed(observation) => self.uploader.observe(&observation),
             Input::Finished(lane, result) => self.uploader.finish(self.handle.started.elapsed(), lane, result),
@@ -127,7 +127,7 @@ impl Driver {
         }
     }
 
-    fn carry_out(&self, effect: Effect) {
+    fn run_effect(&self, effect: Effect) {
         match effect {
             Effect::Start(lane, request) => self.lanes[lane as usize].send(request).expect("lanes outlive the driver"),
             Effect::Save(state) => {
@@ -136,8 +136,8 @@ impl Driver {
                 }
             }
             Effect::Log(Event { severity, message, fields }) => {
-                let own = fields.iter().map(|(name, value)| field(name, value));
-                let fields: Vec<_> = [field("target", &self.handle.target)].into_iter().chain(own).collect();
+                let event_fields = fields.iter().map(|(name, value)| field(name, value));
+                let fields: Vec<_> = [field("target", &self.handle.target)].into_iter().chain(event_fields).collect();
                 match severity {
                     Severity::Info => log::info(message, &fields),
                     Severity::Warning => log::warn(message, &fields),

@@ -15,12 +15,12 @@ const READERS: usize = 3;
 
 struct Reader {
     tail: Tail,
-    ahead: VecDeque<Entry>,
+    buffered: VecDeque<Entry>,
 }
 
 impl Reader {
     fn next_index(&self) -> u64 {
-        self.tail.next_index() - self.ahead.len() as u64
+        self.tail.next_index() - self.buffered.len() as u64
     }
 }
 
@@ -51,7 +51,7 @@ impl WalEntries {
         }
         Reader {
             tail: Tail::new(&self.disk, &self.dir, first),
-            ahead: VecDeque::new(),
+            buffered: VecDeque::new(),
         }
     }
 
@@ -76,15 +76,15 @@ impl Log for WalEntries {
         let mut reader = self.take_reader(first);
         let (mut entries, mut bytes) = (Vec::new(), 0);
         while reader.next_index() <= last && bytes < max_bytes {
-            if reader.ahead.is_empty() {
+            if reader.buffered.is_empty() {
                 match reader.tail.read((index.0, term.0), max_bytes - bytes) {
-                    Ok(read) => reader.ahead.extend(read),
+                    Ok(read) => reader.buffered.extend(read),
                     Err(error) if entries.is_empty() => return Err(self.classify(error, first)),
                     // The next read reports it.
                     Err(_) => break,
                 }
             }
-            let Some(entry) = reader.ahead.pop_front() else { break };
+            let Some(entry) = reader.buffered.pop_front() else { break };
             bytes += prost::Message::encoded_len(&entry);
             entries.push(entry);
         }

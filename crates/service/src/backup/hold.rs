@@ -8,7 +8,7 @@ use world::DynDisk;
 /// The maximum number of WAL segments (4 GB) that an unavailable target can hold back, regardless of `--max-wals`.
 const MAX_HELD: usize = 64;
 /// The backup leaves a quarter of the file system free.
-const FREE_SHARE: u64 = 4;
+const MIN_FREE_DIVISOR: u64 = 4;
 
 #[derive(Default)]
 pub struct WalHold {
@@ -17,7 +17,7 @@ pub struct WalHold {
 
 pub fn has_room(directory: &Path, bytes: u64) -> bool {
     let stat = rustix::fs::statvfs(directory);
-    stat.is_ok_and(|stat| stat.f_bavail >= stat.f_blocks / FREE_SHARE + bytes / stat.f_frsize.max(1))
+    stat.is_ok_and(|stat| stat.f_bavail >= stat.f_blocks / MIN_FREE_DIVISOR + bytes / stat.f_frsize.max(1))
 }
 
 impl WalHold {

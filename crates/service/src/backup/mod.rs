@@ -77,11 +77,11 @@ pub fn start(node: Arc<Node>, settings: Settings, hold: Arc<WalHold>) -> std::io
         field("keep", settings.keep),
     ];
     log::info("backing up continuously", &fields);
-    let named = settings
+    let history_warning = settings
         .target
         .history()
         .map(|name| format!("members choose their own history: /{name} is ignored"));
-    for warning in settings.target.warnings().iter().chain(&named) {
+    for warning in settings.target.warnings().iter().chain(&history_warning) {
         log::warn("part of --backup-to has no effect", &[field("problem", warning)]);
     }
     let ((inputs, received), (done, flushed)) = (channel(), channel());
@@ -170,7 +170,7 @@ impl BackupControl for Handle {
 /// Observes the member until it stops.
 async fn sample(node: Arc<Node>, handle: Handle) {
     loop {
-        let began = handle.started.elapsed();
+        let read_started = handle.started.elapsed();
         // The read continues after a timeout, so that a slow cluster still confirms.
         let mut confirmation =
             std::pin::pin!(async { node.progress().leader() != 0 && node.read_index().await.is_ok() });
@@ -180,7 +180,7 @@ async fn sample(node: Arc<Node>, handle: Handle) {
                 Err(_) => drop(handle.observe(&node, None)),
             }
         };
-        handle.observe(&node, is_confirmed.then_some(began));
+        handle.observe(&node, is_confirmed.then_some(read_started));
         tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
 }
@@ -211,7 +211,7 @@ async fn monitor(node: Arc<Node>, handle: Handle, spool_dir: PathBuf) {
             _ => {}
         }
         (previous, was_late) = (status, behind > LATE_SECONDS);
-        if handle.pinned.is_in_the_way(node.backend().size()) {
+        if handle.pinned.should_spool(node.backend().size()) {
             let (pinned, directory) = (handle.pinned.clone(), spool_dir.clone());
             tokio::task::spawn_blocking(move || pinned.spool(&directory));
         }

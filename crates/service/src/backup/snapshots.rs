@@ -21,11 +21,11 @@ use crate::node::Node;
 use crate::queues::CommitCommand;
 
 /// The size of one read from the database.
-const CHUNK: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 /// The database may grow by a quarter of its remaining quota while a view is pinned.
-const HEADROOM_SHARE: u64 = 4;
+const HEADROOM_DIVISOR: u64 = 4;
 /// An upload without progress for this long loses its view, which would block defragmentation.
-const STALL: Duration = Duration::from_secs(5);
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The spool file is synced in steps, so that its dirty pages do not delay the WAL's fsync.
 const SYNC_BYTES: u64 = 16 << 20;
 
@@ -62,7 +62,7 @@ impl Pinned {
             source: Source::View(view),
             uploaded: 0,
             progressed: Instant::now(),
-            max_database_size: database_size + node.quota().bytes().saturating_sub(database_size) / HEADROOM_SHARE,
+            max_database_size: database_size + node.quota().bytes().saturating_sub(database_size) / HEADROOM_DIVISOR,
         });
         let index = index.0;
         Ok(Position { index, revision })
@@ -75,7 +75,7 @@ impl Pinned {
     pub fn upload(&self, target: &Target, path: &str) -> io::Result<()> {
         let size = self.0.lock().as_ref().map_or(0, |image| image.size);
         let mut writer = snapshot::Writer::new(target.create_object(path, size)?);
-        let mut buffer = vec![0; CHUNK];
+        let mut buffer = vec![0; CHUNK_BYTES];
         while let Some(len) = self.read(&mut buffer)? {
             writer.write(&buffer[..len])?;
         }
@@ -86,7 +86,7 @@ impl Pinned {
     fn read(&self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
         let mut image = self.0.lock();
         let image = image.as_mut().ok_or_else(|| io::Error::other("no view is pinned"))?;
-        let chunk = &mut buffer[..(image.size - image.uploaded).min(CHUNK as u64) as usize];
+        let chunk = &mut buffer[..(image.size - image.uploaded).min(CHUNK_BYTES as u64) as usize];
         match &image.source {
             _ if chunk.is_empty() => return Ok(None),
             Source::View(view) => view.read_image(image.uploaded, chunk).map_err(io::Error::other)?,
@@ -98,8 +98,9 @@ impl Pinned {
     }
 
     /// Whether the view should be released now. Never blocks.
-    pub fn is_in_the_way(&self, database_size: u64) -> bool {
-        let is_costly = |image: &Image| database_size > image.max_database_size || image.progressed.elapsed() > STALL;
+    pub fn should_spool(&self, database_size: u64) -> bool {
+        let is_costly =
+            |image: &Image| database_size > image.max_database_size || image.progressed.elapsed() > STALL_TIMEOUT;
         let image = self.0.try_lock();
         let image = image.as_ref().and_then(|image| image.as_ref());
         image.is_some_and(|image| matches!(image.source, Source::View(_)) && is_costly(image))
@@ -121,12 +122,12 @@ fn spool(view: &ReadView, from: u64, size: u64, directory: &Path) -> io::Result<
     if !has_room(directory, size - from) {
         return Err(io::Error::other("it would leave less than a quarter of the data disk free"));
     }
-    let (file, mut buffer) = (tempfile::tempfile_in(directory)?, vec![0; CHUNK]);
-    for at in (from..size).step_by(CHUNK) {
-        let chunk = &mut buffer[..(size - at).min(CHUNK as u64) as usize];
+    let (file, mut buffer) = (tempfile::tempfile_in(directory)?, vec![0; CHUNK_BYTES]);
+    for at in (from..size).step_by(CHUNK_BYTES) {
+        let chunk = &mut buffer[..(size - at).min(CHUNK_BYTES as u64) as usize];
         view.read_image(at, chunk).map_err(io::Error::other)?;
         file.write_all_at(chunk, at)?;
-        if (at - from + CHUNK as u64).is_multiple_of(SYNC_BYTES) {
+        if (at - from + CHUNK_BYTES as u64).is_multiple_of(SYNC_BYTES) {
             file.sync_data()?;
         }
     }

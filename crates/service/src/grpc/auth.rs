@@ -9,13 +9,13 @@ use api::{Code, Error, Status};
 use bytes::Bytes;
 use http2::Encoded;
 use member::apply::Response;
-use member::auth::{AuthAnswer, check_name, password};
+use member::auth::{AuthResponse, check_name, password};
 use member::propose::Body;
 use member::request::{AuthRequest, Request};
 use telemetry::log::{self, error_field, field};
 
 use super::decode;
-use super::kv::unexpected;
+use super::kv::unexpected_response;
 use crate::auth::Caller;
 use crate::node::{Node, encode};
 
@@ -28,28 +28,31 @@ pub async fn propose(node: Arc<Node>, caller: Caller, body: Body, message: Bytes
     if let Request::Auth(AuthRequest::AuthRoleAdd(role)) = &request {
         check_name(&role.name)?;
     }
-    answer(&node, node.propose_for(&caller, body, &message).await?)
+    encode_response(&node, node.propose_for(&caller, body, &message).await?)
 }
 
-fn answer(node: &Node, response: Response) -> Result<Encoded, Status> {
-    let (revision, found) = match response {
-        Response::Auth(revision, found) => (revision, found),
-        other => return Err(unexpected(&other)),
+fn encode_response(node: &Node, response: Response) -> Result<Encoded, Status> {
+    let (revision, auth_response) = match response {
+        Response::Auth(revision, auth_response) => (revision, auth_response),
+        other => return Err(unexpected_response(&other)),
     };
     let header = Some(node.header(revision));
-    Ok(match found {
+    Ok(match auth_response {
         // The header is field 1 of every response, so all responses with only a header have the same encoding.
-        AuthAnswer::Done => Encoded::message(&pb::AuthEnableResponse { header }),
-        AuthAnswer::Status { enabled, revision } => Encoded::message(&pb::AuthStatusResponse {
+        AuthResponse::Done => Encoded::message(&pb::AuthEnableResponse { header }),
+        AuthResponse::Status { enabled, revision } => Encoded::message(&pb::AuthStatusResponse {
             header,
             enabled,
             auth_revision: revision,
         }),
         // UserList, RoleList and UserGet responses also share one encoding.
-        AuthAnswer::Names(users) => Encoded::message(&pb::AuthUserListResponse { header, users }),
-        AuthAnswer::Permissions(perm) => Encoded::message(&pb::AuthRoleGetResponse { header, perm }),
-        AuthAnswer::Authenticated { asker, simple_token } => {
-            let token = node.token_for(&asker, simple_token)?;
+        AuthResponse::Names(users) => Encoded::message(&pb::AuthUserListResponse { header, users }),
+        AuthResponse::Permissions(perm) => Encoded::message(&pb::AuthRoleGetResponse { header, perm }),
+        AuthResponse::Authenticated {
+            asker: auth_info,
+            simple_token,
+        } => {
+            let token = node.token_for(&auth_info, simple_token)?;
             Encoded::message(&pb::AuthenticateResponse { header, token })
         }
     })
@@ -62,7 +65,7 @@ pub async fn add_user(node: Arc<Node>, caller: Caller, message: Bytes) -> Result
     if !request.options.is_some_and(|options| options.no_password) {
         request.hashed_password = node.hash_password(&caller, std::mem::take(&mut request.password)).await?;
     }
-    answer(&node, node.propose_for(&caller, Body::AuthUserAdd, &encode(&request)).await?)
+    encode_response(&node, node.propose_for(&caller, Body::AuthUserAdd, &encode(&request)).await?)
 }
 
 /// Handles UserChangePassword. After a change to an empty password, no password authenticates the user.
@@ -71,7 +74,7 @@ pub async fn change_password(node: Arc<Node>, caller: Caller, message: Bytes) ->
     if !request.password.is_empty() {
         request.hashed_password = node.hash_password(&caller, std::mem::take(&mut request.password)).await?;
     }
-    answer(
+    encode_response(
         &node,
         node.propose_for(&caller, Body::AuthUserChangePassword, &encode(&request)).await?,
     )
@@ -84,41 +87,43 @@ pub async fn authenticate(node: Arc<Node>, caller: Caller, message: Bytes) -> Re
     node.read_index().await?;
     let deadline = Instant::now() + node.limits().request_timeout;
     loop {
-        let checked = check_password(&node, &caller, &request).await?;
+        let checked_revision = check_password(&node, &caller, &request).await?;
         let entry = pb::InternalAuthenticateRequest {
             name: request.name.clone(),
             password: String::new(),
-            simple_token: node.token_letters(),
+            simple_token: node.simple_token_prefix(),
         };
         let response = node.propose(Body::Authenticate, &encode(&entry)).await?;
         match &response {
-            Response::Auth(_, AuthAnswer::Authenticated { asker, .. }) if asker.revision != checked => {
+            Response::Auth(_, AuthResponse::Authenticated { asker: auth_info, .. })
+                if auth_info.revision != checked_revision =>
+            {
                 if Instant::now() >= deadline {
                     return Err(Error::AuthOldRevision.into());
                 }
                 log::info("revision when password checked became stale; retrying", &[]);
             }
-            _ => return answer(&node, response),
+            _ => return encode_response(&node, response),
         }
     }
 }
 
 /// Verifies the password, and returns the auth revision at which it was valid.
 async fn check_password(node: &Node, caller: &Caller, request: &pb::AuthenticateRequest) -> Result<u64, Status> {
-    let refused = |status: Status| {
+    let log_rejection = |status: Status| {
         if status != Status::from(Error::AuthNotEnabled) {
             let fields = [field("user", &request.name), error_field(&status.message)];
             log::warn("invalid authentication was requested", &fields);
         }
         status
     };
-    let (kept, revision) = node.auth().password_of(&request.name).map_err(refused)?;
+    let (stored_hash, revision) = node.auth().password_of(&request.name).map_err(log_rejection)?;
     let given = request.password.clone();
     // Verifying costs a bcrypt hash, which must not block a connection thread.
-    let compare = move || password::matches(&given, &kept);
+    let compare = move || password::matches(&given, &stored_hash);
     if node.pools().passwords.run(caller.client(), compare).await? {
         Ok(revision)
     } else {
-        Err(refused(Error::AuthFailed.into()))
+        Err(log_rejection(Error::AuthFailed.into()))
     }
 }

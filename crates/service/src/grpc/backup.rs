@@ -20,7 +20,7 @@ pub async fn snapshot(node: Arc<Node>) -> Result<Encoded, Status> {
     node.read_index().await?;
     tokio::select! {
         taken = backup.snapshot() => taken.map_err(|error| Status::new(Code::Aborted, error))?,
-        () = node.leaves() => return Err(Error::Stopped.into()),
+        () = node.wait_leaving() => return Err(Error::Stopped.into()),
     }
     Ok(Encoded::message(&backup.report()))
 }

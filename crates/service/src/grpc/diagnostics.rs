@@ -35,15 +35,15 @@ pub async fn space(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: SpaceRequest = decode(message)?;
     let mut space = node.store().space(&request.prefix, key_name);
     let table = node.prefix_quotas().table();
-    let mut inner = HashMap::new();
+    let mut nested_shares = HashMap::new();
     for quota in table.quotas() {
-        let share = inner.entry(row_under(quota.prefix, &request.prefix)).or_insert(0.0);
+        let share = nested_shares.entry(row_under(quota.prefix, &request.prefix)).or_insert(0.0);
         *share = quota.share().max(*share);
     }
     for row in &mut space.rows {
         let prefix = parse_escaped(&row.name);
         let shares = table.covering(&prefix).map(|quota| quota.share());
-        let fullest = shares.chain(inner.get(&*prefix).copied()).reduce(f64::max);
+        let fullest = shares.chain(nested_shares.get(&*prefix).copied()).reduce(f64::max);
         row.quota_permille = fullest.map(|share| (share * 1000.0).round() as u64);
     }
     Ok(Encoded::message(&space))
@@ -81,17 +81,17 @@ pub async fn traffic(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status>
             "too many traffic samples are running; stop another etcdctl top",
         )
     };
-    let (sample, begun) = (
+    let (sample, started) = (
         node.recorder().traffic.sample(by, &request.prefix).ok_or_else(busy)?,
         Instant::now(),
     );
     tokio::select! {
         () = tokio::time::sleep(Duration::from_millis(request.duration_ms)) => {}
-        () = node.leaves() => return Err(Error::Stopped.into()),
+        () = node.wait_leaving() => return Err(Error::Stopped.into()),
     }
     node.count_watch_lag();
     Ok(Encoded::message(&TrafficResponse {
-        duration_ms: begun.elapsed().as_millis() as u64,
+        duration_ms: started.elapsed().as_millis() as u64,
         ..sample.finish()
     }))
 }

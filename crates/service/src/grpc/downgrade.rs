@@ -44,10 +44,10 @@ pub async fn downgrade(node: Arc<Node>, message: Bytes) -> Result<Encoded, Statu
 /// Returns the target version, if it is one minor version below the cluster's and no downgrade is in progress.
 async fn validate(node: &Node, text: &str) -> Result<Version, Status> {
     let parsed = text.parse().or_else(|_| format!("{text}.0").parse::<Version>());
-    let target = parsed.map_err(|_| Error::WrongDowngradeVersionFormat)?.whole_minor();
+    let target = parsed.map_err(|_| Error::WrongDowngradeVersionFormat)?.without_patch();
     node.read_index().await?;
-    let now = node.cluster().version().ok_or(Error::ClusterVersionUnavailable)?;
-    if target.major != now.major || Some(target.minor) != now.minor.checked_sub(1) {
+    let current = node.cluster().version().ok_or(Error::ClusterVersionUnavailable)?;
+    if target.major != current.major || Some(target.minor) != current.minor.checked_sub(1) {
         return Err(Error::InvalidDowngradeTargetVersion.into());
     }
     if node.cluster().downgrade().enabled {

@@ -9,20 +9,20 @@ use http2::{Encoded, Reply, Route};
 use tokio::sync::mpsc;
 
 use super::Services;
+use super::call_metrics::CallMetrics;
 use super::status::from_transport;
-use super::streams::{Answers, Requests};
-use super::tally::Tally;
+use super::streams::{Requests, Responses};
 use crate::auth::Caller;
 
-fn unknown(path: &str) -> Status {
+fn unknown_method(path: &str) -> Status {
     Status::new(Code::Unimplemented, format!("no method {path}"))
 }
 
 impl Services {
-    fn find(&self, path: &str) -> Option<usize> {
+    fn method_index(&self, path: &str) -> Option<usize> {
         let (service, method) = path.strip_prefix('/')?.split_once('/')?;
         match http2::Service::route(self, service, method) {
-            Route::Unary(number) | Route::Stream(number) => Some(number as usize),
+            Route::Unary(index) | Route::Stream(index) => Some(index as usize),
             Route::UnknownMethod | Route::UnknownService => None,
         }
     }
@@ -30,30 +30,30 @@ impl Services {
 
 impl Rpc for Services {
     fn denied(&self, call: Call, reason: &'static str) {
-        if let Some(number) = self.find(call.path) {
+        if let Some(index) = self.method_index(call.path) {
             let (caller, error) = (Caller::Gateway(call.metadata), Status::new(api::Code::PermissionDenied, reason));
             self.node
-                .record_call(&member::methods::METHODS[number], &caller, &Bytes::new(), Some(&error), None);
+                .record_call(&member::methods::METHODS[index], &caller, &Bytes::new(), Some(&error), None);
         }
     }
 
     fn unary(&self, call: Call, request: Bytes) -> BoxFuture<Result<Encoded, Status>> {
-        let Some(number) = self.find(call.path) else {
-            return Box::pin(std::future::ready(Err(unknown(call.path))));
+        let Some(index) = self.method_index(call.path) else {
+            return Box::pin(std::future::ready(Err(unknown_method(call.path))));
         };
-        let tally = Tally::begin(self.node.metrics(), number);
-        tally.received(request.len());
-        let reply = self.answer(number, Caller::Gateway(call.metadata), request);
+        let metrics = CallMetrics::begin(self.node.metrics(), index);
+        metrics.received(request.len());
+        let reply = self.handle_unary(index, Caller::Gateway(call.metadata), request);
         Box::pin(async move {
             let result = match reply {
                 Reply::Ready(result) => result,
                 Reply::Later(future) => future.await,
             };
             let result = result.map_err(from_transport);
-            if let Ok(answer) = &result {
-                tally.sent(answer.len());
+            if let Ok(response) = &result {
+                metrics.sent(response.len());
             }
-            tally.answered(&result);
+            metrics.set_result(&result);
             result
         })
     }
@@ -62,20 +62,20 @@ impl Rpc for Services {
         &self,
         call: Call,
         requests: mpsc::Receiver<Bytes>,
-        answers: mpsc::Sender<Bytes>,
+        responses: mpsc::Sender<Bytes>,
     ) -> BoxFuture<Result<(), Status>> {
-        let Some(number) = self.find(call.path) else {
-            return Box::pin(std::future::ready(Err(unknown(call.path))));
+        let Some(index) = self.method_index(call.path) else {
+            return Box::pin(std::future::ready(Err(unknown_method(call.path))));
         };
-        let tally = Arc::new(Tally::begin(self.node.metrics(), number));
-        let (requests, answers) = (
-            Requests::Gateway(requests, Some(tally.clone())),
-            Answers::Gateway(answers, Some(tally.clone())),
+        let metrics = Arc::new(CallMetrics::begin(self.node.metrics(), index));
+        let (requests, responses) = (
+            Requests::Gateway(requests, Some(metrics.clone())),
+            Responses::Gateway(responses, Some(metrics.clone())),
         );
-        let running = self.run(number, Caller::Gateway(call.metadata), requests, answers);
+        let running = self.handle_stream(index, Caller::Gateway(call.metadata), requests, responses);
         Box::pin(async move {
             let result = running.await.map_err(from_transport);
-            tally.answered(&result);
+            metrics.set_result(&result);
             result
         })
     }

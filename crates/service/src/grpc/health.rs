@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http2::Encoded;
 
 use super::decode;
-use super::streams::{Answers, Requests};
+use super::streams::{Requests, Responses};
 
 /// As in etcd, the only known service name is the empty one, which stands for the whole server.
 const SERVICES: [&str; 1] = [""];
@@ -35,17 +35,17 @@ pub fn list() -> Result<Encoded, Status> {
 }
 
 /// Sends the status once and keeps the stream open. The status never changes.
-pub async fn watch(mut requests: Requests, answers: Answers) -> Result<(), Status> {
-    let request: HealthCheckRequest = decode(requests.only().await?)?;
+pub async fn watch(mut requests: Requests, responses: Responses) -> Result<(), Status> {
+    let request: HealthCheckRequest = decode(requests.single().await?)?;
     let known = SERVICES.contains(&request.service.as_str());
     let status = if known {
         ServingStatus::Serving
     } else {
         ServingStatus::ServiceUnknown
     };
-    answers
+    responses
         .send(Encoded::message(&HealthCheckResponse { status: status as i32 }))
         .await?;
-    answers.closed().await;
+    responses.closed().await;
     Ok(())
 }

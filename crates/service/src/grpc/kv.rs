@@ -9,9 +9,9 @@ use std::time::Instant;
 use api::pb::etcdserverpb as pb;
 use api::{Code, Status};
 use bytes::Bytes;
-use http2::{Again, Encoded, Reply};
+use http2::{Encoded, Regenerator, Reply};
 use member::apply::Response;
-use member::auth::{Asker, Auth};
+use member::auth::{Auth, AuthInfo};
 use member::propose::Body;
 use member::quota;
 use member::request::Request;
@@ -19,93 +19,97 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use recorder::Counts;
 use telemetry::metrics::RequestType;
 
-use super::slow::Watched;
-use super::streams::{Answers, Requests};
-use super::{Method, decode, later, ready, to_transport};
+use super::streams::{Requests, Responses};
+use super::tracker::RequestTracker;
+use super::{Method, decode, reply_later, reply_now, to_transport};
 use crate::auth::Caller;
 use crate::node::{Node, store_error};
 use crate::queues::{Client, Pool};
 
 /// The bytes of a chunked response that are encoded up front: about a client's initial flow control window.
-const BEGINNING_BYTES: usize = 64 << 10;
+const FIRST_CHUNK_BYTES: usize = 64 << 10;
 /// A response up to this size is encoded in full, unless unread responses fill half of the response budget.
-const WHOLE_BYTES: usize = 8 << 20;
+const MAX_UNCHUNKED_BYTES: usize = 8 << 20;
 /// The rest of a chunked response is encoded in chunks of this size, as the client reads.
 const CHUNK_BYTES: usize = 1 << 20;
 /// A read that visits more keys runs on the export threads. Kubernetes' largest page has 10,000.
 pub(super) const EXPORT_KEYS: u64 = 10_001;
 
 /// Handles Range. A short read that needs neither a read index nor a permission check completes without a future.
-pub fn range(node: &Arc<Node>, mut watched: Watched, caller: Caller, message: Bytes) -> Reply {
-    let request = match checked_range(message) {
+pub fn range(node: &Arc<Node>, mut tracker: RequestTracker, caller: Caller, message: Bytes) -> Reply {
+    let request = match decode_range(message) {
         Ok(request) => request,
-        Err(status) => return ready(watched, Err(status)),
+        Err(status) => return reply_now(tracker, Err(status)),
     };
-    let now = (request.serializable || node.reads_are_local()) && !node.auth().is_enabled();
-    let begun = watched.reads(RequestType::Range);
-    if now && let Some(result) = range_at_once(node, &request, begun).transpose() {
-        return ready(watched, result);
+    let tries_inline = (request.serializable || node.reads_are_local()) && !node.auth().is_enabled();
+    let started = tracker.mark_read(RequestType::Range);
+    if tries_inline && let Some(result) = try_range_inline(node, &request, started).transpose() {
+        return reply_now(tracker, result);
     }
     let node = node.clone();
-    later(watched, async move { range_later(node, &caller, request, now).await })
+    reply_later(tracker, async move { range_async(node, &caller, request, tries_inline).await })
 }
 
 /// Waits for a read index if necessary, and reads under a permission check. `is_known_large` means that an inline read
 /// was already tried.
-async fn range_later(
+async fn range_async(
     node: Arc<Node>,
     caller: &Caller,
     request: pb::RangeRequest,
-    long: bool,
+    is_known_large: bool,
 ) -> Result<Encoded, Status> {
     if !request.serializable {
         node.read_index().await?;
     }
-    let check = |auth: &Auth, asker: &Asker| auth.check_read(asker, &request.key, &request.range_end);
-    let read = || range_from_here(node.clone(), caller.client(), request.clone(), long);
-    node.answer_to(caller, check, read).await
+    let check = |auth: &Auth, auth_info: &AuthInfo| auth.check_read(auth_info, &request.key, &request.range_end);
+    let read = || range_local(node.clone(), caller.client(), request.clone(), is_known_large);
+    node.read_authorized(caller, check, read).await
 }
 
 /// Reads the local store. A short read runs in the connection's task. Any other runs on a thread pool, so that it
 /// blocks neither this connection's other calls nor other connections.
-async fn range_from_here(
+async fn range_local(
     node: Arc<Node>,
     client: Client,
     request: pb::RangeRequest,
-    long: bool,
+    is_known_large: bool,
 ) -> Result<Encoded, Status> {
-    if !long && let Some(answer) = range_at_once(&node, &request, Instant::now())? {
-        return Ok(answer);
+    if !is_known_large && let Some(response) = try_range_inline(&node, &request, Instant::now())? {
+        return Ok(response);
     }
-    let (here, pool) = (node.clone(), pool_for(&node, [&request])?);
+    let (task_node, pool) = (node.clone(), pool_for(&node, [&request])?);
     let read = move || {
-        let begun = Instant::now();
+        let started = Instant::now();
         let first = |len| match len {
-            _ if !client.reads_frames() => len,
-            ..=WHOLE_BYTES if !http2::is_crowded() => len,
-            _ => BEGINNING_BYTES,
+            _ if !client.supports_chunked_responses() => len,
+            ..=MAX_UNCHUNKED_BYTES if !http2::is_response_budget_low() => len,
+            _ => FIRST_CHUNK_BYTES,
         };
-        let opened = here.store().open_range(request, here.header_without_revision(), first);
-        here.metrics().mvcc_range_total.inc();
-        here.metrics().range_took(opened.is_ok(), begun.elapsed());
+        let opened = task_node.store().open_range(request, task_node.header_without_revision(), first);
+        task_node.metrics().mvcc_range_total.inc();
+        task_node.metrics().range_took(opened.is_ok(), started.elapsed());
         opened.map_err(store_error)
     };
     let mvcc::OpenRange { first, len, cursor } = pool.run(client, read).await??;
-    let (first, cursor) = (Encoded::from_pieces(first), Arc::new(cursor));
+    let (first, cursor) = (Encoded::from_chunks(first), Arc::new(cursor));
     let (missing, pool) = (len - first.len(), node.pools().reads.clone());
-    let chunks = Again::in_chunks(move |offset| {
+    let chunks = Regenerator::in_chunks(move |offset| {
         let (pool, cursor) = (pool.clone(), cursor.clone());
         Box::pin(async move {
             let read = move || cursor.read(offset, CHUNK_BYTES).map_err(store_error);
-            pool.run(client, read).await.flatten().map(Encoded::from_pieces).map_err(to_retry)
+            pool.run(client, read)
+                .await
+                .flatten()
+                .map(Encoded::from_chunks)
+                .map_err(to_retryable)
         })
     });
-    Ok(first.begins(missing, len, chunks))
+    Ok(first.partial(missing, len, chunks))
 }
 
 /// gRPC clients cannot read a status in the middle of a message. A read has no effect, so the client is told to send it
 /// again, and then gets either the data or the real error, such as "compacted".
-fn to_retry(status: Status) -> http2::Status {
+fn to_retryable(status: Status) -> http2::Status {
     to_transport(status.unprocessed())
 }
 
@@ -124,53 +128,53 @@ fn pool_for<'n, 'r>(
 }
 
 /// Lets the transport evict an unread message: `encode` rebuilds it on the read pool when the client reads again.
-fn again(
+fn reencoder(
     node: Arc<Node>,
     client: Client,
-    make: impl Fn(&Node) -> Result<Encoded, Status> + Send + Sync + 'static,
-) -> Again {
-    let make = Arc::new(make);
-    Again::new(move || {
-        let (node, make) = (node.clone(), make.clone());
+    encode: impl Fn(&Node) -> Result<Encoded, Status> + Send + Sync + 'static,
+) -> Regenerator {
+    let encode = Arc::new(encode);
+    Regenerator::new(move || {
+        let (node, encode) = (node.clone(), encode.clone());
         Box::pin(async move {
-            let here = node.clone();
-            let made = node.pools().reads.run(client, move || make(&here)).await;
-            made.and_then(|made| made).map_err(to_retry)
+            let task_node = node.clone();
+            let encoded = node.pools().reads.run(client, move || encode(&task_node)).await;
+            encoded.and_then(|encoded| encoded).map_err(to_retryable)
         })
     })
 }
 
-fn checked_range(message: Bytes) -> Result<pb::RangeRequest, Status> {
+fn decode_range(message: Bytes) -> Result<pb::RangeRequest, Status> {
     let request: pb::RangeRequest = decode(message)?;
     mvcc::check::range(&request)?;
     Ok(request)
 }
 
 /// Reads in the calling task. `None` if the read is too large for that.
-fn range_at_once(node: &Node, request: &pb::RangeRequest, begun: Instant) -> Result<Option<Encoded>, Status> {
-    let Some(found) = node.store().range_at_once(request).transpose() else {
+fn try_range_inline(node: &Node, request: &pb::RangeRequest, started: Instant) -> Result<Option<Encoded>, Status> {
+    let Some(found) = node.store().range_if_short(request).transpose() else {
         return Ok(None);
     };
-    let header = node.header(found.as_ref().map_or(0, |answer| answer.revision));
-    encode_range(node, found, header, begun).map(Some)
+    let header = node.header(found.as_ref().map_or(0, |response| response.revision));
+    finish_range(node, found, header, started).map(Some)
 }
 
-fn encode_answer(answer: &mvcc::RangeAnswer, header: pb::ResponseHeader) -> Encoded {
-    if answer.len_hint() <= mvcc::PIECE_BYTES {
-        return Encoded::from(answer.encode(header));
+fn encode_range_response(response: &mvcc::RangeResult, header: pb::ResponseHeader) -> Encoded {
+    if response.len_hint() <= mvcc::CHUNK_BYTES {
+        return Encoded::from(response.encode(header));
     }
-    Encoded::from_pieces(answer.encode_in_pieces(Some(header)))
+    Encoded::from_chunks(response.encode_chunks(Some(header)))
 }
 
-fn encode_range(
+fn finish_range(
     node: &Node,
-    found: Result<mvcc::RangeAnswer, mvcc::MvccError>,
+    found: Result<mvcc::RangeResult, mvcc::MvccError>,
     header: pb::ResponseHeader,
-    begun: Instant,
+    started: Instant,
 ) -> Result<Encoded, Status> {
-    let result = found.map(|answer| encode_answer(&answer, header));
+    let result = found.map(|response| encode_range_response(&response, header));
     node.metrics().mvcc_range_total.inc();
-    node.metrics().range_took(result.is_ok(), begun.elapsed());
+    node.metrics().range_took(result.is_ok(), started.elapsed());
     result.map_err(store_error)
 }
 
@@ -179,11 +183,11 @@ pub async fn range_stream(
     node: Arc<Node>,
     caller: Caller,
     mut requests: Requests,
-    answers: Answers,
+    responses: Responses,
 ) -> Result<(), Status> {
-    let message = requests.only().await?;
+    let message = requests.single().await?;
     if let Some(tracer) = node.tracer() {
-        tracer.note(&caller, Method::RangeStream, &message);
+        tracer.trace_message(&caller, Method::RangeStream, &message);
     }
     let request: pb::RangeRequest = decode(message.clone())?;
     mvcc::check::range(&request)?;
@@ -197,20 +201,22 @@ pub async fn range_stream(
     if !request.serializable {
         node.read_index().await?;
     }
-    let check = |auth: &Auth, asker: &Asker| auth.check_read(asker, &request.key, &request.range_end);
+    let check = |auth: &Auth, auth_info: &AuthInfo| auth.check_read(auth_info, &request.key, &request.range_end);
     // Opening the stream fixes the revision of all its chunks.
-    let begin = || std::future::ready(Ok(node.store().range_stream(request.clone())));
-    let begun = node.answer_to(&caller, check, begin).await;
-    node.audit_stream(Method::RangeStream, &caller, &message, &begun);
-    let mut chunks = begun?;
+    let open = || std::future::ready(Ok(node.store().range_stream(request.clone())));
+    let opened = node.read_authorized(&caller, check, open).await;
+    node.audit_stream(Method::RangeStream, &caller, &message, &opened);
+    let mut chunks = opened?;
     let client = caller.client();
     loop {
         // The next chunk is read only when the client can accept it, so a stalled client holds no thread and at most
         // one chunk.
-        answers.ready().await?;
-        let here = node.clone();
+        responses.ready().await?;
+        let task_node = node.clone();
         let next = move || {
-            let chunk = chunks.next().map(|chunk| chunk.map(|chunk| stream_answer(&here, client, chunk)));
+            let chunk = chunks
+                .next()
+                .map(|chunk| chunk.map(|chunk| stream_message(&task_node, client, chunk)));
             (chunks, chunk)
         };
         let chunk;
@@ -220,40 +226,40 @@ pub async fn range_stream(
         };
         counts.response_bytes = chunk.len() as u64;
         traffic.count(&request.key, &account, &std::mem::take(&mut counts));
-        answers.send(chunk).await?;
+        responses.send(chunk).await?;
     }
 }
 
 /// Encodes one message of a RangeStream. A large one can be evicted while unread, and rebuilt from the store.
-fn stream_answer(node: &Arc<Node>, client: Client, chunk: mvcc::RangeChunk) -> Encoded {
+fn stream_message(node: &Arc<Node>, client: Client, chunk: mvcc::RangeChunk) -> Encoded {
     let mvcc::RangeChunk { kvs, request, end } = chunk;
     let header = node.header(end.as_ref().map_or(0, |end| end.revision));
-    let answer = encode_chunk(header, kvs, end.clone());
-    if answer.len() < mvcc::PIECE_BYTES {
-        return answer;
+    let response = encode_chunk(header, kvs, end.clone());
+    if response.len() < mvcc::CHUNK_BYTES {
+        return response;
     }
-    let len = answer.len();
-    let read = move |here: &Node| {
-        let found = here.store().range(&request).map_err(store_error)?;
+    let len = response.len();
+    let read = move |task_node: &Node| {
+        let found = task_node.store().range(&request).map_err(store_error)?;
         Ok(encode_chunk(header, found.kvs, end.clone()))
     };
-    answer.renewable(len, again(node.clone(), client, read))
+    response.regenerable(len, reencoder(node.clone(), client, read))
 }
 
 /// Frames the stored key-value bytes as a `RangeStreamResponse`. Only the last message, which has `end`, also carries
 /// the header and the other fields.
-fn encode_chunk(header: pb::ResponseHeader, kvs: Vec<Bytes>, end: Option<mvcc::RangeAnswer>) -> Encoded {
+fn encode_chunk(header: pb::ResponseHeader, kvs: Vec<Bytes>, end: Option<mvcc::RangeResult>) -> Encoded {
     const RANGE_RESPONSE: u32 = 1;
     let header = end.is_some().then_some(header);
-    let answer = mvcc::RangeAnswer {
+    let response = mvcc::RangeResult {
         kvs,
         ..end.unwrap_or_default()
     };
-    let pieces = answer.encode_in_pieces(header);
+    let parts = response.encode_chunks(header);
     let mut message = Encoded::builder();
     encode_key(RANGE_RESPONSE, WireType::LengthDelimited, message.buffer());
-    encode_varint(pieces.iter().map(Bytes::len).sum::<usize>() as u64, message.buffer());
-    pieces.iter().for_each(|piece| message.share(piece));
+    encode_varint(parts.iter().map(Bytes::len).sum::<usize>() as u64, message.buffer());
+    parts.iter().for_each(|part| message.share(part));
     message.finish()
 }
 
@@ -263,11 +269,11 @@ pub async fn put(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Enco
     mvcc::check::put(&request)?;
     node.check_quota(quota::put_cost(&request)).await?;
     match node.write_keys(&caller, Request::Put(request), message).await? {
-        Response::Put(mut answer) => {
-            node.complete(&mut answer.header);
-            Ok(Encoded::message(&answer))
+        Response::Put(mut response) => {
+            node.fill_header(&mut response.header);
+            Ok(Encoded::message(&response))
         }
-        other => Err(unexpected(&other)),
+        other => Err(unexpected_response(&other)),
     }
 }
 
@@ -276,33 +282,33 @@ pub async fn delete_range(node: Arc<Node>, caller: Caller, message: Bytes) -> Re
     let request: pb::DeleteRangeRequest = decode(message.clone())?;
     mvcc::check::delete(&request)?;
     match node.write_keys(&caller, Request::DeleteRange(request), message).await? {
-        Response::DeleteRange(mut answer) => {
-            node.complete(&mut answer.header);
-            Ok(Encoded::message(&answer))
+        Response::DeleteRange(mut response) => {
+            node.fill_header(&mut response.header);
+            Ok(Encoded::message(&response))
         }
-        other => Err(unexpected(&other)),
+        other => Err(unexpected_response(&other)),
     }
 }
 
 /// Handles Txn. A read-only transaction bypasses the Raft log, like a Range.
-pub fn txn(node: &Arc<Node>, mut watched: Watched, caller: Caller, message: Bytes) -> Reply {
+pub fn txn(node: &Arc<Node>, mut tracker: RequestTracker, caller: Caller, message: Bytes) -> Reply {
     let request: pb::TxnRequest = match api::nested::check_depth(&message).and_then(|()| decode(message.clone())) {
         Ok(request) => request,
-        Err(status) => return ready(watched, Err(status)),
+        Err(status) => return reply_now(tracker, Err(status)),
     };
     if let Err(error) = mvcc::check::txn(&request, node.limits().max_txn_ops) {
-        return ready(watched, Err(error.into()));
+        return reply_now(tracker, Err(error.into()));
     }
     let node = node.clone();
     if mvcc::Store::is_read_only(&request) {
-        watched.reads(RequestType::ReadonlyTxn);
-        return later(watched, async move { read_txn(node, &caller, request).await });
+        tracker.mark_read(RequestType::ReadonlyTxn);
+        return reply_later(tracker, async move { read_txn(node, &caller, request).await });
     }
-    later(watched, async move {
+    reply_later(tracker, async move {
         node.check_quota(quota::txn_cost(&request)).await?;
         match node.write_keys(&caller, Request::Txn(request), message).await? {
-            Response::Txn(answer) => Ok(finish_txn(&node, answer)),
-            other => Err(unexpected(&other)),
+            Response::Txn(response) => Ok(finish_txn(&node, response)),
+            other => Err(unexpected_response(&other)),
         }
     })
 }
@@ -311,33 +317,33 @@ async fn read_txn(node: Arc<Node>, caller: &Caller, request: pb::TxnRequest) -> 
     if !is_serializable(&request) {
         node.read_index().await?;
     }
-    let check = |auth: &Auth, asker: &Asker| auth.check_txn(asker, &request, node.lessor());
-    node.answer_to(caller, check, || txn_from_here(node.clone(), caller.client(), request.clone()))
+    let check = |auth: &Auth, auth_info: &AuthInfo| auth.check_txn(auth_info, &request, node.lessor());
+    node.read_authorized(caller, check, || txn_local(node.clone(), caller.client(), request.clone()))
         .await
 }
 
-async fn txn_from_here(node: Arc<Node>, client: Client, request: pb::TxnRequest) -> Result<Encoded, Status> {
-    if let Some(answer) = node.store().txn_at_once(&request).map_err(store_error)? {
-        count_reads(&node, &request, &answer);
-        return Ok(finish_txn(&node, answer));
+async fn txn_local(node: Arc<Node>, client: Client, request: pb::TxnRequest) -> Result<Encoded, Status> {
+    if let Some(response) = node.store().txn_if_short(&request).map_err(store_error)? {
+        count_reads(&node, &request, &response);
+        return Ok(finish_txn(&node, response));
     }
     let ranges = request.success.iter().chain(&request.failure).filter_map(|op| match &op.request {
         Some(pb::request_op::Request::RequestRange(range)) => Some(range),
         _ => None,
     });
     let pool = pool_for(&node, ranges)?;
-    let here = node.clone();
+    let task_node = node.clone();
     let read = move || {
-        let answer = here.store().txn(&request).map_err(store_error)?;
-        count_reads(&here, &request, &answer);
-        Ok(finish_txn(&here, answer))
+        let response = task_node.store().txn(&request).map_err(store_error)?;
+        count_reads(&task_node, &request, &response);
+        Ok(finish_txn(&task_node, response))
     };
     pool.run(client, read).await?
 }
 
 /// Updates the MVCC metrics. Each comparison counts as a range.
-fn count_reads(node: &Node, request: &pb::TxnRequest, answer: &pb::TxnResponse) {
-    let ranges = request.compare.len() + answer.responses.len();
+fn count_reads(node: &Node, request: &pb::TxnRequest, response: &pb::TxnResponse) {
+    let ranges = request.compare.len() + response.responses.len();
     node.metrics().mvcc_range_total.add(ranges as u64);
     if ranges > 1 {
         node.metrics().mvcc_txn_total.inc();
@@ -352,9 +358,9 @@ fn is_serializable(request: &pb::TxnRequest) -> bool {
         && ops.all(|op| matches!(&op.request, Some(pb::request_op::Request::RequestRange(range)) if range.serializable))
 }
 
-fn finish_txn(node: &Node, mut answer: pb::TxnResponse) -> Encoded {
-    node.complete(&mut answer.header);
-    Encoded::message(&answer)
+fn finish_txn(node: &Node, mut response: pb::TxnResponse) -> Encoded {
+    node.fill_header(&mut response.header);
+    Encoded::message(&response)
 }
 
 /// Handles Compact. With `physical`, it responds once the compacted revisions are deleted from the database. As in
@@ -363,18 +369,18 @@ pub async fn compact(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status>
     // The applier validates the revision. Decoding here keeps malformed requests out of the Raft log.
     let request: pb::CompactionRequest = decode(message.clone())?;
     match node.propose(Body::Compaction, &message).await? {
-        Response::Compaction(mut answer) => {
+        Response::Compaction(mut response) => {
             if request.physical {
                 node.compacted(request.revision).await?;
             }
-            node.complete(&mut answer.header);
-            Ok(Encoded::message(&answer))
+            node.fill_header(&mut response.header);
+            Ok(Encoded::message(&response))
         }
-        other => Err(unexpected(&other)),
+        other => Err(unexpected_response(&other)),
     }
 }
 
-pub(super) fn unexpected(response: &Response) -> Status {
+pub(super) fn unexpected_response(response: &Response) -> Status {
     Status::new(Code::Internal, format!("the applier gave an answer of another kind: {response:?}"))
 }
 
@@ -383,7 +389,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_asks_for_it_may_see_the_past() {
+    fn txn_is_serializable_only_if_every_op_is_a_serializable_range() {
         let read = |serializable| pb::RequestOp {
             request: Some(pb::request_op::Request::RequestRange(pb::RangeRequest {
                 serializable,

@@ -8,13 +8,13 @@ use bytes::Bytes;
 use futures_util::stream::{FuturesOrdered, StreamExt};
 use http2::Encoded;
 use member::apply::Response;
-use member::auth::{Asker, Auth};
+use member::auth::{Auth, AuthInfo};
 use member::propose::Body;
 use member::quota;
 use member::request::Request;
 
-use super::kv::unexpected;
-use super::streams::{Answers, Requests};
+use super::kv::unexpected_response;
+use super::streams::{Requests, Responses};
 use super::{Method, decode};
 use crate::auth::Caller;
 use crate::node::{Node, encode};
@@ -34,11 +34,11 @@ pub async fn grant(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<En
         message
     };
     match node.propose_for(&caller, Body::LeaseGrant, &raw).await? {
-        Response::LeaseGrant(mut answer) => {
-            node.complete(&mut answer.header);
-            Ok(Encoded::message(&answer))
+        Response::LeaseGrant(mut response) => {
+            node.fill_header(&mut response.header);
+            Ok(Encoded::message(&response))
         }
-        other => Err(unexpected(&other)),
+        other => Err(unexpected_response(&other)),
     }
 }
 
@@ -47,11 +47,11 @@ pub async fn revoke(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<E
     let request = decode(message.clone())?;
     node.require_user(&caller).await?;
     match node.write_keys(&caller, Request::LeaseRevoke(request), message).await? {
-        Response::LeaseRevoke(mut answer) => {
-            node.complete(&mut answer.header);
-            Ok(Encoded::message(&answer))
+        Response::LeaseRevoke(mut response) => {
+            node.fill_header(&mut response.header);
+            Ok(Encoded::message(&response))
         }
-        other => Err(unexpected(&other)),
+        other => Err(unexpected_response(&other)),
     }
 }
 
@@ -61,7 +61,7 @@ pub async fn keep_alive(
     node: Arc<Node>,
     caller: Caller,
     mut requests: Requests,
-    answers: Answers,
+    responses: Responses,
 ) -> Result<(), Status> {
     let mut renewals = FuturesOrdered::new();
     let mut end = None;
@@ -79,15 +79,15 @@ pub async fn keep_alive(
                     end = Some(Err(status));
                 }
             },
-            Some(answer) = renewals.next() => {
+            Some(response) = renewals.next() => {
                 // Renewals hold connection slots that other streams need, so they are polled even while this client is
                 // slow.
-                let mut done = vec![answer];
-                while !answers.is_ready() && let Some(answer) = renewals.next().await {
-                    done.push(answer);
+                let mut done = vec![response];
+                while !responses.is_ready() && let Some(response) = renewals.next().await {
+                    done.push(response);
                 }
-                for answer in done {
-                    answers.send(answer?).await?;
+                for response in done {
+                    responses.send(response?).await?;
                 }
             }
             else => return end.unwrap_or(Ok(())),
@@ -97,11 +97,12 @@ pub async fn keep_alive(
 
 async fn renew(node: &Node, caller: &Caller, message: Bytes) -> Result<Encoded, Status> {
     if let Some(tracer) = node.tracer() {
-        tracer.note(caller, Method::LeaseKeepAlive, &message);
+        tracer.trace_message(caller, Method::LeaseKeepAlive, &message);
     }
     let pb::LeaseKeepAliveRequest { id } = decode(message.clone())?;
-    let asker = node.require_user(caller).await;
-    let permitted = asker.and_then(|asker| Ok(node.auth().check_lease_write(&asker, node.lessor(), LeaseId(id))?));
+    let auth_info = node.require_user(caller).await;
+    let permitted =
+        auth_info.and_then(|auth_info| Ok(node.auth().check_lease_write(&auth_info, node.lessor(), LeaseId(id))?));
     if permitted.is_err() {
         node.audit_stream(Method::LeaseKeepAlive, caller, &message, &permitted);
     }
@@ -116,31 +117,31 @@ async fn renew(node: &Node, caller: &Caller, message: Bytes) -> Result<Encoded, 
 pub async fn time_to_live(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::LeaseTimeToLiveRequest = decode(message)?;
     let id = LeaseId(request.id);
-    let check = |auth: &Auth, asker: &Asker| match request.keys {
-        true => auth.check_lease_read(asker, node.lessor(), id),
+    let check = |auth: &Auth, auth_info: &AuthInfo| match request.keys {
+        true => auth.check_lease_read(auth_info, node.lessor(), id),
         false => Ok(()),
     };
     node.require_user(&caller).await?;
-    let found = node.answer_to(&caller, check, || node.time_to_live(id, request.keys)).await?;
-    let mut answer = found.unwrap_or(pb::LeaseTimeToLiveResponse {
+    let found = node.read_authorized(&caller, check, || node.time_to_live(id, request.keys)).await?;
+    let mut response = found.unwrap_or(pb::LeaseTimeToLiveResponse {
         id: request.id,
         ttl: -1,
         ..Default::default()
     });
-    answer.header = Some(node.header(0));
-    Ok(Encoded::message(&answer))
+    response.header = Some(node.header(0));
+    Ok(Encoded::message(&response))
 }
 
 /// Handles LeaseLeases, as a linearizable read.
 pub async fn leases(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let _: pb::LeaseLeasesRequest = decode(message)?;
     node.read_index().await?;
-    let asker = node.require_user(&caller).await?;
+    let auth_info = node.require_user(&caller).await?;
     let leases = node.lessor().leases();
     if node.auth().is_enabled() {
         // The call fails unless the caller may read every key of every lease.
         let mut ids = leases.iter();
-        ids.try_for_each(|id| node.auth().check_lease_read(&asker, node.lessor(), *id))?;
+        ids.try_for_each(|id| node.auth().check_lease_read(&auth_info, node.lessor(), *id))?;
     }
     let leases = leases.into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect();
     Ok(Encoded::message(&pb::LeaseLeasesResponse {

@@ -17,12 +17,12 @@ use sha2::{Digest, Sha256};
 use telemetry::log::{self, field};
 
 use super::decode;
-use super::kv::unexpected;
-use super::streams::{Answers, Requests};
+use super::kv::unexpected_response;
+use super::streams::{Requests, Responses};
 use crate::auth::Caller;
 use crate::node::{Node, storage_version, store_error};
 
-fn internal(error: impl std::fmt::Display) -> Status {
+fn unknown_error(error: impl std::fmt::Display) -> Status {
     Status::new(Code::Unknown, error.to_string())
 }
 
@@ -74,11 +74,11 @@ pub async fn alarm(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<En
         }
     }
     match node.propose(Body::Alarm, &message).await? {
-        Response::Alarm(mut answer) => {
-            node.complete(&mut answer.header);
-            Ok(Encoded::message(&answer))
+        Response::Alarm(mut response) => {
+            node.fill_header(&mut response.header);
+            Ok(Encoded::message(&response))
         }
-        other => Err(unexpected(&other)),
+        other => Err(unexpected_response(&other)),
     }
 }
 
@@ -101,11 +101,11 @@ pub async fn defragment(node: Arc<Node>) -> Result<Encoded, Status> {
 /// Handles Hash: commits, and then hashes the whole database.
 pub async fn hash(node: Arc<Node>, caller: Caller) -> Result<Encoded, Status> {
     node.commit().await?;
-    let here = node.clone();
+    let task_node = node.clone();
     let scan = move || {
-        let (node, begun) = (here, Instant::now());
-        let hash = node.backend().view().hash().map_err(internal)?;
-        node.metrics().mvcc_hash_duration_seconds.observe_duration(begun.elapsed());
+        let (node, started) = (task_node, Instant::now());
+        let hash = node.backend().view().hash().map_err(unknown_error)?;
+        node.metrics().mvcc_hash_duration_seconds.observe_duration(started.elapsed());
         Ok(Encoded::message(&pb::HashResponse {
             header: Some(node.header(0)),
             hash,
@@ -117,73 +117,78 @@ pub async fn hash(node: Arc<Node>, caller: Caller) -> Result<Encoded, Status> {
 /// Handles HashKV: hashes the key-value history up to a revision.
 pub async fn hash_kv(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::HashKvRequest = decode(message)?;
-    let here = node.clone();
+    let task_node = node.clone();
     let scan = move || {
-        let (node, begun) = (here, Instant::now());
-        let answer = node.store().hash_kv(request.revision).map_err(store_error)?;
-        node.metrics().mvcc_hash_rev_duration_seconds.observe_duration(begun.elapsed());
+        let (node, started) = (task_node, Instant::now());
+        let response = node.store().hash_kv(request.revision).map_err(store_error)?;
+        node.metrics().mvcc_hash_rev_duration_seconds.observe_duration(started.elapsed());
         Ok(Encoded::message(&pb::HashKvResponse {
             header: Some(node.header(0)),
-            hash: answer.hash,
-            compact_revision: answer.compact_revision,
-            hash_revision: answer.revision,
+            hash: response.hash,
+            compact_revision: response.compact_revision,
+            hash_revision: response.revision,
         }))
     };
     node.pools().scans.run(caller.client(), scan).await?
 }
 
 /// Snapshot messages per task on the read pool. Scheduling a task costs more than reading one message.
-const PIECES: usize = 2;
+const CHUNKS_PER_TASK: usize = 2;
 
 /// Handles Snapshot: streams the database file, then its SHA-256. Chunks are read as the client accepts them, so a slow
 /// client holds no thread and no buffer. Its read view does keep pages from being reused.
-pub async fn snapshot(node: Arc<Node>, caller: Caller, mut requests: Requests, answers: Answers) -> Result<(), Status> {
-    let _: pb::SnapshotRequest = decode(requests.only().await?)?;
+pub async fn snapshot(
+    node: Arc<Node>,
+    caller: Caller,
+    mut requests: Requests,
+    responses: Responses,
+) -> Result<(), Status> {
+    let _: pb::SnapshotRequest = decode(requests.single().await?)?;
     node.commit().await?;
-    let begun = Instant::now();
-    let mut image = Image::new(&node);
-    let about = [
-        field("total-bytes", image.view.image_size()),
-        field("size", sizes::text(image.view.image_size())),
-        field("storage-version", image.version.clone()),
+    let started = Instant::now();
+    let mut reader = SnapshotReader::new(&node);
+    let fields = [
+        field("total-bytes", reader.view.image_size()),
+        field("size", sizes::text(reader.view.image_size())),
+        field("storage-version", reader.version.clone()),
     ];
-    log::info("sending database snapshot to client", &about);
-    while !image.is_done {
-        answers.ready().await?;
+    log::info("sending database snapshot to client", &fields);
+    while !reader.is_done {
+        responses.ready().await?;
         let next = move || {
-            let pieces: Result<Vec<_>, _> = (0..PIECES).map_while(|_| image.next().transpose()).collect();
-            (image, pieces)
+            let chunks: Result<Vec<_>, _> = (0..CHUNKS_PER_TASK).map_while(|_| reader.next().transpose()).collect();
+            (reader, chunks)
         };
-        let pieces;
-        (image, pieces) = node.pools().reads.run(caller.client(), next).await?;
-        for piece in pieces? {
-            answers.send(piece).await?;
+        let chunks;
+        (reader, chunks) = node.pools().reads.run(caller.client(), next).await?;
+        for chunk in chunks? {
+            responses.send(chunk).await?;
         }
     }
-    let took = begun.elapsed();
+    let took = started.elapsed();
     node.metrics().disk_backend_snapshot_duration_seconds.observe_duration(took);
     log::info(
         "successfully sent database snapshot to client",
-        &[&about[..], &[field("took", took)]].concat(),
+        &[&fields[..], &[field("took", took)]].concat(),
     );
     Ok(())
 }
 
 /// Reads one view of the database file as a sequence of `SnapshotResponse` messages.
-struct Image {
+struct SnapshotReader {
     view: ReadView,
     version: String,
-    at: u64,
+    offset: u64,
     hash: Sha256,
     is_done: bool,
 }
 
-impl Image {
-    fn new(node: &Node) -> Image {
-        Image {
+impl SnapshotReader {
+    fn new(node: &Node) -> SnapshotReader {
+        SnapshotReader {
             view: node.backend().view(),
             version: storage_version(node),
-            at: 0,
+            offset: 0,
             hash: Sha256::new(),
             is_done: false,
         }
@@ -194,21 +199,24 @@ impl Image {
         if self.is_done {
             return Ok(None);
         }
-        let left = self.view.image_size() - self.at;
-        let blob = if left == 0 {
+        let remaining = self.view.image_size() - self.offset;
+        let blob = if remaining == 0 {
             self.is_done = true;
             self.hash.finalize_reset().to_vec()
         } else {
-            let mut piece =
-                vec![0; usize::try_from(left).map_or(SNAPSHOT_CHUNK_BYTES, |left| left.min(SNAPSHOT_CHUNK_BYTES))];
-            self.view.read_image(self.at, &mut piece).map_err(internal)?;
-            self.hash.update(&piece);
-            self.at += piece.len() as u64;
-            piece
+            let mut chunk = vec![
+                0;
+                usize::try_from(remaining)
+                    .map_or(SNAPSHOT_CHUNK_BYTES, |remaining| remaining.min(SNAPSHOT_CHUNK_BYTES))
+            ];
+            self.view.read_image(self.offset, &mut chunk).map_err(unknown_error)?;
+            self.hash.update(&chunk);
+            self.offset += chunk.len() as u64;
+            chunk
         };
         Ok(Some(Encoded::message(&pb::SnapshotResponse {
             header: None,
-            remaining_bytes: self.view.image_size() - self.at,
+            remaining_bytes: self.view.image_size() - self.offset,
             blob: Bytes::from(blob),
             version: self.version.clone(),
         })))

@@ -15,7 +15,7 @@ use crate::node::Node;
 use crate::node::to_pb;
 
 /// The maximum part of a caller's timeout that is reserved for the response to reach it.
-const ANSWER_TIME: Duration = Duration::from_millis(500);
+const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
 
 pub async fn list(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::MemberListRequest = decode(message)?;
@@ -29,7 +29,7 @@ pub async fn list(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
 }
 
 /// Parses and sorts peer URLs into the form that the membership stores. A new member's ID is derived from that text.
-fn checked(urls: &[String]) -> Result<Vec<String>, Status> {
+fn normalize_peer_urls(urls: &[String]) -> Result<Vec<String>, Status> {
     if urls.is_empty() {
         return Err(Error::MemberBadURLs.into());
     }
@@ -45,7 +45,7 @@ fn checked(urls: &[String]) -> Result<Vec<String>, Status> {
 
 pub async fn add(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::MemberAddRequest = decode(message)?;
-    let peer_urls = checked(&request.peer_ur_ls)?;
+    let peer_urls = normalize_peer_urls(&request.peer_ur_ls)?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
     let member = Member {
         id: id::member_id(&peer_urls, "", Some(now)).0,
@@ -74,7 +74,7 @@ pub async fn update(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> 
     let request: pb::MemberUpdateRequest = decode(message)?;
     // "Member not found" takes precedence over invalid URLs.
     let peer_urls = match node.cluster().member(MemberId(request.id)) {
-        Some(_) => checked(&request.peer_ur_ls)?,
+        Some(_) => normalize_peer_urls(&request.peer_ur_ls)?,
         None => request.peer_ur_ls,
     };
     let member = Member {
@@ -96,9 +96,11 @@ pub async fn promote(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<
     node.require_root(&caller).await?;
     let now = Instant::now();
     // The caller should get the reason for a failure, not its own timeout.
-    let left = caller.deadline().map(|deadline| deadline.saturating_duration_since(now));
-    let patience = left.map_or(node.limits().request_timeout, |left| left - (left / 10).min(ANSWER_TIME));
-    let members = node.promote_member(MemberId(request.id), &caller, now + patience).await?;
+    let remaining = caller.deadline().map(|deadline| deadline.saturating_duration_since(now));
+    let timeout = remaining.map_or(node.limits().request_timeout, |remaining| {
+        remaining - (remaining / 10).min(RESPONSE_MARGIN)
+    });
+    let members = node.promote_member(MemberId(request.id), &caller, now + timeout).await?;
     Ok(Encoded::message(&pb::MemberPromoteResponse {
         header: Some(node.header_without_revision()),
         members: to_pb(members),

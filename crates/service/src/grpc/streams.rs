@@ -7,21 +7,21 @@ use bytes::Bytes;
 use http2::{Encoded, MessageReceiver, MessageSender};
 use tokio::sync::mpsc;
 
+use super::call_metrics::CallMetrics;
 use super::status::from_transport;
-use super::tally::Tally;
 
 /// Messages from the client.
 pub enum Requests {
     Http2(MessageReceiver),
     /// Also used by the internal client, whose calls have no metrics.
-    Gateway(mpsc::Receiver<Bytes>, Option<Arc<Tally>>),
+    Gateway(mpsc::Receiver<Bytes>, Option<Arc<CallMetrics>>),
 }
 
 /// Messages to the client. Sending waits while the client is slow, so handlers await [`Responses::ready`] before they
 /// build a large message.
-pub enum Answers {
+pub enum Responses {
     Http2(MessageSender),
-    Gateway(mpsc::Sender<Bytes>, Option<Arc<Tally>>),
+    Gateway(mpsc::Sender<Bytes>, Option<Arc<CallMetrics>>),
 }
 
 impl Requests {
@@ -29,10 +29,10 @@ impl Requests {
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         match self {
             Requests::Http2(receiver) => receiver.message().await.map_err(from_transport),
-            Requests::Gateway(receiver, tally) => {
+            Requests::Gateway(receiver, metrics) => {
                 let message = receiver.recv().await;
-                if let (Some(message), Some(tally)) = (&message, tally) {
-                    tally.received(message.len());
+                if let (Some(message), Some(metrics)) = (&message, metrics) {
+                    metrics.received(message.len());
                 }
                 Ok(message)
             }
@@ -40,23 +40,23 @@ impl Requests {
     }
 
     /// The request of a server-streaming call.
-    pub async fn only(&mut self) -> Result<Bytes, Status> {
+    pub async fn single(&mut self) -> Result<Bytes, Status> {
         self.next()
             .await?
             .ok_or_else(|| Status::new(Code::Internal, "the request has no message"))
     }
 }
 
-impl Answers {
+impl Responses {
     pub async fn send(&self, message: Encoded) -> Result<(), Status> {
         match self {
-            Answers::Http2(sender) => sender.send(message).await.map_err(|_| gone()),
-            Answers::Gateway(sender, tally) => {
+            Responses::Http2(sender) => sender.send(message).await.map_err(|_| client_cancelled()),
+            Responses::Gateway(sender, metrics) => {
                 let message = message.into_bytes();
-                if let Some(tally) = tally {
-                    tally.sent(message.len());
+                if let Some(metrics) = metrics {
+                    metrics.sent(message.len());
                 }
-                sender.send(message).await.map_err(|_| gone())
+                sender.send(message).await.map_err(|_| client_cancelled())
             }
         }
     }
@@ -64,28 +64,28 @@ impl Answers {
     /// Whether a message can be sent without waiting.
     pub fn is_ready(&self) -> bool {
         match self {
-            Answers::Http2(sender) => sender.is_ready(),
-            Answers::Gateway(sender, _) => sender.capacity() > 0 && !sender.is_closed(),
+            Responses::Http2(sender) => sender.is_ready(),
+            Responses::Gateway(sender, _) => sender.capacity() > 0 && !sender.is_closed(),
         }
     }
 
     /// Waits until a message can be sent.
     pub async fn ready(&self) -> Result<(), Status> {
         match self {
-            Answers::Http2(sender) => sender.ready().await.map_err(|_| gone()),
-            Answers::Gateway(sender, _) => sender.reserve().await.map(drop).map_err(|_| gone()),
+            Responses::Http2(sender) => sender.ready().await.map_err(|_| client_cancelled()),
+            Responses::Gateway(sender, _) => sender.reserve().await.map(drop).map_err(|_| client_cancelled()),
         }
     }
 
     /// Completes when the client has cancelled or disconnected.
     pub async fn closed(&self) {
         match self {
-            Answers::Http2(sender) => sender.closed().await,
-            Answers::Gateway(sender, _) => sender.closed().await,
+            Responses::Http2(sender) => sender.closed().await,
+            Responses::Gateway(sender, _) => sender.closed().await,
         }
     }
 }
 
-fn gone() -> Status {
+fn client_cancelled() -> Status {
     Status::new(Code::Canceled, "context canceled")
 }

@@ -11,52 +11,58 @@ use api::pb::etcdserverpb::{ResponseHeader, WatchRequest};
 use api::{Code, Error, Status};
 use host::failpoint;
 use http2::Encoded;
-use mvcc::watch::{HistoryError, Polled, WatchAnswer, WatchStream, progress_interval};
+use mvcc::watch::{HistoryError, Polled, RawWatchResponse, WatchStream, progress_interval};
 use recorder::{Client, Counts, event_key};
 use telemetry::metrics::Metrics;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 use world::Rng;
 
-use super::rights::Rights;
-use super::streams::{Answers, Requests};
+use super::streams::{Requests, Responses};
+use super::watch_permissions::WatchPermissions;
 use super::{Method, decode};
 use crate::auth::Caller;
 use crate::node::Node;
 
 /// The stream reads no further request while this many responses are queued.
-const MOST_WAITING: usize = 1024;
+const MAX_BACKLOG: usize = 1024;
 
 /// Events of at least this average size are sent from their shared buffers, without a copy.
 const SHARED_EVENT_BYTES: usize = 4096;
 
 /// Serves a watch stream until the client cancels it or an error occurs.
-pub async fn serve(node: Arc<Node>, caller: Caller, mut requests: Requests, answers: Answers) -> Result<(), Status> {
+pub async fn serve(
+    node: Arc<Node>,
+    caller: Caller,
+    mut requests: Requests,
+    responses: Responses,
+) -> Result<(), Status> {
     let wake = Arc::new(Notify::new());
     let waker = wake.clone();
     let stream = Arc::new(node.store().watch_hub().open_stream(Arc::new(move || waker.notify_one())));
     let interval = progress_interval(node.limits().watch_progress_interval, world::os::SplitMix::from_os().next_u64());
     let mut progress = tokio::time::interval_at(tokio::time::Instant::now() + interval, interval);
     progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut outlet = Outlet::new(&node, &caller, &stream, &answers);
-    let (mut half_closed, mut asked, mut lagging) = (false, false, None);
+    let mut sender = ResponseSender::new(&node, &caller, &stream, &responses);
+    let (mut half_closed, mut got_request, mut lagging) = (false, false, None);
     loop {
         // After a request for old revisions, read the requests that follow it first, so that one scan of the history
         // serves them all.
-        if !(std::mem::take(&mut asked) && stream.is_behind()) {
-            outlet.send().await?;
+        if !(std::mem::take(&mut got_request) && stream.is_behind()) {
+            sender.send().await?;
         }
-        let stuck = outlet.has_more() && !answers.is_ready();
-        lagging = (stuck || stream.is_behind()).then(|| lagging.unwrap_or_else(|| node.mark_lagging(&stream, &caller)));
+        let blocked = sender.has_more() && !responses.is_ready();
+        lagging =
+            (blocked || stream.is_behind()).then(|| lagging.unwrap_or_else(|| node.mark_lagging(&stream, &caller)));
         tokio::select! {
             biased;
-            request = requests.next(), if !half_closed && stream.backlog() < MOST_WAITING => match request {
+            request = requests.next(), if !half_closed && stream.backlog() < MAX_BACKLOG => match request {
                 Ok(Some(message)) => {
                     if let Some(tracer) = node.tracer() {
-                        tracer.note(&caller, Method::Watch, &message);
+                        tracer.trace_message(&caller, Method::Watch, &message);
                     }
                     let request = decode::<WatchRequest>(message.clone())?;
-                    let permitted = outlet.rights.check(&node, &request).await;
+                    let permitted = sender.permissions.check(&node, &request).await;
                     if matches!(request.request_union, Some(RequestUnion::CreateRequest(_))) {
                         node.audit_stream(Method::Watch, &caller, &message, &permitted);
                     }
@@ -64,7 +70,7 @@ pub async fn serve(node: Arc<Node>, caller: Caller, mut requests: Requests, answ
                         Ok(()) => stream.handle(request),
                         Err(status) => stream.refuse(&status.to_string()),
                     }
-                    (outlet.more, asked) = (true, true);
+                    (sender.needs_poll, got_request) = (true, true);
                 }
                 // The client has closed its side of the stream, but still receives events.
                 Ok(None) => half_closed = true,
@@ -74,44 +80,49 @@ pub async fn serve(node: Arc<Node>, caller: Caller, mut requests: Requests, answ
                     return Err(status);
                 }
             },
-            () = wake.notified() => outlet.more = true,
-            _ = progress.tick(), if !stuck => {
+            () = wake.notified() => sender.needs_poll = true,
+            _ = progress.tick(), if !blocked => {
                 stream.notify_progress();
-                outlet.more = true;
+                sender.needs_poll = true;
             }
-            ready = answers.ready(), if stuck => ready.map_err(|_| Error::WatchCanceled)?,
-            () = answers.closed() => return Err(Error::WatchCanceled.into()),
-            () = std::future::ready(()), if outlet.has_more() && !stuck => {}
+            ready = responses.ready(), if blocked => ready.map_err(|_| Error::WatchCanceled)?,
+            () = responses.closed() => return Err(Error::WatchCanceled.into()),
+            () = std::future::ready(()), if sender.has_more() && !blocked => {}
         }
     }
 }
 
 /// Moves responses from the hub to the client, only while the client can accept them.
-struct Outlet<'s> {
+struct ResponseSender<'s> {
     node: &'s Arc<Node>,
     caller: &'s Caller,
     stream: &'s Arc<WatchStream>,
-    answers: &'s Answers,
-    rights: Rights<'s>,
+    responses: &'s Responses,
+    permissions: WatchPermissions<'s>,
     client: Client,
     /// The hub may have more responses.
-    more: bool,
+    needs_poll: bool,
     /// Responses taken from the hub, in reverse order. `header` was read just before them.
-    taken: Vec<WatchAnswer>,
+    pending: Vec<RawWatchResponse>,
     header: ResponseHeader,
 }
 
-impl<'s> Outlet<'s> {
-    fn new(node: &'s Arc<Node>, caller: &'s Caller, stream: &'s Arc<WatchStream>, answers: &'s Answers) -> Outlet<'s> {
-        Outlet {
+impl<'s> ResponseSender<'s> {
+    fn new(
+        node: &'s Arc<Node>,
+        caller: &'s Caller,
+        stream: &'s Arc<WatchStream>,
+        responses: &'s Responses,
+    ) -> ResponseSender<'s> {
+        ResponseSender {
             node,
             caller,
             stream,
-            answers,
-            rights: Rights::new(node, caller),
+            responses,
+            permissions: WatchPermissions::new(node, caller),
             client: Client::default(),
-            more: false,
-            taken: Vec::new(),
+            needs_poll: false,
+            pending: Vec::new(),
             header: ResponseHeader::default(),
         }
     }
@@ -120,28 +131,28 @@ impl<'s> Outlet<'s> {
     /// that the caller can read requests in between.
     async fn send(&mut self) -> Result<(), Status> {
         let mut polled = false;
-        while (self.more || !self.taken.is_empty()) && self.answers.is_ready() {
-            let Some(answer) = self.taken.pop() else {
+        while (self.needs_poll || !self.pending.is_empty()) && self.responses.is_ready() {
+            let Some(response) = self.pending.pop() else {
                 if std::mem::replace(&mut polled, true) && self.stream.is_behind() {
                     break;
                 }
                 self.header = self.node.header(0);
-                self.more =
-                    poll(self.node, self.caller, self.stream, &self.header, &mut self.taken).await? == Polled::More;
-                self.rights.review(self.node, self.stream, &mut self.taken).await;
-                self.taken.reverse();
+                self.needs_poll =
+                    poll(self.node, self.caller, self.stream, &self.header, &mut self.pending).await? == Polled::More;
+                self.permissions.recheck(self.node, self.stream, &mut self.pending).await;
+                self.pending.reverse();
                 continue;
             };
-            let begun = Instant::now();
+            let started = Instant::now();
             failpoint("beforeSendWatchResponse").await;
-            self.answers.send(encode(&answer, &self.header)).await?;
-            sent(self.node.metrics(), &answer, begun);
-            self.count(&answer);
+            self.responses.send(encode(&response, &self.header)).await?;
+            observe_send(self.node.metrics(), &response, started);
+            self.record_traffic(&response);
         }
         Ok(())
     }
 
-    fn count(&mut self, answer: &WatchAnswer) {
+    fn record_traffic(&mut self, response: &RawWatchResponse) {
         let traffic = &self.node.recorder().traffic;
         if !traffic.is_sampling() {
             return;
@@ -150,7 +161,7 @@ impl<'s> Outlet<'s> {
         if self.client.user.is_none() {
             self.client = self.node.traffic_client(self.caller);
         }
-        for event in answer.events.iter() {
+        for event in response.events.iter() {
             let counts = Counts {
                 watch_events: 1,
                 watch_bytes: event.len() as u64,
@@ -162,7 +173,7 @@ impl<'s> Outlet<'s> {
 
     /// Whether there may be a response to send.
     fn has_more(&self) -> bool {
-        self.more || !self.taken.is_empty()
+        self.needs_poll || !self.pending.is_empty()
     }
 }
 
@@ -173,27 +184,27 @@ async fn poll(
     caller: &Caller,
     stream: &Arc<WatchStream>,
     header: &ResponseHeader,
-    ready: &mut Vec<WatchAnswer>,
+    ready: &mut Vec<RawWatchResponse>,
 ) -> Result<Polled, Status> {
     let failed = |error: HistoryError| Status::new(Code::Unknown, error.to_string());
     if !stream.is_behind() {
         return stream.poll(node.store(), header, ready).map_err(failed);
     }
-    let (here, stream, header) = (node.clone(), stream.clone(), *header);
+    let (task_node, stream, header) = (node.clone(), stream.clone(), *header);
     let catch_up = move || {
         let mut ready = Vec::new();
-        let polled = stream.poll(here.store(), &header, &mut ready)?;
+        let polled = stream.poll(task_node.store(), &header, &mut ready)?;
         Ok((polled, ready))
     };
-    let (polled, more) = node.pools().reads.run(caller.client(), catch_up).await?.map_err(failed)?;
-    ready.extend(more);
+    let (polled, caught_up) = node.pools().reads.run(caller.client(), catch_up).await?.map_err(failed)?;
+    ready.extend(caught_up);
     Ok(polled)
 }
 
 /// Records the time to send a response in etcd's send loop metrics.
-fn sent(metrics: &Metrics, answer: &WatchAnswer, begun: Instant) {
-    let took = begun.elapsed();
-    let events = answer.events.len();
+fn observe_send(metrics: &Metrics, response: &RawWatchResponse, started: Instant) {
+    let took = started.elapsed();
+    let events = response.events.len();
     if events > 0 {
         metrics
             .debugging_server_watch_send_loop_watch_stream_duration_seconds
@@ -201,7 +212,7 @@ fn sent(metrics: &Metrics, answer: &WatchAnswer, begun: Instant) {
         metrics
             .debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds
             .observe(took.as_secs_f64() / events as f64);
-    } else if answer.created || answer.canceled {
+    } else if response.created || response.canceled {
         metrics
             .debugging_server_watch_send_loop_control_stream_duration_seconds
             .observe_duration(took);
@@ -212,17 +223,17 @@ fn sent(metrics: &Metrics, answer: &WatchAnswer, begun: Instant) {
     }
 }
 
-fn encode(answer: &WatchAnswer, header: &ResponseHeader) -> Encoded {
-    let len = answer.encoded_len(header);
-    if len < SHARED_EVENT_BYTES * answer.events.len().max(1) {
+fn encode(response: &RawWatchResponse, header: &ResponseHeader) -> Encoded {
+    let len = response.encoded_len(header);
+    if len < SHARED_EVENT_BYTES * response.events.len().max(1) {
         let mut out = Vec::with_capacity(len);
-        answer.encode(header, &mut out);
+        response.encode(header, &mut out);
         return Encoded::from(out);
     }
     let mut out = Encoded::builder();
-    answer.encode_frame(header, out.buffer());
-    for event in answer.events.iter() {
-        WatchAnswer::event_prefix(event, out.buffer());
+    response.encode_frame(header, out.buffer());
+    for event in response.events.iter() {
+        RawWatchResponse::event_prefix(event, out.buffer());
         out.share(event);
     }
     out.finish()

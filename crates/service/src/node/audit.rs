@@ -21,7 +21,7 @@ tokio::task_local! {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    Begun,
+    Started,
     /// The key filters select the call at this level.
     Selected(Level),
     /// Only a denial is recorded.
@@ -43,7 +43,7 @@ pub(crate) struct AuditedCall {
 impl Drop for AuditedCall {
     fn drop(&mut self) {
         if self.stage.get() != Stage::Ended {
-            self.end(Some(&crate::auth::given_up(self.caller.deadline())), None);
+            self.end(Some(&crate::auth::cancellation_status(self.caller.deadline())), None);
         }
     }
 }
@@ -56,7 +56,7 @@ impl AuditedCall {
             entry,
             caller: caller.credentials(),
             message: message.clone(),
-            stage: Cell::new(Stage::Begun),
+            stage: Cell::new(Stage::Started),
         })
     }
 
@@ -96,7 +96,7 @@ impl AuditedCall {
             return;
         };
         let level = match self.stage.get() {
-            Stage::Begun => Level::of(method, &self.message),
+            Stage::Started => Level::of(method, &self.message),
             Stage::Selected(level) => Some(level),
             Stage::Skipped | Stage::Submitted(_) | Stage::Ended => return,
         };
@@ -172,7 +172,7 @@ impl Node {
     }
 
     fn is_unknown_user(&self, user: &str) -> bool {
-        !user.is_empty() && self.auth().check_root(&self.auth().asker(user.to_owned())) == Err(Error::UserNotFound)
+        !user.is_empty() && self.auth().check_root(&self.auth().auth_info(user.to_owned())) == Err(Error::UserNotFound)
     }
 
     /// `None` if the filters exclude the request's keys.

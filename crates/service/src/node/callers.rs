@@ -5,18 +5,18 @@ use std::time::{Duration, Instant};
 use api::pb::etcdserverpb::InternalAuthenticateRequest;
 use api::{Error, Status};
 use member::apply::Response;
-use member::auth::{Asker, Auth, AuthAnswer, ROOT, password};
+use member::auth::{Auth, AuthInfo, AuthResponse, ROOT, password};
 use member::propose::Body;
 use telemetry::log;
 
 use super::{Node, encode};
-use crate::auth::{Caller, Tokens, fill, letters, unix_seconds};
+use crate::auth::{Caller, TokenProvider, fill_random, random_token_prefix, unix_seconds};
 
 /// The interval at which a caller checks whether this member has applied the entry that issued its simple token.
-const LOOK_INTERVAL: Duration = Duration::from_millis(2);
+const TOKEN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The maximum number of attempts of a read while users or permissions change concurrently.
-const ANSWER_TRIES: usize = 3;
+const MAX_READ_ATTEMPTS: usize = 3;
 
 impl Node {
     /// Authenticates the caller by its token, or else by its client certificate. Returns the default, anonymous
@@ -24,32 +24,34 @@ impl Node {
     ///
     /// # Errors
     /// `InvalidAuthToken`; `AuthOldRevision` for a JWT from before its user's password change or deletion.
-    pub async fn identify(&self, caller: &Caller) -> Result<Asker, Status> {
+    pub async fn identify(&self, caller: &Caller) -> Result<AuthInfo, Status> {
         if !self.auth().is_enabled() {
-            return Ok(Asker::default());
+            return Ok(AuthInfo::default());
         }
         let Some(token) = caller.token() else {
-            let name = caller.common_name().filter(|_| self.proofs.certificates);
-            return Ok(name.map_or_else(Asker::default, |name| self.auth().asker(name.to_owned())));
+            let name = caller.common_name().filter(|_| self.auth_config.client_cert_auth);
+            return Ok(name.map_or_else(AuthInfo::default, |name| self.auth().auth_info(name.to_owned())));
         };
-        let asker = match (&*self.proofs.tokens, std::str::from_utf8(token)) {
-            (Tokens::Simple, Ok(token)) => self.simple_token(token).await,
-            (Tokens::Jwt(jwt), Ok(token)) => jwt.verify(token, unix_seconds()),
+        let auth_info = match (&*self.auth_config.tokens, std::str::from_utf8(token)) {
+            (TokenProvider::Simple, Ok(token)) => self.verify_simple_token(token).await,
+            (TokenProvider::Jwt(jwt), Ok(token)) => jwt.verify(token, unix_seconds()),
             _ => None,
         };
-        let Some(asker) = asker else {
+        let Some(auth_info) = auth_info else {
             // The token is a credential, so it is not logged.
             log::warn("invalid auth token", &[]);
             return Err(Error::InvalidAuthToken.into());
         };
         if self.has_jwt(caller) {
-            self.auth().check_token(&asker)?;
+            self.auth().check_token(&auth_info)?;
         }
-        Ok(asker)
+        Ok(auth_info)
     }
 
     fn has_jwt(&self, caller: &Caller) -> bool {
-        matches!(*self.proofs.tokens, Tokens::Jwt(_)) && self.auth().is_enabled() && caller.token().is_some()
+        matches!(*self.auth_config.tokens, TokenProvider::Jwt(_))
+            && self.auth().is_enabled()
+            && caller.token().is_some()
     }
 
     /// Precedes the check of a JWT that is to change the cluster, because a lagging member may not know that it is
@@ -79,45 +81,48 @@ impl Node {
         match caller.token() {
             _ if !self.auth().is_enabled() => None,
             Some(_) => self.user_of_token(caller),
-            None => caller.common_name().filter(|_| self.proofs.certificates).map(str::to_owned),
+            None => caller
+                .common_name()
+                .filter(|_| self.auth_config.client_cert_auth)
+                .map(str::to_owned),
         }
         .unwrap_or_default()
     }
 
     fn user_of_token(&self, caller: &Caller) -> Option<String> {
         let token = std::str::from_utf8(caller.token()?).ok()?;
-        match &*self.proofs.tokens {
-            Tokens::Simple => self.auth().user_of_token(token, self.now()),
-            Tokens::Jwt(jwt) => jwt.verify(token, unix_seconds()).map(|asker| asker.username),
-            Tokens::None => None,
+        match &*self.auth_config.tokens {
+            TokenProvider::Simple => self.auth().user_of_token(token, self.now()),
+            TokenProvider::Jwt(jwt) => jwt.verify(token, unix_seconds()).map(|auth_info| auth_info.username),
+            TokenProvider::None => None,
         }
     }
 
     /// A simple token is `PREFIX.INDEX`, and is issued by the entry after that Raft index. This member may lag, so it
     /// waits up to the request timeout for that entry.
-    async fn simple_token(&self, token: &str) -> Option<Asker> {
-        let (letters, index) = token.split_once('.')?;
-        let index: u64 = index.parse().ok().filter(|_| !letters.is_empty())?;
+    async fn verify_simple_token(&self, token: &str) -> Option<AuthInfo> {
+        let (prefix, index) = token.split_once('.')?;
+        let index: u64 = index.parse().ok().filter(|_| !prefix.is_empty())?;
         let deadline = Instant::now() + self.limits.request_timeout;
         while self.progress().applied().0 <= index {
             if Instant::now() >= deadline {
                 return None;
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(TOKEN_POLL_INTERVAL).await;
         }
-        self.auth().user_of_token(token, self.now()).map(|user| self.auth().asker(user))
+        self.auth().user_of_token(token, self.now()).map(|user| self.auth().auth_info(user))
     }
 
     /// Requires any authenticated user, if authentication is enabled.
     ///
     /// # Errors
     /// `UserEmpty`, `InvalidAuthToken`.
-    pub async fn require_user(&self, caller: &Caller) -> Result<Asker, Status> {
-        let asker = self.identify(caller).await?;
-        if asker.revision == 0 && self.auth().is_enabled() {
+    pub async fn require_user(&self, caller: &Caller) -> Result<AuthInfo, Status> {
+        let auth_info = self.identify(caller).await?;
+        if auth_info.revision == 0 && self.auth().is_enabled() {
             return Err(Error::UserEmpty.into());
         }
-        Ok(asker)
+        Ok(auth_info)
     }
 
     /// Requires a user with the root role, if authentication is enabled.
@@ -125,8 +130,8 @@ impl Node {
     /// # Errors
     /// As `require_user`, `PermissionDenied`, `UserNotFound`.
     pub async fn require_root(&self, caller: &Caller) -> Result<(), Status> {
-        let asker = self.identify(caller).await?;
-        Ok(self.auth().check_root(&asker)?)
+        let auth_info = self.identify(caller).await?;
+        Ok(self.auth().check_root(&auth_info)?)
     }
 
     /// A token with which to forward a request to another member. The caller must already have passed
@@ -134,7 +139,7 @@ impl Node {
     ///
     /// It is the caller's own token if it has one. A certificate cannot be forwarded, so this member then issues a
     /// token for the user `root`. That yields `None` if `root` has no password.
-    pub async fn token_to_pass_on(&self, caller: &Caller) -> Option<Vec<u8>> {
+    pub async fn token_to_forward(&self, caller: &Caller) -> Option<Vec<u8>> {
         if let Some(token) = caller.token() {
             return Some(token.to_vec());
         }
@@ -142,12 +147,16 @@ impl Node {
         let entry = InternalAuthenticateRequest {
             name: ROOT.to_owned(),
             password: String::new(),
-            simple_token: self.token_letters(),
+            simple_token: self.simple_token_prefix(),
         };
         match self.propose(Body::Authenticate, &encode(&entry)).await {
-            Ok(Response::Auth(_, AuthAnswer::Authenticated { asker, simple_token })) => {
-                self.token_for(&asker, simple_token).ok().map(String::into_bytes)
-            }
+            Ok(Response::Auth(
+                _,
+                AuthResponse::Authenticated {
+                    asker: auth_info,
+                    simple_token,
+                },
+            )) => self.token_for(&auth_info, simple_token).ok().map(String::into_bytes),
             _ => None,
         }
     }
@@ -158,21 +167,21 @@ impl Node {
     /// # Errors
     /// Those of `check` and `read`. `AuthOldRevision` if the token has an auth revision that this member has not
     /// applied yet, or if the revision changed during every attempt.
-    pub async fn answer_to<A, F: Future<Output = Result<A, Status>>>(
+    pub async fn read_authorized<A, F: Future<Output = Result<A, Status>>>(
         &self,
         caller: &Caller,
-        check: impl Fn(&Auth, &Asker) -> Result<(), Error>,
-        answer: impl Fn() -> F,
+        check: impl Fn(&Auth, &AuthInfo) -> Result<(), Error>,
+        read: impl Fn() -> F,
     ) -> Result<A, Status> {
-        for _ in 0..ANSWER_TRIES {
+        for _ in 0..MAX_READ_ATTEMPTS {
             // Compares with the store's revision, not the token's: an older JWT would never match, however often it is
             // retried.
             let before = self.auth().revision();
-            let asker = self.identify(caller).await?;
-            check(self.auth(), &asker)?;
-            let given = answer().await?;
-            if asker.revision == 0 || (asker.revision <= before && self.auth().revision() == before) {
-                return Ok(given);
+            let auth_info = self.identify(caller).await?;
+            check(self.auth(), &auth_info)?;
+            let response = read().await?;
+            if auth_info.revision == 0 || (auth_info.revision <= before && self.auth().revision() == before) {
+                return Ok(response);
             }
         }
         Err(Error::AuthOldRevision.into())
@@ -182,20 +191,20 @@ impl Node {
     ///
     /// # Errors
     /// The password is longer than bcrypt's 72 bytes, or the pool rejects the task.
-    pub async fn hash_password(&self, caller: &Caller, given: String) -> Result<String, Status> {
-        let cost = self.proofs.cost;
+    pub async fn hash_password(&self, caller: &Caller, plaintext: String) -> Result<String, Status> {
+        let cost = self.auth_config.bcrypt_cost;
         let mut salt = [0; 16];
-        fill(&mut salt);
-        let hash = move || password::hash(&given, cost, salt);
-        let kept = self.pools.passwords.run(caller.client(), hash).await??;
-        Ok(password::to_request(&kept))
+        fill_random(&mut salt);
+        let hash = move || password::hash(&plaintext, cost, salt);
+        let hashed = self.pools.passwords.run(caller.client(), hash).await??;
+        Ok(password::to_request(&hashed))
     }
 
     /// The random prefix for an `Authenticate` entry; empty unless simple tokens are in use.
-    pub fn token_letters(&self) -> String {
-        match &*self.proofs.tokens {
-            Tokens::Simple => letters(),
-            Tokens::Jwt(_) | Tokens::None => String::new(),
+    pub fn simple_token_prefix(&self) -> String {
+        match &*self.auth_config.tokens {
+            TokenProvider::Simple => random_token_prefix(),
+            TokenProvider::Jwt(_) | TokenProvider::None => String::new(),
         }
     }
 
@@ -203,11 +212,11 @@ impl Node {
     ///
     /// # Errors
     /// Tokens are disabled, or this member cannot sign a JWT.
-    pub fn token_for(&self, asker: &Asker, simple_token: String) -> Result<String, Status> {
-        match &*self.proofs.tokens {
-            Tokens::Simple => Ok(simple_token),
-            Tokens::Jwt(jwt) => jwt.sign(asker, unix_seconds()),
-            Tokens::None => Err(Error::AuthFailed.into()),
+    pub fn token_for(&self, auth_info: &AuthInfo, simple_token: String) -> Result<String, Status> {
+        match &*self.auth_config.tokens {
+            TokenProvider::Simple => Ok(simple_token),
+            TokenProvider::Jwt(jwt) => jwt.sign(auth_info, unix_seconds()),
+            TokenProvider::None => Err(Error::AuthFailed.into()),
         }
     }
 }

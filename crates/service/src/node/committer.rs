@@ -12,7 +12,7 @@ use super::Node;
 use crate::queues::CommitCommand;
 
 /// The maximum number of requests in the commit thread's queue. [`Committer::send`] bypasses this limit.
-pub const MOST_ASKING: usize = 64;
+pub const MAX_WAITING_REQUESTS: usize = 64;
 
 /// The maximum of applied bytes that may be uncommitted before the applier waits.
 const MAX_PENDING_BYTES: u64 = 64 << 20;
@@ -24,7 +24,7 @@ const SLOW_DISK_BYTES_PER_SECOND: f64 = 8e6;
 pub(crate) struct Committer {
     sender: Sender<CommitCommand>,
     /// Limits queued requests to [`MAX_WAITING_REQUESTS`]. Further callers wait here.
-    places: Semaphore,
+    permits: Semaphore,
     /// The start of the write in progress, and the time that it may take.
     writing: Mutex<Option<(Instant, Duration)>>,
 }
@@ -33,7 +33,7 @@ impl Committer {
     pub(crate) fn new(sender: Sender<CommitCommand>) -> Committer {
         Committer {
             sender,
-            places: Semaphore::new(MOST_ASKING),
+            permits: Semaphore::new(MAX_WAITING_REQUESTS),
             writing: Mutex::default(),
         }
     }
@@ -82,7 +82,7 @@ impl Node {
 
     /// Waits until everything that was applied so far is committed to the database file.
     pub async fn commit(&self) -> Result<(), Status> {
-        self.ask_committer(CommitCommand::Commit).await
+        self.call_committer(CommitCommand::Commit).await
     }
 
     /// Waits, without a timeout, until the compaction to `revision` has finished and its deletes are committed.
@@ -98,14 +98,14 @@ impl Node {
     pub async fn defragment(&self) -> Result<(), Status> {
         // Cannot fail: `self` owns the sender.
         let _ = self.compactions.subscribe().wait_for(|unfinished| *unfinished == 0).await;
-        self.ask_committer(CommitCommand::Defragment).await
+        self.call_committer(CommitCommand::Defragment).await
     }
 
-    async fn ask_committer(&self, command: impl FnOnce(oneshot::Sender<()>) -> CommitCommand) -> Result<(), Status> {
-        let _place = self.committer.places.acquire().await.map_err(|_| Status::from(Error::Stopped))?;
+    async fn call_committer(&self, command: impl FnOnce(oneshot::Sender<()>) -> CommitCommand) -> Result<(), Status> {
+        let _permit = self.committer.permits.acquire().await.map_err(|_| Status::from(Error::Stopped))?;
         let (sender, receiver) = oneshot::channel();
-        let gone = |_| Status::from(Error::Stopped);
+        let stopped = |_| Status::from(Error::Stopped);
         self.committer.send(command(sender))?;
-        receiver.await.map_err(gone)
+        receiver.await.map_err(stopped)
     }
 }

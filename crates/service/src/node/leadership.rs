@@ -17,14 +17,14 @@ use crate::queues::RaftCommand;
 
 /// Streams that require a leader are cancelled only after this many election timeouts without one, because reopening a
 /// stream costs more than retrying a request.
-const PATIENCE_ELECTIONS: u32 = 3;
+const MAX_NO_LEADER_CHECKS: u32 = 3;
 
 /// Notifications about leadership. The leader's ID is in `Progress`.
 pub struct Leadership {
     /// True after [`MAX_NO_LEADER_CHECKS`] consecutive checks without a leader.
     lost: watch::Sender<bool>,
     /// This member has become the leader.
-    begun: Notify,
+    elected: Notify,
     changed: Notify,
 }
 
@@ -32,7 +32,7 @@ impl Default for Leadership {
     fn default() -> Leadership {
         Leadership {
             lost: watch::Sender::new(false),
-            begun: Notify::new(),
+            elected: Notify::new(),
             changed: Notify::new(),
         }
     }
@@ -40,23 +40,23 @@ impl Default for Leadership {
 
 impl Leadership {
     /// Reports that the leader has changed or was lost.
-    pub fn changed(&self) {
+    pub fn notify_changed(&self) {
         self.changed.notify_waiters();
     }
 
     /// Reports that this member is the leader, and knows the commit index.
-    pub fn begun(&self) {
-        self.begun.notify_one();
+    pub fn notify_elected(&self) {
+        self.elected.notify_one();
     }
 
     /// Completes when this member has become the leader. Each notification wakes one waiter, and is kept if there is
     /// none.
-    pub async fn wait_begun(&self) {
-        self.begun.notified().await;
+    pub async fn wait_elected(&self) {
+        self.elected.notified().await;
     }
 
     /// Completes when there has been no leader for several election timeouts.
-    pub async fn lost(&self) {
+    pub async fn wait_lost(&self) {
         let mut lost = self.lost.subscribe();
         // Cannot fail: `self` owns the sender.
         let _ = lost.wait_for(|lost| *lost).await;
@@ -64,13 +64,13 @@ impl Leadership {
 }
 
 /// Checks for a leader once per election timeout, on behalf of [`Leadership::wait_lost`].
-pub async fn watch_for_loss(node: Arc<Node>, election: Duration) {
-    let mut without = 0;
-    let mut looks = tokio::time::interval(election);
+pub async fn monitor_leader_loss(node: Arc<Node>, election_timeout: Duration) {
+    let mut leaderless_checks = 0;
+    let mut ticks = tokio::time::interval(election_timeout);
     loop {
-        looks.tick().await;
-        without = if node.progress().leader() == 0 { without + 1 } else { 0 };
-        let lost = without >= PATIENCE_ELECTIONS;
+        ticks.tick().await;
+        leaderless_checks = if node.progress().leader() == 0 { leaderless_checks + 1 } else { 0 };
+        let lost = leaderless_checks >= MAX_NO_LEADER_CHECKS;
         node.leadership.lost.send_if_modified(|was| std::mem::replace(was, lost) != lost);
     }
 }
@@ -97,8 +97,8 @@ impl Node {
     }
 
     /// Asks Raft to make `target` the leader. Returns whether that happened within `timeout`.
-    async fn transfer(&self, target: MemberId, limit: Duration) -> bool {
-        let (begun, old) = (Instant::now(), MemberId(self.progress().leader()));
+    async fn transfer(&self, target: MemberId, timeout: Duration) -> bool {
+        let (started, old) = (Instant::now(), MemberId(self.progress().leader()));
         let fields = [
             field("local-member-id", self.member_id().to_string()),
             field("current-leader-member-id", old.to_string()),
@@ -107,7 +107,7 @@ impl Node {
         log::info("leadership transfer starting", &fields);
         self.raft.execute(RaftCommand::Input(Input::TransferLeader(target)));
         while self.progress().leader() != target.0 {
-            if begun.elapsed() > limit {
+            if started.elapsed() > timeout {
                 return false;
             }
             tokio::time::sleep(Duration::from_millis(2)).await;
@@ -118,7 +118,7 @@ impl Node {
                 field("local-member-id", self.member_id().to_string()),
                 field("old-leader-member-id", old.to_string()),
                 field("new-leader-member-id", target.to_string()),
-                field("took", begun.elapsed()),
+                field("took", started.elapsed()),
             ],
         );
         true
@@ -128,7 +128,7 @@ impl Node {
     /// lost, and writes would stop until the next election.
     pub async fn take_leadership_from(&self, leaving: MemberId) {
         if leaving == self.member_id() {
-            self.hand_leadership_over().await;
+            self.transfer_leadership().await;
         } else if self.progress().leader() == leaving.0 {
             // Any member may request a transfer. If it times out, an election follows the removal.
             self.transfer(self.member_id(), self.limits.election).await;
@@ -137,7 +137,7 @@ impl Node {
 
     /// If this member is the leader, transfers leadership to the voter that has been connected longest, if there is
     /// one. It precedes a shutdown or this member's removal.
-    pub async fn hand_leadership_over(&self) {
+    pub async fn transfer_leadership(&self) {
         if self.progress().leader() != self.member_id().0 {
             return;
         }
@@ -156,8 +156,8 @@ impl Node {
     }
 
     /// Waits for a response from the leader; `None` once another member leads, as a frozen leader never responds.
-    pub(super) async fn while_led_by<T>(&self, leader: MemberId, answer: impl Future<Output = T>) -> Option<T> {
-        let mut answer = std::pin::pin!(answer);
+    pub(super) async fn while_led_by<T>(&self, leader: MemberId, response: impl Future<Output = T>) -> Option<T> {
+        let mut response = std::pin::pin!(response);
         loop {
             let changed = self.leadership.changed.notified();
             if self.progress().leader() != leader.0 {
@@ -165,7 +165,7 @@ impl Node {
             }
             tokio::select! {
                 biased;
-                answer = &mut answer => return Some(answer),
+                response = &mut response => return Some(response),
                 () = changed => {}
             }
         }
@@ -191,7 +191,9 @@ impl Node {
 
 /// The time until `deadline`; `None` once it has passed.
 pub fn time_left(deadline: Instant) -> Option<Duration> {
-    deadline.checked_duration_since(Instant::now()).filter(|left| !left.is_zero())
+    deadline
+        .checked_duration_since(Instant::now())
+        .filter(|remaining| !remaining.is_zero())
 }
 
 #[cfg(test)]
@@ -199,11 +201,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn tells_of_loss_and_of_beginning() {
+    async fn waiters_see_an_earlier_election_and_leader_loss() {
         let leadership = Leadership::default();
-        leadership.begun();
-        leadership.wait_begun().await;
+        leadership.notify_elected();
+        leadership.wait_elected().await;
         leadership.lost.send_replace(true);
-        leadership.lost().await;
+        leadership.wait_lost().await;
     }
 }

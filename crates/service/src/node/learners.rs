@@ -16,7 +16,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct LearnerLimit {
     /// `--max-learners`
-    pub own: usize,
+    pub local: usize,
     /// `--assume-equal-max-learners`
     pub assume_equal: bool,
     /// Held from the check until the learner is added, so that concurrent requests see each other.
@@ -26,18 +26,18 @@ pub(crate) struct LearnerLimit {
 impl Node {
     /// `--max-learners`
     pub(crate) fn max_learners(&self) -> usize {
-        self.learner_limit.own
+        self.learner_limit.local
     }
 
     /// Checks that every member accepts one more learner. Returns the lowest limit if all members reported theirs:
     /// those members obey a limit that the entry carries.
     pub(super) async fn check_learner_limits(&self, add: &MemberChange) -> Result<Option<usize>, Status> {
         self.read_index().await?;
-        let LearnerLimit { own, assume_equal, .. } = self.learner_limit;
+        let LearnerLimit { local, assume_equal, .. } = self.learner_limit;
         let mut members = self.cluster().members();
         let learners = members.iter().filter(|member| member.is_learner).count();
         let error = Error::TooManyLearners;
-        self.cluster().read(|state| add.check(state, own)).map_err(Error::from)?;
+        self.cluster().read(|state| add.check(state, local)).map_err(Error::from)?;
         // A member that has never started checks its limit when it joins.
         members.retain(|member| member.is_started() && member.id() != self.member_id());
         let limits = join_all(members.iter().map(|member| self.learner_limit_of(member))).await;
@@ -48,14 +48,14 @@ impl Node {
                 }
                 None if learners >= MAX_LEARNERS && !assume_equal => format!(
                     "did not report its --max-learners (it is unreachable, or runs etcd or an earlier release); if \
-                     every member has --max-learners={own}, restart this member with --assume-equal-max-learners"
+                     every member has --max-learners={local}, restart this member with --assume-equal-max-learners"
                 ),
                 _ => continue,
             };
             let text = format!("{}: member {:?} ({}) {reason}", error.message(), member.name, member.id());
             return Err(Status::new(error.code(), text));
         }
-        Ok(limits.into_iter().try_fold(own, |lowest, limit| Some(lowest.min(limit?))))
+        Ok(limits.into_iter().try_fold(local, |lowest, limit| Some(lowest.min(limit?))))
     }
 
     async fn learner_limit_of(&self, member: &Member) -> Option<usize> {

@@ -131,18 +131,20 @@ impl Node {
     }
 
     async fn forward(&self, call: &LeaseCall, leader: &Member) -> Event {
-        fn settled<T>(response: Forwarded<T>, outcome: fn(T) -> Outcome) -> Option<Outcome> {
+        fn final_outcome<T>(response: Forwarded<T>, outcome: fn(T) -> Outcome) -> Option<Outcome> {
             match response {
                 Forwarded::Done(done) => Some(outcome(done)),
                 Forwarded::NotFound => Some(Outcome::NotFound),
                 Forwarded::Failed(_) => None,
             }
         }
-        let (id, left) = (call.id(), call.deadline().saturating_sub(self.now()));
+        let (id, remaining) = (call.id(), call.deadline().saturating_sub(self.now()));
         for url in &leader.peer_urls {
             let outcome = match call.query() {
-                Query::Renew => settled(self.peers.renew(url, id, left).await, Outcome::Renewed),
-                Query::TimeToLive { keys } => settled(self.peers.time_to_live(url, id, keys, left).await, to_outcome),
+                Query::Renew => final_outcome(self.peers.renew(url, id, remaining).await, Outcome::Renewed),
+                Query::TimeToLive { keys } => {
+                    final_outcome(self.peers.time_to_live(url, id, keys, remaining).await, to_outcome)
+                }
             };
             if let Some(outcome) = outcome {
                 return Event::Answered(outcome);

@@ -14,17 +14,17 @@ use tokio::sync::oneshot;
 use super::Node;
 use super::leadership::time_left;
 use crate::auth::Caller;
-use crate::peer_client::{Own, Promotion, Who};
+use crate::peer_client::{LocalIdentity, PeerIdentity, Promotion};
 use crate::queues::RaftCommand;
 
 /// The timeout of each request that probes a new peer URL.
-const ADDRESS_LIMIT: Duration = Duration::from_secs(1);
+const ADDRESS_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The time between attempts to promote a learner that is catching up.
-const PROMOTION_PAUSE: Duration = Duration::from_millis(200);
+const PROMOTION_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long a promotion waits for a disconnected learner, which may be starting.
-const START_LIMIT: Duration = Duration::from_secs(2);
+const LEARNER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Node {
     /// Whether member `id` has been connected since before `since`. Always true for this member.
@@ -54,7 +54,7 @@ impl Node {
             }
             _ => return Error::from(rejection).into(),
         };
-        self.refuse_change(
+        self.log_rejection(
             &format!("rejecting member {verb} request; {reason}"),
             member,
             Error::from(rejection),
@@ -66,56 +66,59 @@ impl Node {
     /// # Errors
     /// A peer URL is in use, a quorum guard or the learner limit rejects the change, it is invalid, or it times out.
     pub async fn add_member(&self, member: Member) -> Result<Vec<Member>, Status> {
-        self.check_free(&member).await?;
+        self.check_peer_urls_unused(&member).await?;
         let checked = self.with_guards(|guards| guards.check_add(member.is_learner));
         checked.map_err(|rejection| self.reject("add", &member, rejection))?;
         if !member.is_learner {
-            self.warn_of_lost_quorum(&member);
+            self.warn_if_quorum_at_risk(&member);
             return self.change_members(MemberChange::Add(member)).await;
         }
         let _adding = self.learner_limit.adding.lock().await;
         let add = MemberChange::Add(member.clone());
         match self.check_learner_limits(&add).await {
             Ok(limit) => self.propose_change(add, limit).await,
-            Err(status) => Err(self.refuse_change("rejecting learner add request", &member, status)),
+            Err(status) => Err(self.log_rejection("rejecting learner add request", &member, status)),
         }
     }
 
     /// Rejects a peer URL at which another member of any cluster, or a client port, already responds, even under
     /// another host name. A member that is added there could never join, but would count toward the quorum.
-    async fn check_free(&self, wanted: &Member) -> Result<(), Status> {
+    async fn check_peer_urls_unused(&self, candidate: &Member) -> Result<(), Status> {
         let Some(transport) = self.transport() else {
             return Ok(());
         };
-        let own = Own {
+        let local = LocalIdentity {
             cluster: self.cluster_id(),
             id: self.member_id(),
-            life: transport.life(),
+            life: transport.incarnation(),
         };
         let members = self.cluster().members();
         // The membership itself rejects a URL that a member has with the same text.
         let is_new = |url: &&String| members.iter().all(|member| !member.peer_urls.contains(url));
-        for url in wanted.peer_urls.iter().filter(is_new) {
-            let who = match self.peers.who(url, own, ADDRESS_LIMIT).await {
-                Ok(Who::Itself) => self.cluster().member(self.member_id()).map_or(Who::Itself, Who::Member),
-                Ok(who) => who,
+        for url in candidate.peer_urls.iter().filter(is_new) {
+            let identity = match self.peers.identify(url, local, ADDRESS_PROBE_TIMEOUT).await {
+                Ok(PeerIdentity::Itself) => self
+                    .cluster()
+                    .member(self.member_id())
+                    .map_or(PeerIdentity::Itself, PeerIdentity::Member),
+                Ok(identity) => identity,
                 // This is the usual case: the new member has not started yet.
                 Err(_) => continue,
             };
-            let is_taken = match &who {
-                Who::Member(there) => {
-                    there.id() != wanted.id() && members.iter().any(|member| member.id() == there.id())
+            let is_taken = match &identity {
+                PeerIdentity::Member(responder) => {
+                    responder.id() != candidate.id() && members.iter().any(|member| member.id() == responder.id())
                 }
-                Who::Foreign(_) | Who::ClientPort => true,
+                PeerIdentity::Foreign(_) | PeerIdentity::ClientPort => true,
                 // A removed member exits soon, and a new one may reuse its address.
-                Who::Itself | Who::Twin | Who::Unlisted => false,
+                PeerIdentity::Itself | PeerIdentity::Twin | PeerIdentity::Unlisted => false,
             };
             if is_taken {
                 let error = Error::PeerURLExist;
-                let text = format!("{}: at {url} answers {who}", error.message());
-                return Err(self.refuse_change(
+                let text = format!("{}: at {url} answers {identity}", error.message());
+                return Err(self.log_rejection(
                     "rejecting a peer URL at which another process responds",
-                    wanted,
+                    candidate,
                     Status::new(error.code(), text),
                 ));
             }
@@ -125,7 +128,7 @@ impl Node {
 
     /// A new voter counts toward the quorum immediately, but votes only once it has started. Warns if that leaves no
     /// quorum, or no spare voter.
-    fn warn_of_lost_quorum(&self, member: &Member) {
+    fn warn_if_quorum_at_risk(&self, member: &Member) {
         let text = match self.with_guards(|guards| guards.spare_voters_after_add()) {
             Some(0) => "adding a voting member: until it has started, the loss of any other member stops all writes",
             None => "adding a voting member: all writes stop until it has started",
@@ -161,14 +164,14 @@ impl Node {
     /// # Errors
     /// A peer URL is in use, the change is invalid, or it times out.
     pub async fn update_member(&self, mut member: Member) -> Result<Vec<Member>, Status> {
-        self.check_free(&member).await?;
+        self.check_peer_urls_unused(&member).await?;
         // etcd before 3.5.37 and 3.6.18 takes this flag from the entry, and would count a learner as a voter.
         self.read_index().await?;
         member.is_learner = self.cluster().member(member.id()).is_some_and(|known| known.is_learner);
         self.change_members(MemberChange::Update(member)).await
     }
 
-    fn refuse_change(&self, text: &str, member: &Member, error: impl Into<Status>) -> Status {
+    fn log_rejection(&self, text: &str, member: &Member, error: impl Into<Status>) -> Status {
         let status = error.into();
         log::warn(
             text,
@@ -214,22 +217,27 @@ impl Node {
     ///
     /// # Errors
     /// As for `add_member`, and when the learner is not ready in time.
-    pub async fn promote_member(&self, id: MemberId, caller: &Caller, until: Instant) -> Result<Vec<Member>, Status> {
-        let begun = Instant::now();
+    pub async fn promote_member(
+        &self,
+        id: MemberId,
+        caller: &Caller,
+        deadline: Instant,
+    ) -> Result<Vec<Member>, Status> {
+        let started = Instant::now();
         loop {
-            let mut result = self.promote_here(id).await;
-            let leads = result != Err(Error::NotLeader.into());
-            if !leads {
-                result = self.promote_at_leader(id, caller).await;
+            let mut result = self.promote_locally(id).await;
+            let is_leader = result != Err(Error::NotLeader.into());
+            if !is_leader {
+                result = self.forward_promotion(id, caller).await;
             }
-            let next = Instant::now() + PROMOTION_PAUSE;
-            let is_coming = self.active_since(id).is_some() || next < begun + START_LIMIT;
-            if result == Err(Error::LearnerNotReady.into()) && is_coming && next < until {
-                tokio::time::sleep(PROMOTION_PAUSE).await;
+            let next = Instant::now() + PROMOTION_RETRY_INTERVAL;
+            let may_catch_up = self.active_since(id).is_some() || next < started + LEARNER_CONNECT_TIMEOUT;
+            if result == Err(Error::LearnerNotReady.into()) && may_catch_up && next < deadline {
+                tokio::time::sleep(PROMOTION_RETRY_INTERVAL).await;
                 continue;
             }
             match &result {
-                _ if !leads => {}
+                _ if !is_leader => {}
                 Ok(_) => self.metrics.server_learner_promote_successes.inc(),
                 Err(status) => self.metrics.server_learner_promote_failures.with(&[&status.message]).inc(),
             }
@@ -238,20 +246,20 @@ impl Node {
     }
 
     /// Only the leader knows whether a learner is ready. It requires root, so the request carries a token.
-    async fn promote_at_leader(&self, id: MemberId, caller: &Caller) -> Result<Vec<Member>, Status> {
-        let token = self.token_to_pass_on(caller).await;
+    async fn forward_promotion(&self, id: MemberId, caller: &Caller) -> Result<Vec<Member>, Status> {
+        let token = self.token_to_forward(caller).await;
         let deadline = Instant::now() + self.limits.request_timeout;
-        while let Some(left) = time_left(deadline) {
+        while let Some(remaining) = time_left(deadline) {
             let leader = self.wait_leader(deadline).await?;
             for url in &leader.peer_urls {
-                match self.peers.promote(url, id, token.as_deref(), left).await {
+                match self.peers.promote(url, id, token.as_deref(), remaining).await {
                     Promotion::Done(members) => return Ok(members),
                     Promotion::NotFound => return Err(Error::MemberNotFound.into()),
                     Promotion::NotReady => return Err(Error::LearnerNotReady.into()),
                     Promotion::NotLearner => return Err(Error::MemberNotLearner.into()),
                     Promotion::TimedOut => return Err(Error::Timeout.into()),
                     Promotion::Failed(_) if token.is_none() && self.auth().is_enabled() => {
-                        return Err(unproven(&leader));
+                        return Err(certificate_not_forwardable(&leader));
                     }
                     Promotion::Failed(error) => log::warn(
                         "failed to forward a promotion to the leader",
@@ -264,7 +272,7 @@ impl Node {
         Err(Error::Timeout.into())
     }
 
-    async fn promote_here(&self, id: MemberId) -> Result<Vec<Member>, Status> {
+    async fn promote_locally(&self, id: MemberId) -> Result<Vec<Member>, Status> {
         let status = self.replication_status().await?;
         match self.with_guards(|guards| guards.check_promote(id, &status)) {
             Ok(()) => self.change_members(MemberChange::Promote(id.0)).await,
@@ -289,7 +297,7 @@ impl Node {
 }
 
 /// The error when the leader rejects a promotion that had no token. A retry through this member cannot succeed.
-fn unproven(leader: &Member) -> Status {
+fn certificate_not_forwardable(leader: &Member) -> Status {
     let urls = leader.client_urls.join(",");
     let text = format!("etcdserver: a client certificate cannot be forwarded; send the request to the leader ({urls})");
     Status::new(Code::PermissionDenied, text)

@@ -38,7 +38,7 @@ use tokio::sync::{Notify, watch};
 use world::Clock;
 use world::os::OsClock;
 
-use crate::auth::Proofs;
+use crate::auth::AuthConfig;
 use crate::peer_client::Peers;
 use crate::queues::{Combiner, LogCommand, Pools, Queues, RaftCommand};
 use crate::tracing::Tracer;
@@ -47,7 +47,7 @@ pub(crate) use self::audit::AuditedCall;
 use committer::Committer;
 use diagnostics::Diagnostics;
 use leadership::Leadership;
-pub(crate) use leadership::watch_for_loss;
+pub(crate) use leadership::monitor_leader_loss;
 use learners::LearnerLimit;
 pub(crate) use members::to_pb;
 use propose::Proposals;
@@ -119,7 +119,7 @@ pub struct Node {
     diagnostics: Diagnostics,
     audit: Option<Arc<Audit>>,
     quota_warnings: quotas::Warnings,
-    proofs: Proofs,
+    auth_config: AuthConfig,
     peers: Peers,
     /// It refers back to this node, so it is detached at shutdown.
     transport: RwLock<Option<peer::Transport>>,
@@ -182,7 +182,7 @@ impl Node {
     pub(crate) fn new(
         state: Handles,
         config: &Config,
-        proofs: Proofs,
+        auth_config: AuthConfig,
         clock: OsClock,
         peers: Peers,
         queues: &Queues,
@@ -198,14 +198,14 @@ impl Node {
             quota_warnings: quotas::Warnings::default(),
             clock,
             metrics,
-            proofs,
+            auth_config,
             peers,
             transport: RwLock::default(),
             tracer: OnceLock::new(),
             backup: OnceLock::new(),
             leadership: Leadership::default(),
             learner_limit: LearnerLimit {
-                own: config.max_learners as usize,
+                local: config.max_learners as usize,
                 assume_equal: config.assume_equal_max_learners,
                 adding: tokio::sync::Mutex::default(),
             },
@@ -301,13 +301,13 @@ impl Node {
     }
 
     /// Adds the cluster ID, member ID and term to a header from the applier, which sets only the revision.
-    pub fn complete(&self, header: &mut Option<ResponseHeader>) {
+    pub fn fill_header(&self, header: &mut Option<ResponseHeader>) {
         let revision = header.as_ref().map_or(0, |header| header.revision);
         *header = Some(self.header(revision));
     }
 
     /// Completes when this member begins to drain its clients, for a shutdown or after its removal.
-    pub async fn leaves(&self) {
+    pub async fn wait_leaving(&self) {
         // Cannot fail: `self` owns the sender.
         let _ = self.leaving.subscribe().wait_for(|leaving| *leaving).await;
     }
@@ -333,17 +333,17 @@ impl Node {
 }
 
 /// Unregisters a waiter whose request times out or is cancelled.
-struct Registered<'a, W> {
+struct WaiterGuard<'a, W> {
     waiters: &'a Waiters<W>,
     id: u64,
     /// Incremented if the waiter was still registered.
-    given_up: &'a [&'a Counter],
+    abandon_counters: &'a [&'a Counter],
 }
 
-impl<W> Drop for Registered<'_, W> {
+impl<W> Drop for WaiterGuard<'_, W> {
     fn drop(&mut self) {
         if self.waiters.take(self.id).is_some() {
-            self.given_up.iter().for_each(|counter| counter.inc());
+            self.abandon_counters.iter().for_each(|counter| counter.inc());
         }
     }
 }

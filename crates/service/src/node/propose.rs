@@ -16,7 +16,7 @@ use member::propose::{Body, Waiters};
 use member::replicate::{EntryKind, Input, Proposal, ProposalId};
 use telemetry::metrics::Metrics;
 
-use super::{AuditedCall, Node, Registered};
+use super::{AuditedCall, Node, WaiterGuard};
 use crate::auth::Caller;
 use crate::queues::{RaftCommand, Waiter};
 
@@ -27,26 +27,26 @@ pub(crate) struct Proposals {
 }
 
 /// Records a request's latency when dropped, so that cancelled requests are counted too.
-struct Timed<'a> {
+struct LatencyTimer<'a> {
     metrics: &'a Metrics,
     body: Body,
-    begun: Instant,
+    started: Instant,
     succeeded: bool,
 }
 
-impl Drop for Timed<'_> {
+impl Drop for LatencyTimer<'_> {
     fn drop(&mut self) {
-        self.metrics.request_took(self.body.into(), self.succeeded, self.begun.elapsed());
+        self.metrics.request_took(self.body.into(), self.succeeded, self.started.elapsed());
     }
 }
 
 /// Takes a write out of the admission queue when its caller cancels or times out. An admitted write may still commit.
-struct Pending<'a> {
+struct CancelOnDrop<'a> {
     node: &'a Node,
     id: u64,
 }
 
-impl Drop for Pending<'_> {
+impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         if self.node.proposals.waiters.take(self.id).is_some() {
             self.node.metrics.server_proposals_failed_total.inc();
@@ -69,31 +69,31 @@ impl Node {
 
     /// As [`Node::propose_for`], without a copy of the request while it is queued.
     pub(crate) async fn propose_shared(&self, caller: &Caller, body: Body, raw: Bytes) -> Result<Response, Status> {
-        let mut timed = Timed {
+        let mut timer = LatencyTimer {
             metrics: &self.metrics,
             body,
-            begun: Instant::now(),
+            started: Instant::now(),
             succeeded: false,
         };
-        let result = self.put_in_order(caller, body, raw).await;
-        timed.succeeded = result.is_ok();
+        let result = self.propose_and_wait(caller, body, raw).await;
+        timer.succeeded = result.is_ok();
         result
     }
 
-    async fn put_in_order(&self, caller: &Caller, body: Body, raw: Bytes) -> Result<Response, Status> {
+    async fn propose_and_wait(&self, caller: &Caller, body: Body, raw: Bytes) -> Result<Response, Status> {
         let gate = self.limits.write_gate();
         gate.check_backlog(body, &self.state, || self.is_database_behind())
             .inspect_err(|_| self.metrics.server_proposals_failed_total.inc())?;
         if !matches!(body, Body::Put | Body::DeleteRange | Body::Txn) {
             self.catch_up_for_jwt(caller).await?;
         }
-        let asker = self.identify(caller).await?;
+        let auth_info = self.identify(caller).await?;
         let id = self.ids().next();
-        let origin = caller.origin(&asker.username);
+        let origin = caller.origin(&auth_info.username);
         let header = RequestHeader {
             id,
-            username: asker.username,
-            auth_revision: asker.revision,
+            username: auth_info.username,
+            auth_revision: auth_info.revision,
         };
         let timeout = caller.deadline().map(|deadline| deadline.saturating_duration_since(Instant::now()));
         let write = gate.submission(self.now(), origin, timeout, (header, body, raw))?;
@@ -122,12 +122,12 @@ impl Node {
         let write = self.limits.write_gate().wait(now, &self.state);
         let (waiter, mut receiver) = Waiter::new();
         self.proposals.waiters.register(id, waiter);
-        let _pending = Pending { node: self, id };
+        let _cancel = CancelOnDrop { node: self, id };
         self.raft.execute_batched(command);
         loop {
-            if let Ok(answer) = tokio::time::timeout(write.next_check(now), &mut receiver).await {
+            if let Ok(result) = tokio::time::timeout(write.next_check(now), &mut receiver).await {
                 self.recorder.stages.take_over(id, || self.now());
-                return answer.unwrap_or_else(|_| Err(Error::Stopped.into()));
+                return result.unwrap_or_else(|_| Err(Error::Stopped.into()));
             }
             now = self.now();
             write.check(now, &self.state, &|id| self.uptime(id))?;
@@ -157,10 +157,10 @@ impl Node {
             let id = self.ids().next();
             let (waiter, receiver) = Waiter::new();
             self.proposals.waiters.register(id, waiter);
-            let _registered = Registered {
+            let _guard = WaiterGuard {
                 waiters: &self.proposals.waiters,
                 id,
-                given_up: &[],
+                abandon_counters: &[],
             };
             self.apply.send(ApplyCommand::Full(id));
             // The request is rejected even if raising the alarm fails or times out.
@@ -170,14 +170,14 @@ impl Node {
     }
 
     /// Fails all waiting callers once this member applies no more entries. Their proposals may or may not commit.
-    pub(crate) fn give_up_proposals(&self) {
+    pub(crate) fn fail_pending_proposals(&self) {
         for (_, waiter) in self.proposals.waiters.take_all() {
             waiter.wake(Err(Error::Stopped.into()));
         }
     }
 
     /// Fails a proposal, if its caller still waits.
-    pub(crate) fn refuse(&self, id: u64, status: Status) {
+    pub(crate) fn reject_proposal(&self, id: u64, status: Status) {
         if let Some(waiter) = self.proposals.waiters.take(id) {
             waiter.wake(Err(status));
         }

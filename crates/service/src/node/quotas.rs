@@ -20,7 +20,7 @@ use super::{Node, store_error};
 use crate::auth::Caller;
 
 /// A waiting write that is not woken checks again after this time.
-const RECHECK: Duration = Duration::from_millis(100);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The minimum time between two warnings about one prefix.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -35,12 +35,12 @@ pub(crate) fn excess_action(only_warns: bool) -> &'static str {
 
 /// Keeps a reservation for an election timeout if the call ends without a definite result, because the write may still
 /// commit.
-struct Held<'n> {
+struct ReservationGuard<'n> {
     node: &'n Node,
     reservation: Option<Reservation>,
 }
 
-impl Drop for Held<'_> {
+impl Drop for ReservationGuard<'_> {
     fn drop(&mut self) {
         if let Some(reservation) = self.reservation.take() {
             self.node
@@ -64,7 +64,7 @@ impl Node {
             Verdict::Admit(reservation, warnings) if warnings.is_empty() => reservation,
             verdict => Box::pin(self.await_room(caller, request, verdict)).await?,
         };
-        let mut held = Held {
+        let mut guard = ReservationGuard {
             node: self,
             reservation: Some(reservation),
         };
@@ -73,7 +73,7 @@ impl Node {
             .as_ref()
             .is_err_and(|error| matches!(error.code, Code::Unavailable | Code::DeadlineExceeded))
         {
-            held.reservation = None;
+            guard.reservation = None;
         }
         result
     }
@@ -116,7 +116,7 @@ impl Node {
                     return Err(excess.status(escape, sizes::text));
                 }
                 Verdict::Wait if self.now() >= deadline => return Err(Error::RequestTooManyRequests.into()),
-                Verdict::Wait => _ = tokio::time::timeout(RECHECK, turn.notified()).await,
+                Verdict::Wait => _ = tokio::time::timeout(RECHECK_INTERVAL, turn.notified()).await,
                 Verdict::Confirm => {
                     self.read_index().await?;
                     // A rejection reveals the quota, and the result of a transaction's comparisons.

@@ -9,7 +9,7 @@ use member::replicate::{Input, ReadContext};
 use telemetry::log::{self, field};
 use tokio::sync::oneshot;
 
-use super::{Node, Registered};
+use super::{Node, WaiterGuard};
 use crate::queues::{LogCommand, RaftCommand, Waiter, Wakeups};
 
 /// The reads that wait for their read index.
@@ -29,7 +29,7 @@ impl Node {
 
     /// Fails reads as the member stops. Dropping a waiter marks its read as unprocessed, so the client retries on
     /// another member.
-    pub(crate) fn refuse_reads(&self, reads: Vec<ReadContext>) {
+    pub(crate) fn reject_reads(&self, reads: Vec<ReadContext>) {
         reads.into_iter().for_each(|ReadContext(id)| drop(self.reads.waiters.take(id)));
     }
 
@@ -56,28 +56,28 @@ impl Node {
         let id = self.reads.next.fetch_add(1, Ordering::Relaxed);
         let (waiter, receiver) = Waiter::new();
         self.reads.waiters.register(id, waiter);
-        let _registered = Registered {
+        let _guard = WaiterGuard {
             waiters: &self.reads.waiters,
             id,
-            given_up: &[
+            abandon_counters: &[
                 &self.metrics.server_read_indexes_failed_total,
                 &self.metrics.server_slow_read_indexes_total,
             ],
         };
         self.raft.execute_batched(command(ReadContext(id)));
-        let answer = self.in_time(receiver).await;
-        if answer.as_ref().is_err_and(|status| status.is(Error::Timeout)) {
+        let result = self.wait_with_timeout(receiver).await;
+        if result.as_ref().is_err_and(|status| status.is(Error::Timeout)) {
             log::warn(
                 "timed out waiting for read index response (local node might have slow network)",
                 &[field("timeout", self.limits.request_timeout)],
             );
         }
-        answer
+        result
     }
 
     /// Waits up to the request timeout. A dropped sender means that the member is stopping.
-    async fn in_time(&self, word: oneshot::Receiver<()>) -> Result<(), Status> {
-        match tokio::time::timeout(self.limits.request_timeout, word).await {
+    async fn wait_with_timeout(&self, receiver: oneshot::Receiver<()>) -> Result<(), Status> {
+        match tokio::time::timeout(self.limits.request_timeout, receiver).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(Status::from(Error::Stopped).unprocessed()),
             Err(_) => Err(Error::Timeout.into()),
@@ -89,9 +89,9 @@ impl Node {
     ///
     /// # Errors
     /// `etcdserver: request timed out`
-    pub async fn log_moves(&self) -> Result<(), Status> {
-        let (sender, passed) = oneshot::channel();
-        self.log.send(LogCommand::Pass(sender));
-        self.in_time(passed).await
+    pub async fn probe_wal(&self) -> Result<(), Status> {
+        let (sender, receiver) = oneshot::channel();
+        self.log.send(LogCommand::Probe(sender));
+        self.wait_with_timeout(receiver).await
     }
 }

@@ -12,7 +12,7 @@ use compat::url::{self, Url};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use member::cluster::{Member, Version};
 use net::dial::Dialler;
-use net::fetch::{Answer, Call, CallError, Client};
+use net::fetch::{Call, CallError, Client, FullResponse};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
@@ -123,29 +123,29 @@ impl Peers {
         &self.dialler
     }
 
-    pub(super) async fn ask(&self, url: &str, call: &Call, limit: Duration) -> Result<Answer, CallError> {
+    pub(super) async fn request(&self, url: &str, call: &Call, timeout: Duration) -> Result<FullResponse, CallError> {
         let url: Url = url::parse(url).map_err(|error| CallError::Connection(error.to_string()))?;
-        self.client.call(&url, call, limit).await
+        self.client.call(&url, call, timeout).await
     }
 
-    pub(super) async fn ask_head(
+    pub(super) async fn request_headers(
         &self,
         url: &str,
         call: &Call,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<(StatusCode, HeaderMap), CallError> {
         let url: Url = url::parse(url).map_err(|error| CallError::Connection(error.to_string()))?;
-        self.client.head(&url, call, limit).await
+        self.client.head(&url, call, timeout).await
     }
 
     /// Fetches the cluster ID and the membership from one member.
     ///
     /// # Errors
     /// The request fails, or its response is not a member list.
-    pub async fn members(&self, url: &str, limit: Duration) -> Result<RemoteCluster, CallError> {
-        let answer = self.ask(url, &Call::get("/members"), limit).await?;
-        expect_ok(url, &answer)?;
-        let id = answer
+    pub async fn members(&self, url: &str, timeout: Duration) -> Result<RemoteCluster, CallError> {
+        let response = self.request(url, &Call::get("/members"), timeout).await?;
+        expect_ok(url, &response)?;
+        let id = response
             .headers
             .get(CLUSTER_ID)
             .and_then(|id| id.to_str().ok())
@@ -153,7 +153,7 @@ impl Peers {
             .ok_or_else(|| CallError::Answer(format!("{url}: no cluster id in the header of /members")))?;
         Ok(RemoteCluster {
             id: ClusterId(id),
-            members: members_from_json(&answer.body).map_err(|error| CallError::Answer(format!("{url}: {error}")))?,
+            members: members_from_json(&response.body).map_err(|error| CallError::Answer(format!("{url}: {error}")))?,
         })
     }
 
@@ -161,17 +161,17 @@ impl Peers {
     ///
     /// # Errors
     /// The request fails, or its response is invalid.
-    pub async fn version(&self, url: &str, limit: Duration) -> Result<RemoteVersions, CallError> {
-        let answer = self.ask(url, &Call::get("/version"), limit).await?;
+    pub async fn version(&self, url: &str, timeout: Duration) -> Result<RemoteVersions, CallError> {
+        let response = self.request(url, &Call::get("/version"), timeout).await?;
         // etcd before 2.1 lacks this endpoint.
-        if answer.status == StatusCode::NOT_FOUND {
+        if response.status == StatusCode::NOT_FOUND {
             return Ok(RemoteVersions {
                 server: "2.0.0".to_owned(),
                 cluster: "2.0.0".to_owned(),
             });
         }
-        expect_ok(url, &answer)?;
-        serde_json::from_slice(&answer.body).map_err(|error| CallError::Answer(format!("{url}: {error}")))
+        expect_ok(url, &response)?;
+        serde_json::from_slice(&response.body).map_err(|error| CallError::Answer(format!("{url}: {error}")))
     }
 
     /// Whether a downgrade is in progress. The member responds only after a linearizable read. etcd before 3.5 lacks
@@ -179,13 +179,13 @@ impl Peers {
     ///
     /// # Errors
     /// The request fails, or its response is invalid.
-    pub async fn downgrade_enabled(&self, url: &str, limit: Duration) -> Result<bool, CallError> {
-        let answer = self.ask(url, &Call::get("/downgrade/enabled"), limit).await?;
-        if answer.status == StatusCode::NOT_FOUND {
+    pub async fn downgrade_enabled(&self, url: &str, timeout: Duration) -> Result<bool, CallError> {
+        let response = self.request(url, &Call::get("/downgrade/enabled"), timeout).await?;
+        if response.status == StatusCode::NOT_FOUND {
             return Ok(false);
         }
-        expect_ok(url, &answer)?;
-        match answer.text().as_str() {
+        expect_ok(url, &response)?;
+        match response.text().as_str() {
             "true" => Ok(true),
             "false" => Ok(false),
             other => Err(CallError::Answer(format!("{url}: neither true nor false: {other}"))),
@@ -193,22 +193,22 @@ impl Peers {
     }
 
     /// A member's `--max-learners`. `None` if it is unreachable or does not report it, as etcd does not.
-    pub(crate) async fn max_learners(&self, url: &str, limit: Duration) -> Option<usize> {
-        let answer = self.ask(url, &Call::get("/members/max-learners"), limit).await.ok()?;
-        answer.text().parse().ok().filter(|_| answer.status == StatusCode::OK)
+    pub(crate) async fn max_learners(&self, url: &str, timeout: Duration) -> Option<usize> {
+        let response = self.request(url, &Call::get("/members/max-learners"), timeout).await.ok()?;
+        response.text().parse().ok().filter(|_| response.status == StatusCode::OK)
     }
 
     /// Forwards a renewal to the leader, in a batch if possible. Returns the TTL in seconds.
-    pub async fn renew(&self, url: &str, id: LeaseId, limit: Duration) -> Forwarded<i64> {
-        let begun = Instant::now();
-        if let Some(result) = self.renew_together(url, id, limit).await {
+    pub async fn renew(&self, url: &str, id: LeaseId, timeout: Duration) -> Forwarded<i64> {
+        let started = Instant::now();
+        if let Some(result) = self.renew_batched(url, id, timeout).await {
             return result;
         }
-        let limit = limit.saturating_sub(begun.elapsed());
+        let timeout = timeout.saturating_sub(started.elapsed());
         let request = pb::LeaseKeepAliveRequest { id: id.0 };
         let call = Call::post("/leases", PROTOBUF, request.encode_to_vec());
-        match self.lease_answer::<pb::LeaseKeepAliveResponse>(url, &call, limit).await {
-            Forwarded::Done(answer) if answer.id == id.0 => Forwarded::Done(answer.ttl),
+        match self.lease_request::<pb::LeaseKeepAliveResponse>(url, &call, timeout).await {
+            Forwarded::Done(response) if response.id == id.0 => Forwarded::Done(response.ttl),
             Forwarded::Done(_) => Forwarded::Failed("lease: renew id mismatch".to_owned()),
             Forwarded::NotFound => Forwarded::NotFound,
             Forwarded::Failed(error) => Forwarded::Failed(error),
@@ -221,15 +221,15 @@ impl Peers {
         url: &str,
         id: LeaseId,
         keys: bool,
-        limit: Duration,
+        timeout: Duration,
     ) -> Forwarded<pb::LeaseTimeToLiveResponse> {
         let request = leasepb::LeaseInternalRequest {
             lease_time_to_live_request: Some(pb::LeaseTimeToLiveRequest { id: id.0, keys }),
         };
         let call = Call::post("/leases/internal", PROTOBUF, request.encode_to_vec());
-        match self.lease_answer::<leasepb::LeaseInternalResponse>(url, &call, limit).await {
-            Forwarded::Done(answer) => match answer.lease_time_to_live_response {
-                Some(answer) if answer.id == id.0 => Forwarded::Done(answer),
+        match self.lease_request::<leasepb::LeaseInternalResponse>(url, &call, timeout).await {
+            Forwarded::Done(response) => match response.lease_time_to_live_response {
+                Some(response) if response.id == id.0 => Forwarded::Done(response),
                 _ => Forwarded::Failed("lease: renew id mismatch".to_owned()),
             },
             Forwarded::NotFound => Forwarded::NotFound,
@@ -237,41 +237,43 @@ impl Peers {
         }
     }
 
-    async fn lease_answer<A: Message + Default>(&self, url: &str, call: &Call, limit: Duration) -> Forwarded<A> {
-        let asking = Box::pin(async {
+    async fn lease_request<A: Message + Default>(&self, url: &str, call: &Call, timeout: Duration) -> Forwarded<A> {
+        let sending = Box::pin(async {
             let _slot = self.lease_calls.acquire().await;
-            self.ask(url, call, limit).await
+            self.request(url, call, timeout).await
         });
-        let answer = match tokio::time::timeout(limit, asking).await.unwrap_or(Err(CallError::TimedOut)) {
-            Ok(answer) => answer,
+        let response = match tokio::time::timeout(timeout, sending).await.unwrap_or(Err(CallError::TimedOut)) {
+            Ok(response) => response,
             Err(error) => return Forwarded::Failed(error.to_string()),
         };
-        match answer.status {
+        match response.status {
             StatusCode::OK => {
-                A::decode(answer.body).map_or_else(|error| Forwarded::Failed(error.to_string()), Forwarded::Done)
+                A::decode(response.body).map_or_else(|error| Forwarded::Failed(error.to_string()), Forwarded::Done)
             }
             StatusCode::NOT_FOUND => Forwarded::NotFound,
             StatusCode::REQUEST_TIMEOUT => {
                 Forwarded::Failed("waiting for node to catch up its applied index has timed out".to_owned())
             }
-            status => Forwarded::Failed(format!("lease: unknown error(status {}, {})", status.as_u16(), answer.text())),
+            status => {
+                Forwarded::Failed(format!("lease: unknown error(status {}, {})", status.as_u16(), response.text()))
+            }
         }
     }
 
     /// Forwards a learner's promotion to the leader.
-    pub async fn promote(&self, url: &str, id: MemberId, token: Option<&[u8]>, limit: Duration) -> Promotion {
+    pub async fn promote(&self, url: &str, id: MemberId, token: Option<&[u8]>, timeout: Duration) -> Promotion {
         let mut call = Call::get(format!("/members/promote/{}", id.0));
         call.method = Method::POST;
         if let Some(token) = token.and_then(|token| HeaderValue::from_bytes(token).ok()) {
             call.headers.insert(http::header::AUTHORIZATION, token);
         }
-        let answer = match self.ask(url, &call, limit).await {
-            Ok(answer) => answer,
+        let response = match self.request(url, &call, timeout).await {
+            Ok(response) => response,
             Err(error) => return Promotion::Failed(error.to_string()),
         };
-        let text = answer.text();
-        match answer.status {
-            StatusCode::OK => members_from_json(&answer.body)
+        let text = response.text();
+        match response.status {
+            StatusCode::OK => members_from_json(&response.body)
                 .map_or_else(|error| Promotion::Failed(error.to_string()), Promotion::Done),
             StatusCode::NOT_FOUND => Promotion::NotFound,
             StatusCode::REQUEST_TIMEOUT => Promotion::TimedOut,
@@ -295,7 +297,7 @@ impl Peers {
         url: &str,
         cluster: ClusterId,
         revision: i64,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<RemoteHash, CallError> {
         let body = if revision == 0 {
             "{}".to_owned()
@@ -307,9 +309,9 @@ impl Peers {
         call.headers
             .insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         call.body = Bytes::from(body);
-        let answer = self.ask(url, &call, limit).await?;
-        expect_ok(url, &answer)?;
-        serde_json::from_slice(&answer.body).map_err(|error| CallError::Answer(format!("{url}: {error}")))
+        let response = self.request(url, &call, timeout).await?;
+        expect_ok(url, &response)?;
+        serde_json::from_slice(&response.body).map_err(|error| CallError::Answer(format!("{url}: {error}")))
     }
 }
 
@@ -329,9 +331,9 @@ fn members_from_json(json: &[u8]) -> Result<Vec<Member>, serde_json::Error> {
     Ok(members)
 }
 
-fn expect_ok(url: &str, answer: &Answer) -> Result<(), CallError> {
-    if answer.status == StatusCode::OK {
+fn expect_ok(url: &str, response: &FullResponse) -> Result<(), CallError> {
+    if response.status == StatusCode::OK {
         return Ok(());
     }
-    Err(CallError::Answer(format!("{url}: {}: {}", answer.status, answer.text())))
+    Err(CallError::Answer(format!("{url}: {}: {}", response.status, response.text())))
 }

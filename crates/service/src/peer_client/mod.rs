@@ -1,11 +1,11 @@
 //! Requests to other members outside Raft: versions, membership, leases, promotions and hashes.
 
 pub(crate) mod calls;
+pub(crate) mod identity;
 pub(crate) mod renewals;
-pub(crate) mod who;
 
 pub use calls::{Forwarded, Peers, Promotion, RemoteCluster, RemoteHash, RemoteHeader, RemoteVersions};
-pub use who::{Own, Who};
+pub use identity::{LocalIdentity, PeerIdentity};
 
 /// The header that carries the cluster ID, in hexadecimal.
 pub const CLUSTER_ID: http::HeaderName = http::HeaderName::from_static("x-etcd-cluster-id");

@@ -19,20 +19,20 @@ use super::{Forwarded, Peers};
 pub(crate) const PATH: &str = "/leases/batch";
 pub(crate) const CONTENT_TYPE: &str = "application/octet-stream";
 /// Returned in place of a TTL for a renewal that the leader cannot complete without delaying the batch.
-pub(crate) const ASK_ALONE: i64 = -1;
+pub(crate) const RETRY_SINGLY: i64 = -1;
 
 /// The maximum number of renewals in one call.
-const MOST_RENEWALS: usize = 4096;
+const MAX_BATCH_SIZE: usize = 4096;
 /// A call that hangs blocks all renewals, so it times out after a quarter of the request's timeout.
-const CALL_SHARE: u32 = 4;
+const CALL_TIMEOUT_DIVISOR: u32 = 4;
 /// The first caller may have little time left, and the others must not inherit that.
 const MIN_CALL_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long renewals are sent singly to a leader that lacks the batch endpoint, such as etcd.
-const ALONE_FOR: Duration = Duration::from_secs(10);
+const UNSUPPORTED_BACKOFF: Duration = Duration::from_secs(10);
 
 type Renewal = (LeaseId, oneshot::Sender<Forwarded<i64>>);
 
-enum Line {
+enum BatchState {
     /// A call is in flight, and these renewals wait for the next.
     Busy(Vec<Renewal>),
     Unsupported(Instant),
@@ -40,18 +40,18 @@ enum Line {
 
 /// The batching state, by the leader's peer URL.
 #[derive(Default)]
-pub(super) struct Renewals(Mutex<HashMap<String, Line>>);
+pub(super) struct Renewals(Mutex<HashMap<String, BatchState>>);
 
 impl Renewals {
     /// Takes the next batch. If there is none, it removes the URL's state, so that the next renewal starts a new task.
-    fn next(&self, url: &str) -> Option<Vec<Renewal>> {
-        let mut lines = self.0.lock();
-        match lines.get_mut(url) {
-            Some(Line::Busy(waiting)) if !waiting.is_empty() => {
-                Some(waiting.drain(..waiting.len().min(MOST_RENEWALS)).collect())
+    fn next_batch(&self, url: &str) -> Option<Vec<Renewal>> {
+        let mut states = self.0.lock();
+        match states.get_mut(url) {
+            Some(BatchState::Busy(waiting)) if !waiting.is_empty() => {
+                Some(waiting.drain(..waiting.len().min(MAX_BATCH_SIZE)).collect())
             }
             _ => {
-                lines.remove(url);
+                states.remove(url);
                 None
             }
         }
@@ -60,38 +60,38 @@ impl Renewals {
 
 impl Peers {
     /// Renews a lease as part of a batch, and returns its TTL. `None` means that the caller must send it singly.
-    pub(super) async fn renew_together(&self, url: &str, id: LeaseId, limit: Duration) -> Option<Forwarded<i64>> {
+    pub(super) async fn renew_batched(&self, url: &str, id: LeaseId, timeout: Duration) -> Option<Forwarded<i64>> {
         let (sender, ttl) = oneshot::channel();
         {
-            let mut lines = self.renewals.0.lock();
-            match lines.get_mut(url) {
-                Some(Line::Busy(waiting)) => waiting.push((id, sender)),
-                Some(Line::Unsupported(at)) if at.elapsed() < ALONE_FOR => return None,
+            let mut states = self.renewals.0.lock();
+            match states.get_mut(url) {
+                Some(BatchState::Busy(waiting)) => waiting.push((id, sender)),
+                Some(BatchState::Unsupported(at)) if at.elapsed() < UNSUPPORTED_BACKOFF => return None,
                 _ => {
-                    lines.insert(url.to_owned(), Line::Busy(vec![(id, sender)]));
+                    states.insert(url.to_owned(), BatchState::Busy(vec![(id, sender)]));
                     // A separate task, because the first caller may be cancelled while others wait.
                     tokio::spawn(
                         self.clone()
-                            .carry_renewals(url.to_owned(), MIN_CALL_TIMEOUT.max(limit / CALL_SHARE)),
+                            .send_batches(url.to_owned(), MIN_CALL_TIMEOUT.max(timeout / CALL_TIMEOUT_DIVISOR)),
                     );
                 }
             }
         }
-        ttl.await.ok().filter(|ttl| *ttl != Forwarded::Done(ASK_ALONE))
+        ttl.await.ok().filter(|ttl| *ttl != Forwarded::Done(RETRY_SINGLY))
     }
 
-    async fn carry_renewals(self, url: String, limit: Duration) {
-        while let Some(renewals) = self.renewals.next(&url) {
+    async fn send_batches(self, url: String, timeout: Duration) {
+        while let Some(renewals) = self.renewals.next_batch(&url) {
             let call = Call::post(PATH, CONTENT_TYPE, encode(renewals.iter().map(|(id, _)| id.0)));
             let failed = |reason: String| vec![Forwarded::Failed(reason); renewals.len()];
-            let results = match self.ask(&url, &call, limit).await {
+            let results = match self.request(&url, &call, timeout).await {
                 Err(error) => failed(error.to_string()),
-                Ok(answer) if answer.status == StatusCode::REQUEST_TIMEOUT => failed(answer.text()),
-                Ok(answer) => match decode(&answer.body) {
-                    Some(ttls) if answer.status.is_success() && ttls.len() == renewals.len() => {
+                Ok(response) if response.status == StatusCode::REQUEST_TIMEOUT => failed(response.text()),
+                Ok(response) => match decode(&response.body) {
+                    Some(ttls) if response.status.is_success() && ttls.len() == renewals.len() => {
                         ttls.into_iter().map(Forwarded::Done).collect()
                     }
-                    _ => return self.renew_singly(url, answer.status),
+                    _ => return self.mark_unsupported(url, response.status),
                 },
             };
             for ((_, sender), result) in renewals.into_iter().zip(results) {
@@ -101,7 +101,7 @@ impl Peers {
         }
     }
 
-    fn renew_singly(&self, url: String, status: StatusCode) {
+    fn mark_unsupported(&self, url: String, status: StatusCode) {
         log::info(
             "the leader does not accept batched keep-alives; forwarding them individually",
             &[
@@ -109,7 +109,7 @@ impl Peers {
                 field("reason", format!("{PATH} answered {status}")),
             ],
         );
-        self.renewals.0.lock().insert(url, Line::Unsupported(Instant::now()));
+        self.renewals.0.lock().insert(url, BatchState::Unsupported(Instant::now()));
     }
 }
 

@@ -14,13 +14,15 @@ use telemetry::log::{self, error_field, field};
 
 use crate::peer_client::{Peers, RemoteCluster, RemoteVersions};
 
+pub use crate::deprecated::peers_join::*;
+
 /// The timeout per peer URL with `--initial-cluster-state=new`.
-const NEW_LIMIT: Duration = Duration::from_secs(1);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout per peer URL with `--initial-cluster-state=existing`.
-const JOIN_LIMIT: Duration = Duration::from_secs(10);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The oldest cluster version that this server works with.
-const OLDEST: Version = Version::new(3, 0, 0);
+const MIN_CLUSTER_VERSION: Version = Version::new(3, 0, 0);
 
 /// Why this member must not start.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,7 +38,7 @@ pub enum JoinError {
 ///
 /// # Errors
 /// Only when joining an existing cluster: no member responds, or the cluster version is incompatible.
-pub async fn ask(
+pub async fn fetch_existing_cluster(
     config: &Config,
     initial: &InitialCluster,
     peers: &Peers,
@@ -49,29 +51,37 @@ pub async fn ask(
         .collect();
     urls.sort();
     if config.initial_cluster_state != "existing" {
-        let found = fetch(peers, &urls, NEW_LIMIT, false).await.ok();
-        return Ok(found.map(|cluster| named_as_configured(cluster, initial)));
+        let found = fetch(peers, &urls, BOOTSTRAP_TIMEOUT, false).await.ok();
+        return Ok(found.map(|cluster| with_configured_urls(cluster, initial)));
     }
-    let cluster = fetch(peers, &urls, JOIN_LIMIT, true).await.map_err(JoinError::Fetch)?;
-    let cluster = named_as_configured(cluster, initial);
-    let own = initial.members().get(&config.name);
+    let cluster = fetch(peers, &urls, JOIN_TIMEOUT, true).await.map_err(JoinError::Fetch)?;
+    let cluster = with_configured_urls(cluster, initial);
+    let local_urls = initial.members().get(&config.name);
     let others: Vec<&Member> = cluster
         .members
         .iter()
-        .filter(|member| !own.is_some_and(|own| own.iter().all(|url| member.peer_urls.contains(&url.to_string()))))
+        .filter(|member| {
+            !local_urls
+                .is_some_and(|local_urls| local_urls.iter().all(|url| member.peer_urls.contains(&url.to_string())))
+        })
         .collect();
     check_versions(peers, &others, config.request_timeout()).await?;
     Ok(Some(cluster))
 }
 
-async fn fetch(peers: &Peers, urls: &[String], limit: Duration, tell: bool) -> Result<RemoteCluster, &'static str> {
+async fn fetch(
+    peers: &Peers,
+    urls: &[String],
+    timeout: Duration,
+    log_errors: bool,
+) -> Result<RemoteCluster, &'static str> {
     for url in urls {
-        match peers.members(url, limit).await {
+        match peers.members(url, timeout).await {
             Ok(cluster) if cluster.members.is_empty() => {
                 return Err("failed to get raft cluster member(s) from the given URLs");
             }
             Ok(cluster) => return Ok(cluster),
-            Err(error) if tell => {
+            Err(error) if log_errors => {
                 let address = format!("{url}/members");
                 let message = match error {
                     CallError::Answer(_) => "failed to unmarshal cluster response",
@@ -87,7 +97,7 @@ async fn fetch(peers: &Peers, urls: &[String], limit: Duration, tell: bool) -> R
 
 /// Replaces peer URLs with those of `--initial-cluster` that resolve to the same addresses, because bootstrap compares
 /// URLs as text.
-fn named_as_configured(cluster: RemoteCluster, initial: &InitialCluster) -> ExistingCluster {
+fn with_configured_urls(cluster: RemoteCluster, initial: &InitialCluster) -> ExistingCluster {
     let deadline = Instant::now() + config::RESOLVE_DEADLINE;
     let mut members = cluster.members;
     for member in &mut members {
@@ -102,23 +112,23 @@ fn named_as_configured(cluster: RemoteCluster, initial: &InitialCluster) -> Exis
 }
 
 /// The timeout of the downgrade query. It is short, because the query needs a quorum that may not exist.
-const DOWNGRADE_LIMIT: Duration = Duration::from_secs(1);
+const DOWNGRADE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// At least one member must report a cluster version, and all reported versions must be compatible.
-async fn check_versions(peers: &Peers, others: &[&Member], limit: Duration) -> Result<(), JoinError> {
-    let own = Version::server_minor();
-    let mut allowed = OLDEST..=own;
+async fn check_versions(peers: &Peers, others: &[&Member], timeout: Duration) -> Result<(), JoinError> {
+    let local = Version::server_minor();
+    let mut allowed = MIN_CLUSTER_VERSION..=local;
     // Skips the downgrade query if the quorum needs the joining member, as when a cluster grows from one to two.
     let started = others.iter().filter(|member| member.is_started()).count();
-    let can_answer = started > others.len().div_ceil(2);
-    let quick = limit.min(DOWNGRADE_LIMIT);
-    for member in others.iter().filter(|_| can_answer) {
+    let has_quorum = started > others.len().div_ceil(2);
+    let downgrade_timeout = timeout.min(DOWNGRADE_TIMEOUT);
+    for member in others.iter().filter(|_| has_quorum) {
         // During a downgrade, only a member of the target version may join.
         if let Some(is_enabled) =
-            first_answer(member, |url| async move { peers.downgrade_enabled(&url, quick).await }).await
+            first_response(member, |url| async move { peers.downgrade_enabled(&url, downgrade_timeout).await }).await
         {
             if is_enabled {
-                let next = Version::new(own.major, own.minor + 1, 0);
+                let next = Version::new(local.major, local.minor + 1, 0);
                 allowed = next..=next;
             }
             break;
@@ -127,7 +137,7 @@ async fn check_versions(peers: &Peers, others: &[&Member], limit: Duration) -> R
     let mut known = false;
     for member in others {
         let Some(RemoteVersions { server, cluster }) =
-            first_answer(member, |url| async move { peers.version(&url, limit).await }).await
+            first_response(member, |url| async move { peers.version(&url, timeout).await }).await
         else {
             log::warn("failed to get version of remote peer", &[id_field(member.id())]);
             continue;
@@ -139,7 +149,7 @@ async fn check_versions(peers: &Peers, others: &[&Member], limit: Duration) -> R
             );
             continue;
         };
-        if !allowed.contains(&version.whole_minor()) {
+        if !allowed.contains(&version.without_patch()) {
             log::warn(
                 "cluster version of remote member is not compatible",
                 &[
@@ -162,13 +172,13 @@ fn id_field(id: MemberId) -> log::Field<'static> {
 }
 
 /// Tries the member's peer URLs in turn, and returns the first successful response.
-async fn first_answer<T, F>(member: &Member, ask: impl Fn(String) -> F) -> Option<T>
+async fn first_response<T, F>(member: &Member, request: impl Fn(String) -> F) -> Option<T>
 where
     F: Future<Output = Result<T, CallError>>,
 {
     for url in &member.peer_urls {
-        match ask(url.clone()).await {
-            Ok(answer) => return Some(answer),
+        match request(url.clone()).await {
+            Ok(response) => return Some(response),
             Err(error) => log::warn("failed to reach the peer URL", &[field("address", url), error_field(&error)]),
         }
     }

@@ -6,28 +6,28 @@ use std::time::Instant;
 use api::pb::etcdserverpb as pb;
 use api::{ClusterId, Error, LeaseId, MemberId, Status};
 use bytes::Bytes;
-use gateway::{BoxFuture, Metadata, Pages, Versions};
+use gateway::{BoxFuture, Metadata, StatusSource, Versions};
 use member::cluster::Member;
 use member::lessor::LeaseError;
 use telemetry::log::{self, error_field, field};
 
-use super::pages::PeerMember;
+use super::endpoints::PeerMember;
 use crate::auth::Caller;
 use crate::node::Node;
 use crate::peer_client::{Promotion, RemoteHash, RemoteHeader};
 use crate::queues::Client;
-use crate::report::MemberPages;
+use crate::report::MemberEndpoints;
 
 /// The peer port's view of a node.
 pub struct NodeMember {
     node: Arc<Node>,
-    pages: MemberPages,
+    endpoints: MemberEndpoints,
 }
 
 impl NodeMember {
     pub fn new(node: Arc<Node>) -> NodeMember {
         NodeMember {
-            pages: MemberPages::new(node.clone()),
+            endpoints: MemberEndpoints::new(node.clone()),
             node,
         }
     }
@@ -43,7 +43,7 @@ impl PeerMember for NodeMember {
     }
 
     fn versions(&self) -> Versions {
-        self.pages.versions()
+        self.endpoints.versions()
     }
 
     fn promote(&self, id: MemberId, token: Option<Bytes>) -> BoxFuture<Promotion> {
@@ -57,13 +57,13 @@ impl PeerMember for NodeMember {
             // The forwarding member has checked this too, but any client of the peer port can send this request.
             let promoted = match node.require_root(&caller).await {
                 Ok(()) => node.promote_member(id, &caller, Instant::now()).await,
-                Err(refused) => Err(refused),
+                Err(denied) => Err(denied),
             };
             match promoted {
                 Ok(members) => Promotion::Done(members),
-                Err(status) if is(&status, Error::MemberNotFound) => Promotion::NotFound,
-                Err(status) if is(&status, Error::LearnerNotReady) => Promotion::NotReady,
-                Err(status) if is(&status, Error::MemberNotLearner) => Promotion::NotLearner,
+                Err(status) if is_error(&status, Error::MemberNotFound) => Promotion::NotFound,
+                Err(status) if is_error(&status, Error::LearnerNotReady) => Promotion::NotReady,
+                Err(status) if is_error(&status, Error::MemberNotLearner) => Promotion::NotLearner,
                 Err(status) => {
                     let fields = [field("member-id", id.to_string()), error_field(&status.message)];
                     log::warn("failed to promote a member", &fields);
@@ -111,9 +111,9 @@ impl PeerMember for NodeMember {
     fn hash_kv(&self, revision: i64) -> BoxFuture<Result<RemoteHash, String>> {
         let node = self.node.clone();
         Box::pin(async move {
-            let here = node.clone();
+            let task_node = node.clone();
             let scan = move || {
-                let node = here;
+                let node = task_node;
                 let hash = node.store().hash_kv(revision).map_err(|error| error.to_string())?;
                 Ok(RemoteHash {
                     header: RemoteHeader {
@@ -130,6 +130,6 @@ impl PeerMember for NodeMember {
     }
 }
 
-fn is(status: &Status, error: Error) -> bool {
+fn is_error(status: &Status, error: Error) -> bool {
     *status == Status::from(error)
 }

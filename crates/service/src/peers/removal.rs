@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use api::MemberId;
 use member::cluster::Member;
-use member::removal::{Address, Probe, ProbeResult, Question, Reception, RemovalDetector, Step};
+use member::removal::{Address, Probe, ProbeKind, ProbeResult, Reception, RemovalDetector, Step};
 use net::fetch::CallError;
 use parking_lot::Mutex;
 use peer::PeerUrl;
@@ -14,14 +14,16 @@ use telemetry::log::{self, field};
 use tokio::sync::Notify;
 
 use crate::node::Node;
-use crate::peer_client::{Own, Who};
+use crate::peer_client::{LocalIdentity, PeerIdentity};
+
+pub use crate::deprecated::peers_lookout::*;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether a peer accepted or rejected this member's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Noted {
-    pub reception: peer::Reception,
+pub struct ReceptionReport {
+    pub reception: peer::StreamVerdict,
     /// This member had seen a leader before that connection.
     pub led: bool,
 }
@@ -38,31 +40,31 @@ pub type Lookout = RemovalMonitor;
 
 impl RemovalMonitor {
     /// Records a peer's response to this member's connection, and wakes [`watch`] if that changes anything.
-    pub fn note(&self, peer: MemberId, at: &PeerUrl, noted: Noted) {
-        let reception = match noted.reception {
-            peer::Reception::Welcome => Reception::Accepted,
-            peer::Reception::Stranger => Reception::Unknown,
-            peer::Reception::Removed => Reception::Removed,
+    pub fn note(&self, peer: MemberId, at: &PeerUrl, observed: ReceptionReport) {
+        let reception = match observed.reception {
+            peer::StreamVerdict::Welcome => Reception::Accepted,
+            peer::StreamVerdict::Stranger => Reception::Unknown,
+            peer::StreamVerdict::Removed => Reception::Removed,
         };
-        if self.detector.lock().observe((peer, at.to_string()), reception, noted.led) {
+        if self.detector.lock().observe((peer, at.to_string()), reception, observed.led) {
             self.changed.notify_one();
         }
     }
 }
 
 /// Completes when this member was removed.
-pub async fn watch(monitor: Arc<RemovalMonitor>, node: Arc<Node>, life: u64) {
-    let own = Own {
+pub async fn watch(monitor: Arc<RemovalMonitor>, node: Arc<Node>, incarnation: u64) {
+    let local = LocalIdentity {
         cluster: node.cluster_id(),
         id: node.member_id(),
-        life,
+        life: incarnation,
     };
     let claimants = loop {
         let members = node.cluster().members();
         let step = monitor.detector.lock().step(node.now(), &members, node.progress().leader() != 0);
         match step {
             Step::Probe(probe) => {
-                let result = run_probe(&node, own, &probe).await.unwrap_or(ProbeResult::Inconclusive);
+                let result = run_probe(&node, local, &probe).await.unwrap_or(ProbeResult::Inconclusive);
                 monitor.detector.lock().probed(node.now(), &probe, result);
             }
             Step::Wait(Some(time)) => tokio::time::sleep(time).await,
@@ -76,7 +78,7 @@ pub async fn watch(monitor: Arc<RemovalMonitor>, node: Arc<Node>, life: u64) {
     log::error(
         "the member has been permanently removed from the cluster",
         &[
-            field("local-member-id", own.id.to_string()),
+            field("local-member-id", local.id.to_string()),
             field("removed-by", by.join(", ")),
             field("advice", advice),
         ],
@@ -84,39 +86,39 @@ pub async fn watch(monitor: Arc<RemovalMonitor>, node: Arc<Node>, life: u64) {
     node.mark_removed();
 }
 
-async fn run_probe(node: &Arc<Node>, own: Own, probe: &Probe) -> Option<ProbeResult> {
+async fn run_probe(node: &Arc<Node>, local: LocalIdentity, probe: &Probe) -> Option<ProbeResult> {
     let url = &probe.address.1;
     let holds = match probe.question {
-        Question::Identity => {
-            let who = node.peers().who(url, own, PROBE_TIMEOUT).await.ok()?;
-            if probe.reception != Reception::Removed && who.is_nameless() {
+        ProbeKind::Identity => {
+            let identity = node.peers().identify(url, local, PROBE_TIMEOUT).await.ok()?;
+            if probe.reception != Reception::Removed && identity.is_nameless() {
                 return None;
             }
-            report(&node.cluster().members(), &probe.address, probe.reception, &who);
-            return Some(ProbeResult::Identity(if let Who::Member(member) = who {
+            log_responder(&node.cluster().members(), &probe.address, probe.reception, &identity);
+            return Some(ProbeResult::Identity(if let PeerIdentity::Member(member) = identity {
                 Some(member.id())
             } else {
                 None
             }));
         }
         // This endpoint does a linearizable read.
-        Question::Serves => node.peers().downgrade_enabled(url, PROBE_TIMEOUT).await.is_ok(),
-        Question::HasAllData => has_all(node, url).await?,
+        ProbeKind::Serves => node.peers().downgrade_enabled(url, PROBE_TIMEOUT).await.is_ok(),
+        ProbeKind::HasAllData => has_all_data(node, url).await?,
     };
     Some(if holds { ProbeResult::Yes } else { ProbeResult::No })
 }
 
 /// Logs which process responds at an address, unless it is the expected member and claims no removal.
-fn report(members: &[Member], (id, url): &Address, reception: Reception, who: &Who) {
+fn log_responder(members: &[Member], (id, url): &Address, reception: Reception, identity: &PeerIdentity) {
     let name = members.iter().find(|member| member.id() == *id).map_or("", |member| &member.name);
     let fields = [
         field("remote-peer-id", id.to_string()),
         field("remote-peer-name", name),
         field("address", url),
-        field("answered-by", who.to_string()),
+        field("answered-by", identity.to_string()),
     ];
-    let is_meant = matches!(who, Who::Member(member) if member.id() == *id);
-    let (text, advice) = match (reception, is_meant) {
+    let is_expected = matches!(identity, PeerIdentity::Member(member) if member.id() == *id);
+    let (text, advice) = match (reception, is_expected) {
         (Reception::Removed, _) => (
             "a peer claims that this member was removed from the cluster",
             "this member continues unless other peers confirm it; a member that was started with --force-new-cluster \
@@ -135,11 +137,11 @@ fn report(members: &[Member], (id, url): &Address, reception: Reception, who: &W
 
 /// Whether the member at `url` has the same KV hash up to this member's current revision; `None` if that cannot be
 /// determined now.
-async fn has_all(node: &Arc<Node>, url: &str) -> Option<bool> {
+async fn has_all_data(node: &Arc<Node>, url: &str) -> Option<bool> {
     let hashing = node.clone();
-    let own = tokio::task::spawn_blocking(move || hashing.store().hash_kv(0)).await.ok()?.ok()?;
-    match node.peers().hash_kv(url, node.cluster_id(), own.revision, PROBE_TIMEOUT).await {
-        Ok(theirs) => Some((theirs.hash, theirs.compact_revision) == (own.hash, own.compact_revision)),
+    let local = tokio::task::spawn_blocking(move || hashing.store().hash_kv(0)).await.ok()?.ok()?;
+    match node.peers().hash_kv(url, node.cluster_id(), local.revision, PROBE_TIMEOUT).await {
+        Ok(remote) => Some((remote.hash, remote.compact_revision) == (local.hash, local.compact_revision)),
         // For that member, the revision is in the future or compacted.
         Err(CallError::Answer(_)) => Some(false),
         Err(_) => None,

@@ -15,17 +15,17 @@ use gateway::{BoxFuture, Versions};
 use http::{HeaderValue, StatusCode};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use net::fetch::{Answer, Call, Client};
+use net::fetch::{Call, Client, FullResponse};
 use net::tls::{TlsSettings, Trust};
 
 use super::*;
 use crate::peer_client::renewals;
 
-const LIMIT: Duration = Duration::from_secs(100);
+const TIMEOUT: Duration = Duration::from_secs(100);
 
 /// A member with canned responses.
 #[derive(Default)]
-struct Fake {
+struct FakeMember {
     behind: bool,
     leases: BTreeMap<i64, i64>,
     /// Lacks the batch renewal endpoint, like etcd.
@@ -37,7 +37,7 @@ fn ready<T: Send + 'static>(value: T) -> BoxFuture<T> {
     Box::pin(async move { value })
 }
 
-impl PeerMember for Fake {
+impl PeerMember for FakeMember {
     fn cluster_id(&self) -> ClusterId {
         ClusterId(0xcafe)
     }
@@ -115,25 +115,25 @@ impl PeerMember for Fake {
 }
 
 /// Serves the endpoints on a free port. Returns the URL and a counter of accepted connections.
-async fn serve(member: Fake) -> (String, Arc<AtomicUsize>) {
+async fn serve(member: FakeMember) -> (String, Arc<AtomicUsize>) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (is_etcd, calls) = (member.is_etcd, member.calls.clone());
-    let pages = Arc::new(PeerPages::new(Arc::new(member)));
+    let endpoints = Arc::new(PeerEndpoints::new(Arc::new(member)));
     let connections = Arc::new(AtomicUsize::new(0));
     let counted = connections.clone();
     tokio::spawn(async move {
         loop {
             let (socket, _) = listener.accept().await.unwrap();
             counted.fetch_add(1, Ordering::Relaxed);
-            let (pages, calls) = (pages.clone(), calls.clone());
+            let (endpoints, calls) = (endpoints.clone(), calls.clone());
             let service = service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
                 calls.fetch_add(1, Ordering::Relaxed);
                 if is_etcd && request.uri() == renewals::PATH {
                     *request.uri_mut() = http::Uri::from_static("/unknown");
                 }
-                let pages = pages.clone();
-                async move { Ok::<_, Infallible>(pages.handle(request.map(gateway::serve::body)).await) }
+                let endpoints = endpoints.clone();
+                async move { Ok::<_, Infallible>(endpoints.handle(request.map(gateway::serve::body)).await) }
             });
             tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(socket), service));
         }
@@ -145,61 +145,64 @@ fn peers() -> Peers {
     Peers::new(Dialler::new(TlsSettings::default(), Trust::Authorities))
 }
 
-async fn raw(url: &str, method: &str, path: &str, body: &[u8]) -> Answer {
+async fn raw(url: &str, method: &str, path: &str, body: &[u8]) -> FullResponse {
     let client = Client::new(Arc::new(Dialler::new(TlsSettings::default(), Trust::Authorities)));
     let mut call = Call::get(path);
     call.method = method.parse().unwrap();
     call.body = bytes::Bytes::copy_from_slice(body);
-    client.call(&compat::url::parse(url).unwrap(), &call, LIMIT).await.unwrap()
+    client.call(&compat::url::parse(url).unwrap(), &call, TIMEOUT).await.unwrap()
 }
 
 #[tokio::test]
-async fn members_understand_each_other() {
-    let fake = Fake {
+async fn client_round_trips_every_endpoint() {
+    let fake = FakeMember {
         leases: BTreeMap::from([(5, 60)]),
-        ..Fake::default()
+        ..FakeMember::default()
     };
     let members = fake.members();
     let (url, connections) = serve(fake).await;
     let peers = peers();
-    let found = peers.members(&url, LIMIT).await.unwrap();
+    let found = peers.members(&url, TIMEOUT).await.unwrap();
     assert_eq!((found.id, &found.members), (ClusterId(0xcafe), &members));
-    let versions = peers.version(&url, LIMIT).await.unwrap();
+    let versions = peers.version(&url, TIMEOUT).await.unwrap();
     assert_eq!(versions.server, api::SERVER_VERSION);
     assert_eq!(versions.cluster().unwrap().to_string(), "3.6.0");
-    assert_eq!(peers.downgrade_enabled(&url, LIMIT).await, Ok(true));
-    assert_eq!(peers.renew(&url, LeaseId(5), LIMIT).await, Forwarded::Done(60));
-    assert_eq!(peers.renew(&url, LeaseId(6), LIMIT).await, Forwarded::NotFound);
+    assert_eq!(peers.downgrade_enabled(&url, TIMEOUT).await, Ok(true));
+    assert_eq!(peers.renew(&url, LeaseId(5), TIMEOUT).await, Forwarded::Done(60));
+    assert_eq!(peers.renew(&url, LeaseId(6), TIMEOUT).await, Forwarded::NotFound);
     assert!(
-        matches!(peers.renew(&url, LeaseId(-1), LIMIT).await, Forwarded::Failed(text) if text.contains("not a primary \
+        matches!(peers.renew(&url, LeaseId(-1), TIMEOUT).await, Forwarded::Failed(text) if text.contains("not a primary \
                                                                                                         lessor"))
     );
-    match peers.time_to_live(&url, LeaseId(5), true, LIMIT).await {
-        Forwarded::Done(answer) => assert_eq!((answer.ttl, answer.granted_ttl, answer.keys.len()), (59, 60, 1)),
+    match peers.time_to_live(&url, LeaseId(5), true, TIMEOUT).await {
+        Forwarded::Done(response) => assert_eq!((response.ttl, response.granted_ttl, response.keys.len()), (59, 60, 1)),
         other => panic!("{other:?}"),
     }
-    assert_eq!(peers.time_to_live(&url, LeaseId(6), false, LIMIT).await, Forwarded::NotFound);
-    assert_eq!(peers.promote(&url, MemberId(1), None, LIMIT).await, Promotion::Done(members));
-    assert_eq!(peers.promote(&url, MemberId(2), None, LIMIT).await, Promotion::NotReady);
-    assert_eq!(peers.promote(&url, MemberId(3), None, LIMIT).await, Promotion::NotLearner);
-    assert!(matches!(peers.promote(&url, MemberId(4), None, LIMIT).await, Promotion::Failed(_)));
-    assert_eq!(peers.promote(&url, MemberId(5), None, LIMIT).await, Promotion::NotFound);
+    assert_eq!(peers.time_to_live(&url, LeaseId(6), false, TIMEOUT).await, Forwarded::NotFound);
+    assert_eq!(peers.promote(&url, MemberId(1), None, TIMEOUT).await, Promotion::Done(members));
+    assert_eq!(peers.promote(&url, MemberId(2), None, TIMEOUT).await, Promotion::NotReady);
+    assert_eq!(peers.promote(&url, MemberId(3), None, TIMEOUT).await, Promotion::NotLearner);
+    assert!(matches!(
+        peers.promote(&url, MemberId(4), None, TIMEOUT).await,
+        Promotion::Failed(_)
+    ));
+    assert_eq!(peers.promote(&url, MemberId(5), None, TIMEOUT).await, Promotion::NotFound);
     assert_eq!(
-        peers.promote(&url, MemberId(6), Some(b"secret"), LIMIT).await,
+        peers.promote(&url, MemberId(6), Some(b"secret"), TIMEOUT).await,
         Promotion::Done(Vec::new())
     );
-    let hash = peers.hash_kv(&url, ClusterId(0xcafe), 3, LIMIT).await.unwrap();
+    let hash = peers.hash_kv(&url, ClusterId(0xcafe), 3, TIMEOUT).await.unwrap();
     assert_eq!((hash.hash, hash.header.revision, hash.hash_revision), (77, 8, 3));
-    let refused = peers.hash_kv(&url, ClusterId(0xcafe), 9, LIMIT).await.unwrap_err();
-    assert!(refused.to_string().contains("future revision"), "{refused}");
-    let refused = peers.hash_kv(&url, ClusterId(1), 3, LIMIT).await.unwrap_err();
-    assert!(refused.to_string().contains("cluster ID mismatch"), "{refused}");
-    assert_eq!(connections.load(Ordering::Relaxed), 1, "one connection is used again and again");
+    let error = peers.hash_kv(&url, ClusterId(0xcafe), 9, TIMEOUT).await.unwrap_err();
+    assert!(error.to_string().contains("future revision"), "{error}");
+    let error = peers.hash_kv(&url, ClusterId(1), 3, TIMEOUT).await.unwrap_err();
+    assert!(error.to_string().contains("cluster ID mismatch"), "{error}");
+    assert_eq!(connections.load(Ordering::Relaxed), 1, "all calls reuse one connection");
 }
 
 #[tokio::test]
-async fn pages_answer_as_recorded() {
-    let (url, _) = serve(Fake::default()).await;
+async fn endpoints_return_the_specified_responses() {
+    let (url, _) = serve(FakeMember::default()).await;
     let members = raw(&url, "GET", "/members", b"").await;
     let json = r#"[{"id":7,"peerURLs":["http://a:1"],"name":"a"},{"id":18446744073709551614,"peerURLs":["http://b:1"],"isLearner":true}]"#;
     assert_eq!(members.body, format!("{json}\n"));
@@ -242,17 +245,17 @@ async fn pages_answer_as_recorded() {
         ("GET", "/health", b"", 404, "404 page not found\n", None),
         ("GET", "/", b"", 404, "404 page not found\n", None),
     ] {
-        let answer = raw(&url, method, path, body).await;
-        let allowed = answer.headers.get("allow").map(|allow| allow.to_str().unwrap());
+        let response = raw(&url, method, path, body).await;
+        let allowed = response.headers.get("allow").map(|allow| allow.to_str().unwrap());
         assert_eq!(
-            (answer.status.as_u16(), String::from_utf8_lossy(&answer.body).as_ref(), allowed),
+            (response.status.as_u16(), String::from_utf8_lossy(&response.body).as_ref(), allowed),
             (status, text, allow),
             "{method} {path}"
         );
     }
-    let (url, _) = serve(Fake {
+    let (url, _) = serve(FakeMember {
         behind: true,
-        ..Fake::default()
+        ..FakeMember::default()
     })
     .await;
     assert_eq!(raw(&url, "POST", "/leases", b"\x08\x01").await.status, StatusCode::REQUEST_TIMEOUT);
@@ -265,54 +268,54 @@ async fn pages_answer_as_recorded() {
 
 /// Renews leases 0 to `last` concurrently, in two rounds, and returns the number of HTTP calls. Lease 0 does not exist.
 async fn calls_for_renewals(last: i64, is_etcd: bool) -> usize {
-    let fake = Fake {
+    let fake = FakeMember {
         leases: (1..=last).map(|id| (id, id + 10)).collect(),
         is_etcd,
-        ..Fake::default()
+        ..FakeMember::default()
     };
     let calls = fake.calls.clone();
     let (url, _) = serve(fake).await;
     let peers = peers();
     for _ in 0..2 {
-        let renewals = (0..=last).map(|id| peers.renew(&url, LeaseId(id), LIMIT));
-        let answers = futures_util::future::join_all(renewals).await;
-        assert_eq!(answers[0], Forwarded::NotFound);
-        assert!((1..=last).all(|id| answers[id as usize] == Forwarded::Done(id + 10)));
+        let renewals = (0..=last).map(|id| peers.renew(&url, LeaseId(id), TIMEOUT));
+        let responses = futures_util::future::join_all(renewals).await;
+        assert_eq!(responses[0], Forwarded::NotFound);
+        assert!((1..=last).all(|id| responses[id as usize] == Forwarded::Done(id + 10)));
     }
     calls.load(Ordering::Relaxed)
 }
 
 #[tokio::test]
-async fn keep_alives_share_their_calls() {
+async fn renewals_are_batched() {
     assert_eq!(
         calls_for_renewals(20, false).await,
         2 * 2,
-        "all together, then the missing one alone"
+        "one batch, then the missing lease singly"
     );
 }
 
 #[tokio::test]
-async fn a_leader_of_etcd_is_asked_for_each_lease() {
-    assert_eq!(calls_for_renewals(20, true).await, 1 + 2 * 21, "and for all together only once");
+async fn renewals_are_sent_singly_to_an_etcd_leader() {
+    assert_eq!(calls_for_renewals(20, true).await, 1 + 2 * 21, "a batch is tried only once");
 }
 
 /// Each renewal to an etcd leader is one call, and a new connection costs more than ten calls.
 #[tokio::test]
-async fn calls_at_once_keep_their_connections() {
-    let (url, connections) = serve(Fake::default()).await;
+async fn concurrent_calls_reuse_their_connections() {
+    let (url, connections) = serve(FakeMember::default()).await;
     let peers = peers();
     for _ in 0..3 {
-        let calls = (0..100).map(|_| peers.version(&url, LIMIT));
+        let calls = (0..100).map(|_| peers.version(&url, TIMEOUT));
         assert!(futures_util::future::join_all(calls).await.iter().all(Result::is_ok));
     }
     assert!(connections.load(Ordering::SeqCst) <= 100);
 }
 
 #[tokio::test]
-async fn nobody_there() {
+async fn unreachable_and_silent_peers_are_errors() {
     let free = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    let refused = peers().version(&format!("http://{free}"), LIMIT).await.unwrap_err();
-    assert!(refused.to_string().ends_with("connection refused"), "{refused}");
+    let error = peers().version(&format!("http://{free}"), TIMEOUT).await.unwrap_err();
+    assert!(error.to_string().ends_with("connection refused"), "{error}");
     // A peer that accepts the connection but never responds.
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", silent.local_addr().unwrap());
@@ -321,7 +324,7 @@ async fn nobody_there() {
 }
 
 #[tokio::test]
-async fn connections_come_from_the_address_that_was_said() {
+async fn connections_use_the_configured_local_address() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let local = "127.0.0.2".parse().ok();

@@ -24,7 +24,7 @@ pub(crate) enum LogCommand {
     RecordSnapshot(walpb::Snapshot),
     Prepared(Result<wal::Prepared, wal::WalError>),
     /// Signalled when the thread reaches it, which shows that the previous batch's sync has returned.
-    Pass(oneshot::Sender<()>),
+    Probe(oneshot::Sender<()>),
     Close(Sender<()>),
 }
 

@@ -13,12 +13,14 @@ use tokio::sync::oneshot;
 
 use super::spawn;
 
+pub use crate::deprecated::threads_pool::*;
+
 /// The maximum number of tasks that one client may have queued in a pool. Further ones are rejected.
-pub const MOST_WAITING: usize = 4096;
+pub const MAX_QUEUED_PER_CLIENT: usize = 4096;
 
 /// The nice value (0 to 19) of low-priority pools, so that a burst of large reads does not delay puts. A higher value
 /// would starve those reads on a busy host.
-const GIVES_WAY: i32 = 5;
+const NICENESS: i32 = 5;
 
 /// The unit of fair scheduling in a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -34,48 +36,48 @@ pub enum Client {
 impl Client {
     /// Whether a response can be encoded in chunks as the client reads. The JSON gateway needs the complete response to
     /// convert it.
-    pub fn reads_frames(self) -> bool {
+    pub fn supports_chunked_responses(self) -> bool {
         matches!(self, Client::Connection(_))
     }
 }
 
-type Work = Box<dyn FnOnce() + Send>;
+type Task = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
 struct Queue {
-    waiting: HashMap<Client, VecDeque<Work>>,
+    waiting: HashMap<Client, VecDeque<Task>>,
     /// Each client of `waiting` appears once. The front one is served next.
-    turns: VecDeque<Client>,
+    round_robin: VecDeque<Client>,
     /// Tasks from [`Pool::finish`]. They run first, so that intermediate results do not accumulate.
-    halves: VecDeque<Work>,
+    continuations: VecDeque<Task>,
     closed: bool,
 }
 
 impl Queue {
     /// Returns false if the client's queue is full.
-    fn push(&mut self, client: Client, work: Work) -> bool {
-        let own = self.waiting.entry(client).or_default();
-        if own.len() >= MOST_WAITING {
+    fn push(&mut self, client: Client, work: Task) -> bool {
+        let client_queue = self.waiting.entry(client).or_default();
+        if client_queue.len() >= MAX_QUEUED_PER_CLIENT {
             return false;
         }
-        if own.is_empty() {
-            self.turns.push_back(client);
+        if client_queue.is_empty() {
+            self.round_robin.push_back(client);
         }
-        own.push_back(work);
+        client_queue.push_back(work);
         true
     }
 
-    fn pop(&mut self) -> Option<Work> {
-        if let Some(half) = self.halves.pop_front() {
-            return Some(half);
+    fn pop(&mut self) -> Option<Task> {
+        if let Some(continuation) = self.continuations.pop_front() {
+            return Some(continuation);
         }
-        let client = self.turns.pop_front()?;
-        let own = self.waiting.get_mut(&client)?;
-        let work = own.pop_front();
-        if own.is_empty() {
+        let client = self.round_robin.pop_front()?;
+        let client_queue = self.waiting.get_mut(&client)?;
+        let work = client_queue.pop_front();
+        if client_queue.is_empty() {
             self.waiting.remove(&client);
         } else {
-            self.turns.push_back(client);
+            self.round_robin.push_back(client);
         }
         work
     }
@@ -106,14 +108,14 @@ impl Drop for CloseOnDrop {
 impl Pool {
     /// Starts `threads` threads, named `name-N`. Low-priority threads yield to every other process on a busy host, so
     /// they do not suit short tasks that a caller waits for.
-    pub fn start(name: &str, threads: usize, gives_way: bool) -> Pool {
+    pub fn start(name: &str, threads: usize, low_priority: bool) -> Pool {
         let shared = Arc::new(Shared::default());
         for number in 0..threads {
             let shared = shared.clone();
             spawn(&format!("{name}-{number}"), move || {
-                if gives_way {
+                if low_priority {
                     // Best effort: the pool also works at normal priority.
-                    let _ = rustix::process::setpriority_process(None, GIVES_WAY);
+                    let _ = rustix::process::setpriority_process(None, NICENESS);
                 }
                 loop {
                     let mut queue = shared.queue.lock();
@@ -140,7 +142,7 @@ impl Pool {
             work();
             let _ = sender.send(());
         };
-        self.shared.queue.lock().halves.push_back(Box::new(work));
+        self.shared.queue.lock().continuations.push_back(Box::new(work));
         self.shared.wake.notify_one();
         done.await.map_err(|_| Error::Stopped.into())
     }
@@ -201,7 +203,7 @@ mod tests {
 
     use super::*;
 
-    const LIMIT: std::time::Duration = std::time::Duration::from_secs(60);
+    const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
     fn poll<T>(future: &mut std::pin::Pin<Box<impl Future<Output = T>>>) -> Poll<T> {
         future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
@@ -209,48 +211,48 @@ mod tests {
 
     /// A client with few tasks alternates with one that queued many before it. A cancelled task is skipped.
     #[test]
-    fn clients_take_turns() {
+    fn clients_are_served_round_robin() {
         let pool = Pool::start("test", 1, false);
         let (open, gate) = mpsc::channel::<()>();
-        let (note, notes) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let mut first = Box::pin(pool.run(Client::Itself, move || gate.recv()));
         assert!(poll(&mut first).is_pending());
-        let ask = |client: usize, number: usize| {
-            let note = note.clone();
-            let mut asked = Box::pin(pool.run(Client::Connection(client), move || note.send((client, number))));
-            assert!(poll(&mut asked).is_pending());
-            asked
+        let submit = |client: usize, number: usize| {
+            let sender = sender.clone();
+            let mut task = Box::pin(pool.run(Client::Connection(client), move || sender.send((client, number))));
+            assert!(poll(&mut task).is_pending());
+            task
         };
-        let mut greedy: Vec<_> = (0..5).map(|number| ask(1, number)).collect();
-        let modest: Vec<_> = (0..2).map(|number| ask(2, number)).collect();
+        let mut greedy: Vec<_> = (0..5).map(|number| submit(1, number)).collect();
+        let modest: Vec<_> = (0..2).map(|number| submit(2, number)).collect();
         drop(greedy.remove(1));
         open.send(()).unwrap();
-        let order: Vec<_> = (0..6).map(|_| notes.recv_timeout(LIMIT).unwrap()).collect();
+        let order: Vec<_> = (0..6).map(|_| receiver.recv_timeout(TIMEOUT).unwrap()).collect();
         assert_eq!(order, [(1, 0), (2, 0), (2, 1), (1, 2), (1, 3), (1, 4)]);
         drop((greedy, modest));
     }
 
     #[test]
-    fn what_is_begun_is_finished_first() {
+    fn continuations_run_before_new_tasks() {
         let pool = Pool::start("test", 1, false);
         let (open, gate) = mpsc::channel::<()>();
-        let (note, notes) = mpsc::channel();
-        let told = |what| {
-            let note = note.clone();
-            move || note.send(what).expect("the test ended")
+        let (sender, receiver) = mpsc::channel();
+        let report = |name| {
+            let sender = sender.clone();
+            move || sender.send(name).expect("the test ended")
         };
         let mut first = Box::pin(pool.run(Client::Itself, move || gate.recv()));
-        let mut next = Box::pin(pool.run(Client::Itself, told("next")));
-        let mut rest = Box::pin(pool.finish(told("rest")));
+        let mut next = Box::pin(pool.run(Client::Itself, report("next")));
+        let mut rest = Box::pin(pool.finish(report("rest")));
         assert!(poll(&mut first).is_pending() && poll(&mut next).is_pending() && poll(&mut rest).is_pending());
         open.send(()).unwrap();
-        assert_eq!([(); 2].map(|()| notes.recv_timeout(LIMIT).unwrap()), ["rest", "next"]);
+        assert_eq!([(); 2].map(|()| receiver.recv_timeout(TIMEOUT).unwrap()), ["rest", "next"]);
     }
 
     #[test]
-    fn too_much_of_one_client_is_refused() {
+    fn a_full_queue_rejects_only_its_client() {
         let pool = Pool::start("test", 0, false);
-        let mut waiting: Vec<_> = (0..MOST_WAITING)
+        let mut waiting: Vec<_> = (0..MAX_QUEUED_PER_CLIENT)
             .map(|_| Box::pin(pool.run(Client::Connection(1), || ())))
             .collect();
         assert!(waiting.iter_mut().all(|work| poll(work).is_pending()));

@@ -23,7 +23,7 @@ struct Mailbox {
 }
 
 enum Wakeup {
-    Answer(oneshot::Sender<Result<Response, Status>>, Result<Response, Status>),
+    Proposal(oneshot::Sender<Result<Response, Status>>, Result<Response, Status>),
     Read(oneshot::Sender<()>),
 }
 
@@ -56,7 +56,7 @@ pub async fn deliver_wakeups() {
         for result in results {
             // The caller may have been cancelled.
             match result {
-                Wakeup::Answer(waiter, answer) => drop(waiter.send(answer)),
+                Wakeup::Proposal(waiter, outcome) => drop(waiter.send(outcome)),
                 Wakeup::Read(waiter) => drop(waiter.send(())),
             }
         }
@@ -70,10 +70,14 @@ pub(crate) struct Wakeups {
 }
 
 impl Wakeups {
-    pub(crate) fn answer(&mut self, mut waiter: Waiter<Result<Response, Status>>, answer: Result<Response, Status>) {
+    pub(crate) fn proposal(
+        &mut self,
+        mut waiter: Waiter<Result<Response, Status>>,
+        proposal: Result<Response, Status>,
+    ) {
         match waiter.mailbox.take() {
-            Some(mailbox) => self.push(mailbox, Wakeup::Answer(waiter.sender, answer)),
-            None => waiter.wake(answer),
+            Some(mailbox) => self.push(mailbox, Wakeup::Proposal(waiter.sender, proposal)),
+            None => waiter.wake(proposal),
         }
     }
 
@@ -109,9 +113,9 @@ mod tests {
         tokio::task::yield_now().await;
         let (waiters, receivers): (Vec<_>, Vec<_>) = (0..100).map(|_| Waiter::<()>::new()).unzip();
         // A thread without a mailbox is woken directly.
-        let (apart, mut woken) = std::thread::spawn(Waiter::<()>::new).join().expect("a thread");
+        let (without_mailbox, mut woken) = std::thread::spawn(Waiter::<()>::new).join().expect("a thread");
         let mut wakeups = Wakeups::default();
-        wakeups.read(apart);
+        wakeups.read(without_mailbox);
         assert_eq!(woken.try_recv(), Ok(()));
         waiters.into_iter().for_each(|waiter| wakeups.read(waiter));
         assert_eq!(wakeups.unnotified.len(), 1);

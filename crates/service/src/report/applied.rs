@@ -10,28 +10,28 @@ use member::apply::{Applied, Observer, Response};
 use member::propose::{Body, RequestIds};
 use prost::Message;
 use telemetry::log::{self, error_field, field};
-use telemetry::metrics::{Histogram, Kept, Metrics};
+use telemetry::metrics::{CachedSeries, Histogram, Metrics};
 
 use crate::node::Node;
-use crate::report::facts;
+use crate::report::changes;
 
 /// Reports each applied request to the metrics, the log and the audit log.
-pub struct Told {
+pub struct ApplyReporter {
     metrics: Arc<Metrics>,
     /// `--warning-apply-duration`.
-    warning: Duration,
+    warning_threshold: Duration,
     /// When the previous request finished, or the batch began.
     last: Instant,
-    took: [[Kept<Histogram>; 2]; Body::ALL.len() + 1],
+    took: [[CachedSeries<Histogram>; 2]; Body::ALL.len() + 1],
     audit: Option<Arc<Audit>>,
     ids: Arc<RequestIds>,
 }
 
-impl Told {
-    pub fn new(node: &Node) -> Told {
-        Told {
+impl ApplyReporter {
+    pub fn new(node: &Node) -> ApplyReporter {
+        ApplyReporter {
             metrics: node.metrics().clone(),
-            warning: node.limits().warning_apply,
+            warning_threshold: node.limits().warning_apply,
             audit: node.audit().cloned(),
             ids: node.state().ids.clone(),
             last: Instant::now(),
@@ -40,7 +40,7 @@ impl Told {
     }
 }
 
-impl Observer for Told {
+impl Observer for ApplyReporter {
     fn begin(&mut self) {
         self.last = Instant::now();
     }
@@ -57,26 +57,26 @@ impl Observer for Told {
         let took = now - std::mem::replace(&mut self.last, now);
         let family = &self.metrics.server_apply_duration_seconds;
         // The last slot is for entries without a request.
-        let (place, name) = request
+        let (index, name) = request
             .body
             .map_or((Body::ALL.len(), "unknown"), |body| (body.place(), body.metric()));
         // Compacting an already compacted revision changes nothing, and counts as a success.
         let failure = request.result.as_ref().err().filter(|status| !status.is(Error::Compacted));
         let success = if failure.is_none() { "true" } else { "false" };
-        self.took[place][usize::from(failure.is_none())]
+        self.took[index][usize::from(failure.is_none())]
             .of(family, &["v3", name, success])
             .observe_duration(took);
         count(&self.metrics, request);
-        if took > self.warning {
-            let slow = TooLong {
+        if took > self.warning_threshold {
+            let slow = SlowRequest {
                 took,
-                expected: self.warning,
+                expected: self.warning_threshold,
                 prefix: "",
                 request: requests::entry(request.data),
-                response: size(request.result),
+                response: response_size(request.result),
                 error: request.result.as_ref().err(),
             };
-            took_too_long(&self.metrics, &slow);
+            report_slow_request(&self.metrics, &slow);
         }
         if let Some(failure) = failure {
             log::warn(
@@ -85,7 +85,7 @@ impl Observer for Told {
                     field("took", took),
                     field("request", requests::entry(request.data)),
                     field("response", ""),
-                    error_field(&reason(failure)),
+                    error_field(&internal_message(failure)),
                 ],
             );
         }
@@ -93,7 +93,7 @@ impl Observer for Told {
 }
 
 /// The fields of an `apply request took too long` line.
-pub struct TooLong<'a> {
+pub struct SlowRequest<'a> {
     pub took: Duration,
     pub expected: Duration,
     /// The kind of read; empty for a request from the Raft log.
@@ -105,7 +105,7 @@ pub struct TooLong<'a> {
 
 /// Counts and logs a slow request. Operators alert on both the metric and the line.
 #[cold]
-pub fn took_too_long(metrics: &Metrics, slow: &TooLong<'_>) {
+pub fn report_slow_request(metrics: &Metrics, slow: &SlowRequest<'_>) {
     metrics.server_slow_apply_total.inc();
     let mut fields = vec![
         field("took", slow.took),
@@ -114,13 +114,13 @@ pub fn took_too_long(metrics: &Metrics, slow: &TooLong<'_>) {
         field("request", &slow.request),
         field("response", &slow.response),
     ];
-    fields.extend(slow.error.map(|status| error_field(&reason(status))));
+    fields.extend(slow.error.map(|status| error_field(&internal_message(status))));
     log::warn("apply request took too long", &fields);
 }
 
 /// The error text that etcd logs. For some errors it differs from the text that clients get.
-fn reason(status: &Status) -> &str {
-    let inner = [
+fn internal_message(status: &Status) -> &str {
+    let messages = [
         (Error::LeaseNotFound, "lease not found"),
         (Error::LeaseExist, "lease already exists"),
         (Error::LeaseTTLTooLarge, "too large lease TTL"),
@@ -128,19 +128,19 @@ fn reason(status: &Status) -> &str {
         (Error::Compacted, "mvcc: required revision has been compacted"),
         (Error::FutureRev, "mvcc: required revision is a future revision"),
     ];
-    let found = inner.into_iter().find(|(error, _)| status.is(*error));
+    let found = messages.into_iter().find(|(error, _)| status.is(*error));
     found.map_or(&status.message, |(_, text)| text)
 }
 
-fn size(result: &Result<Response, Status>) -> String {
+fn response_size(result: &Result<Response, Status>) -> String {
     let size = match result {
-        Ok(Response::Put(answer)) => answer.encoded_len(),
-        Ok(Response::DeleteRange(answer)) => answer.encoded_len(),
-        Ok(Response::Txn(answer)) => answer.encoded_len(),
-        Ok(Response::Compaction(answer)) => answer.encoded_len(),
-        Ok(Response::LeaseGrant(answer)) => answer.encoded_len(),
-        Ok(Response::LeaseRevoke(answer)) => answer.encoded_len(),
-        Ok(Response::Alarm(answer)) => answer.encoded_len(),
+        Ok(Response::Put(response)) => response.encoded_len(),
+        Ok(Response::DeleteRange(response)) => response.encoded_len(),
+        Ok(Response::Txn(response)) => response.encoded_len(),
+        Ok(Response::Compaction(response)) => response.encoded_len(),
+        Ok(Response::LeaseGrant(response)) => response.encoded_len(),
+        Ok(Response::LeaseRevoke(response)) => response.encoded_len(),
+        Ok(Response::Alarm(response)) => response.encoded_len(),
         Ok(Response::Auth(..) | Response::Members(_) | Response::Done) | Err(_) => return String::new(),
     };
     format!("size:{size}")
@@ -160,12 +160,12 @@ fn count(metrics: &Metrics, request: &Applied<'_>) {
         .filter(|(_, done)| *done > 0)
         .for_each(|(counter, done)| counter.add(done));
     match request.result {
-        Ok(Response::LeaseGrant(answer)) => {
+        Ok(Response::LeaseGrant(response)) => {
             metrics.debugging_lease_granted_total.inc();
-            metrics.debugging_lease_ttl_total.observe(answer.ttl as f64);
+            metrics.debugging_lease_ttl_total.observe(response.ttl as f64);
         }
         Ok(Response::LeaseRevoke(_)) => metrics.debugging_lease_revoked_total.inc(),
-        Ok(Response::Auth(..)) => facts::tell_rights(request.data),
+        Ok(Response::Auth(..)) => changes::log_auth_change(request.data),
         _ => {}
     }
 }

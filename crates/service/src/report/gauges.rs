@@ -14,7 +14,7 @@ pub fn register(metrics: &Metrics, node: &Arc<Node>, gates: &FeatureGates) {
     for gate in GATES {
         let enabled = match gate.name {
             // Runs unless it is turned off.
-            "CompactHashCheck" => gates.asked_for(gate.name) != Some(false),
+            "CompactHashCheck" => gates.explicit_value(gate.name) != Some(false),
             name => gates.is_on(name),
         };
         let labels = [gate.name, gate.stage.title()];
@@ -42,13 +42,13 @@ fn refresh(metrics: &Metrics, node: &Node) {
     metrics.debugging_mvcc_watcher_total.set(watch.watchers as i64);
     metrics.debugging_mvcc_slow_watcher_total.set(watch.slow_watchers as i64);
     metrics.debugging_mvcc_pending_events_total.set(watch.pending_events as i64);
-    raise(&metrics.debugging_mvcc_events_total, watch.events_total);
+    advance_counter(&metrics.debugging_mvcc_events_total, watch.events_total);
     metrics.debugging_mvcc_keys_total.set(node.store().keys() as i64);
     metrics.debugging_mvcc_current_revision.set(node.store().revision());
     metrics.debugging_mvcc_compact_revision.set(node.store().compact_revision());
     metrics.debugging_mvcc_total_put_size_in_bytes.set(node.store().put_bytes() as i64);
     metrics.debugging_auth_revision.set(node.auth().revision() as i64);
-    show_alarms(metrics, node);
+    refresh_alarms(metrics, node);
     metrics.mvcc_db_open_read_transactions.set(node.backend().open_reads() as i64);
     metrics.mvcc_db_total_size_in_bytes.set(node.backend().size() as i64);
     metrics.mvcc_db_total_size_in_use_in_bytes.set(node.backend().size_in_use() as i64);
@@ -59,23 +59,23 @@ fn refresh(metrics: &Metrics, node: &Node) {
     let progress = node.progress();
     metrics.write_queue_bytes.set(progress.queued_write_bytes() as i64);
     metrics.write_window_bytes.set(progress.write_window_bytes() as i64);
-    raise(&metrics.log_dropped_lines_total, telemetry::log::dropped_lines());
+    advance_counter(&metrics.log_dropped_lines_total, telemetry::log::dropped_lines());
     super::quotas::refresh(metrics, &node.prefix_quotas().table());
     if let Some(counts) = node.audit().map(|audit| audit.counts()) {
-        raise(&metrics.audit_written_records_total, counts.written);
-        raise(&metrics.audit_dropped_records_total, counts.dropped);
+        advance_counter(&metrics.audit_written_records_total, counts.written);
+        advance_counter(&metrics.audit_dropped_records_total, counts.dropped);
         metrics.audit_queued_records.set(counts.queued as i64);
     }
     let leader = progress.leader();
     metrics.server_has_leader.set(i64::from(leader != 0));
     metrics.server_is_leader.set(i64::from(leader == node.member_id().0));
     metrics.server_is_learner.set(i64::from(node.cluster().is_local_learner()));
-    raise(&metrics.server_leader_changes_seen_total, progress.leader_changes());
-    raise(&metrics.write_retries_total, progress.write_retries());
+    advance_counter(&metrics.server_leader_changes_seen_total, progress.leader_changes());
+    advance_counter(&metrics.write_retries_total, progress.write_retries());
     metrics.server_proposals_committed_total.set(progress.committed().0 as i64);
     metrics.server_proposals_applied_total.set(progress.applied().0 as i64);
     metrics.server_proposals_pending.set(node.pending_proposals() as i64);
-    raise(&metrics.debugging_server_lease_expired_total, node.lessor().expired_total());
+    advance_counter(&metrics.debugging_server_lease_expired_total, node.lessor().expired_total());
     if let Some(version) = node.cluster().version() {
         metrics.cluster_version.each(|_, former| former.set(0));
         let label = format!("{}.{}", version.major, version.minor);
@@ -84,12 +84,12 @@ fn refresh(metrics: &Metrics, node: &Node) {
 }
 
 /// Advances a counter to a total that is kept elsewhere.
-fn raise(counter: &telemetry::metrics::Counter, count: u64) {
+fn advance_counter(counter: &telemetry::metrics::Counter, count: u64) {
     counter.add(count.saturating_sub(counter.get()));
 }
 
 /// Sets 1 for active alarms, and 0 for disarmed ones.
-fn show_alarms(metrics: &Metrics, node: &Node) {
+fn refresh_alarms(metrics: &Metrics, node: &Node) {
     let alarms = &metrics.debugging_server_alarms;
     alarms.each(|_, alarm| alarm.set(0));
     for alarm in node.alarms().list(AlarmType::None) {

@@ -1,10 +1,10 @@
 //! A member's reporting: log lines, metrics, and the data of the health and debug endpoints.
 
 pub mod applied;
-pub mod facts;
+pub mod changes;
+mod endpoints;
 mod gauges;
-mod pages;
 pub mod quotas;
 
+pub use endpoints::MemberEndpoints;
 pub use gauges::register;
-pub use pages::MemberPages;

@@ -17,12 +17,12 @@ use world::os::OsClock;
 
 use super::RunError;
 use super::open::Opened;
-use crate::auth::Proofs;
+use crate::auth::AuthConfig;
 use crate::node::Node;
 use crate::peers::Peers;
 use crate::peers::removal::RemovalMonitor;
 use crate::peers::transport::{MemberHost, PeerTransport};
-use crate::report::{self, facts};
+use crate::report::{self, changes};
 use crate::threads::{Machines, Queues, Settings};
 
 /// A member whose threads are ready to start.
@@ -32,7 +32,7 @@ pub struct Assembled {
     pub transport: PeerTransport,
     pub removal: Arc<RemovalMonitor>,
     /// Distinguishes this process from others that run on a copy of its data.
-    pub life: u64,
+    pub incarnation: u64,
     pub machines: Machines,
     pub queues: Queues,
     pub settings: Settings,
@@ -51,9 +51,9 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
     let config = &prepared.config;
     let initial_peers = std::mem::take(&mut opened.initial_peers);
     let queues = Queues::new();
-    let (node, machines) = take_apart(opened, config, clock, peers, &queues)?;
+    let (node, machines) = build_node(opened, config, clock, peers, &queues)?;
     report::register(node.metrics(), &node, &config.feature_gates);
-    facts::tell_known(&node, &node.cluster().members());
+    changes::log_recovered_members(&node, &node.cluster().members());
     let settings = settings(config, disk);
     let removal = Arc::new(RemovalMonitor::default());
     let host = MemberHost {
@@ -63,8 +63,8 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
         removal: removal.clone(),
         arrived: Notify::new(),
     };
-    let life = node.ids().next();
-    let transport = PeerTransport::start(host, config, life);
+    let incarnation = node.ids().next();
+    let transport = PeerTransport::start(host, config, incarnation);
     let transport = transport.map_err(|error| RunError::Peers(error.to_string()))?;
     let known = initial_peers.into_iter().chain(node.cluster().members());
     for member in known.filter(|member| member.id() != node.member_id()) {
@@ -76,7 +76,7 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
         node,
         transport,
         removal,
-        life,
+        incarnation,
         machines,
         queues,
         settings,
@@ -84,23 +84,23 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
 }
 
 /// Splits the result of bootstrap into the shared node and the state machines that the threads will own.
-fn take_apart(
+fn build_node(
     opened: bootstrap::Opened,
     config: &Config,
     clock: OsClock,
     peers: Peers,
     queues: &Queues,
 ) -> Result<(Arc<Node>, Machines), RunError> {
-    let proofs = Proofs::new(config)?;
+    let auth_config = AuthConfig::new(config)?;
     let state = Handles::of(&opened);
     let mut replicator = Replicator::new(opened.start, opened.progress.clone()).map_err(OpenError::from)?;
     replicator.set_write_budget(host::memory_budget(member::limits::WRITE_BUDGET_BYTES));
     if !config.feature_gates.is_on("FastFailover") {
         replicator.disable_fast_failover();
     }
-    http2::set_response_budget(host::memory_budget(http2::SHELF_BYTES as u64) as usize);
-    tell(&opened.notes);
-    tell_start(opened.member_id, &opened.cluster);
+    http2::set_response_budget(host::memory_budget(http2::DEFAULT_RESPONSE_BUDGET as u64) as usize);
+    log_notes(&opened.notes);
+    log_start(opened.member_id, &opened.cluster);
     let machines = Machines {
         replicator,
         applier: opened.applier,
@@ -110,7 +110,7 @@ fn take_apart(
         unfinished_compaction: opened.unfinished_compaction,
     };
     let audit = open_audit_log(config, state.member_id).map_err(std::io::Error::other)?;
-    let node = Node::new(state, config, proofs, clock, peers, queues, audit);
+    let node = Node::new(state, config, auth_config, clock, peers, queues, audit);
     Ok((Arc::new(node), machines))
 }
 
@@ -135,8 +135,8 @@ fn open_audit_log(config: &Config, member: MemberId) -> Result<Option<Audit>, St
     Ok(Some(audit))
 }
 
-fn tell_start(id: MemberId, cluster: &Cluster) {
-    let version = cluster.version().map_or("to_be_decided".to_owned(), facts::minor);
+fn log_start(id: MemberId, cluster: &Cluster) {
+    let version = cluster.version().map_or("to_be_decided".to_owned(), changes::major_minor);
     log::info(
         "starting etcd server",
         &[
@@ -149,7 +149,7 @@ fn tell_start(id: MemberId, cluster: &Cluster) {
 }
 
 /// Logs what bootstrap found in the data directory, and what it did about it.
-fn tell(notes: &[Note]) {
+fn log_notes(notes: &[Note]) {
     for note in notes {
         match note {
             Note::V2Keys(_) => log::warn(&note.to_string(), &[]),

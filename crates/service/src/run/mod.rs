@@ -2,9 +2,9 @@
 //! threads and the peer listeners, serve clients once caught up, and shut down gracefully.
 
 mod assemble;
-mod doors;
+mod listeners;
 mod open;
-mod work;
+mod running;
 
 use std::io;
 use std::pin::pin;
@@ -16,9 +16,9 @@ use member::bootstrap::OpenError;
 use telemetry::log;
 
 use crate::peers::join;
-use doors::Doors;
+use listeners::ClientListeners;
 use open::Sockets;
-use work::Working;
+use running::RunningMember;
 
 /// How long a stopping member waits for background work such as a hash of the database.
 const BLOCKING_TASK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -66,7 +66,7 @@ pub enum Stage {
 pub fn run_until(prepared: &Prepared, stop: impl Future<Output = ()>, mut report: impl FnMut(Stage)) {
     match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => {
-            let result = runtime.block_on(live(prepared, stop, &mut report));
+            let result = runtime.block_on(run_member(prepared, stop, &mut report));
             // The process may exit on the report, and the listeners' tasks still have to delete their socket files.
             runtime.shutdown_timeout(BLOCKING_TASK_TIMEOUT);
             report(Stage::Stopped(result));
@@ -75,7 +75,7 @@ pub fn run_until(prepared: &Prepared, stop: impl Future<Output = ()>, mut report
     }
 }
 
-async fn live(
+async fn run_member(
     prepared: &Prepared,
     stop: impl Future<Output = ()>,
     report: &mut impl FnMut(Stage),
@@ -93,26 +93,26 @@ async fn live(
         // Opening can wait indefinitely, for discovery or for another process's lock on the database.
         () = &mut stop => return Ok(()),
     };
-    let places = open::places_for_connections()?;
+    let limiter = open::connection_limiter()?;
     let assembled = assemble::assemble(opened)?;
-    let member = Working::begin(assembled, sockets.peers, &places).await?;
-    let doors = Doors::new(&member, places)?;
+    let member = RunningMember::start(assembled, sockets.peers, &limiter).await?;
+    let listeners = ClientListeners::new(&member, limiter)?;
     // Metrics and health must be available while the member waits for a quorum.
-    doors.serve_metrics(sockets.metrics);
+    listeners.serve_metrics(sockets.metrics);
     tokio::select! {
-        () = member.is_ready() => {}
+        () = member.wait_ready() => {}
         () = &mut stop => return Ok(()),
         () = member.removed() => return Ok(()),
     }
-    member.defragment_first().await;
+    member.defragment_at_startup().await;
     log::info("ready to serve client requests", &[]);
-    doors.serve_clients(sockets.clients, sockets.http_clients);
+    listeners.serve_clients(sockets.clients, sockets.http_clients);
     report(Stage::Ready);
     tokio::select! {
         // Clients are still served during the transfer.
-        () = stop => member.node.hand_leadership_over().await,
+        () = stop => member.node.transfer_leadership().await,
         () = member.removed() => member.drain_after_removal().await,
     }
-    member.leave(doors).await;
+    member.shut_down(listeners).await;
     Ok(())
 }

@@ -8,14 +8,14 @@ use config::Config;
 use config::discovery;
 use config::startup::Prepared;
 use member::bootstrap::{self, ExistingCluster, OpenError};
-use net::accept::{Listener, Places};
+use net::accept::{ConnectionLimiter, Listener};
 use telemetry::log::{self, field};
 use world::os::{OsClock, OsDisk};
 use world::{Clock, DynDisk};
 
 use super::RunError;
-use crate::peers::{Dialler, Peers, beside, join};
-use crate::upkeep::corruption;
+use crate::background::corruption;
+use crate::peers::{Dialler, Peers, join, preflight};
 
 /// Bound listeners, each with its URL.
 pub type Listeners = Vec<(Url, Listener)>;
@@ -32,16 +32,16 @@ pub struct Sockets {
 impl Sockets {
     pub fn open(config: &Config) -> Result<Sockets, RunError> {
         Ok(Sockets {
-            peers: listeners(&config.listen_peer_urls, config)?,
-            clients: listeners(&config.listen_client_urls, config)?,
-            http_clients: listeners(&config.listen_client_http_urls, config)?,
-            metrics: listeners(&config.listen_metrics_urls, config)?,
+            peers: bind_all(&config.listen_peer_urls, config)?,
+            clients: bind_all(&config.listen_client_urls, config)?,
+            http_clients: bind_all(&config.listen_client_http_urls, config)?,
+            metrics: bind_all(&config.listen_metrics_urls, config)?,
         })
     }
 }
 
 /// Binds each distinct address once, even if several URLs name it.
-fn listeners(urls: &[Url], config: &Config) -> Result<Listeners, RunError> {
+fn bind_all(urls: &[Url], config: &Config) -> Result<Listeners, RunError> {
     let all = || {
         let clients = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
         clients.chain(&config.listen_peer_urls).chain(&config.listen_metrics_urls)
@@ -58,7 +58,7 @@ fn listeners(urls: &[Url], config: &Config) -> Result<Listeners, RunError> {
 }
 
 /// Logs the sizing for this host, and derives the connection limit from the file descriptor limit.
-pub fn places_for_connections() -> Result<Places, RunError> {
+pub fn connection_limiter() -> Result<ConnectionLimiter, RunError> {
     log::info(
         "sized for this host",
         &[
@@ -68,7 +68,7 @@ pub fn places_for_connections() -> Result<Places, RunError> {
             field("write-queue-bytes", host::memory_budget(member::limits::WRITE_BUDGET_BYTES)),
         ],
     );
-    host::connection_limit().map(Places::new).map_err(RunError::FileLimit)
+    host::connection_limit().map(ConnectionLimiter::new).map_err(RunError::FileLimit)
 }
 
 /// A member whose data directory is open.
@@ -92,12 +92,12 @@ pub async fn open(prepared: &Prepared) -> Result<Opened, RunError> {
     } else {
         Arc::new(OsDisk::default())
     };
-    let (tls_of_peers, trust) = prepared.tls.dialling.clone();
-    let peers = Peers::new(Dialler::new(tls_of_peers, trust).from_address(config.member_local_address()));
+    let (peer_tls, trust) = prepared.tls.dialling.clone();
+    let peers = Peers::new(Dialler::new(peer_tls, trust).from_address(config.member_local_address()));
     let existing = if prepared.member_initialized {
         None
     } else {
-        join::ask(config, &prepared.initial_cluster, &peers).await?
+        join::fetch_existing_cluster(config, &prepared.initial_cluster, &peers).await?
     };
     let member = open_directory(&disk, &prepared, existing, &clock, &peers).await?;
     if prepared.member_initialized && config.feature_gates.is_on("InitialCorruptCheck") {
@@ -121,32 +121,32 @@ async fn open_directory(
     clock: &OsClock,
     peers: &Peers,
 ) -> Result<bootstrap::Opened, RunError> {
-    const POLL: Duration = Duration::from_millis(50);
+    const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
     /// A restarted member may briefly wait for its previous process to exit, which needs no warning.
-    const NOTICE: Duration = Duration::from_secs(1);
+    const LOCK_WARNING_DELAY: Duration = Duration::from_secs(1);
     let unix_ms = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .map_or(0, |since| since.as_millis() as u64);
-    let mut noticed = false;
+    let mut warned = false;
     let mut config = member_config(prepared, existing);
     loop {
         match bootstrap::open(disk, &config, clock.now(), unix_ms) {
             Err(OpenError::DatabaseLocked(path)) => {
-                if !noticed && clock.now() > NOTICE {
-                    noticed = true;
+                if !warned && clock.now() > LOCK_WARNING_DELAY {
+                    warned = true;
                     let holder = world::os::holder(&path).unwrap_or_default();
                     log::warn(
                         "db file is flocked by another process, or taking too long",
                         &[field("path", path.display().to_string()), field("holder", holder)],
                     );
                 }
-                tokio::time::sleep(POLL).await;
+                tokio::time::sleep(LOCK_POLL_INTERVAL).await;
             }
             Err(OpenError::Others(cluster, others)) => {
                 // Long enough for the others to elect a new leader if they have just lost this member.
-                let limit = Duration::from_secs(1) + 3 * prepared.config.election();
-                let given_up = beside::check_given_up(peers, cluster, &others, limit).await;
-                given_up.map_err(RunError::Peers)?;
+                let timeout = Duration::from_secs(1) + 3 * prepared.config.election();
+                let checked = preflight::check_others_have_no_leader(peers, cluster, &others, timeout).await;
+                checked.map_err(RunError::Peers)?;
                 config.others_given_up = true;
             }
             other => return Ok(other?),

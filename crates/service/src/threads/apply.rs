@@ -15,14 +15,14 @@ use member::snapshot::Incoming;
 use telemetry::log::{self, field};
 use tokio::sync::{oneshot, watch};
 
-use super::compact::Upcoming;
+use super::compact::CompactionQueue;
 use super::fatal;
 use crate::node::Node;
 use crate::queues::{CommitCommand, Machine, RaftCommand, Wakeups};
-use crate::report::{facts, quotas};
+use crate::report::{changes, quotas};
 
 /// The maximum number of entries that another thread applies inline. Larger batches go to the apply thread.
-const SHORT_ENTRIES: usize = 16;
+const MAX_INLINE_ENTRIES: usize = 16;
 
 /// Whether the commands are cheap enough to run inline.
 fn all_short(commands: &[ApplyCommand]) -> bool {
@@ -30,7 +30,7 @@ fn all_short(commands: &[ApplyCommand]) -> bool {
     commands.iter().all(|command| match command {
         ApplyCommand::Entries(entries) => {
             count += entries.len();
-            count <= SHORT_ENTRIES && entries.iter().all(is_short)
+            count <= MAX_INLINE_ENTRIES && entries.iter().all(is_short)
         }
         ApplyCommand::Reads(..) => true,
         ApplyCommand::Install(_) | ApplyCommand::Full(_) | ApplyCommand::Duty => false,
@@ -39,7 +39,7 @@ fn all_short(commands: &[ApplyCommand]) -> bool {
 
 /// Runs a `step` of the replicator, and applies the entries that it commits on this thread if they are short and the
 /// applier is idle. That is cheaper than waking the apply thread.
-pub(crate) fn apply_at_once(node: &Node, step: impl FnOnce()) {
+pub(crate) fn step_and_apply_inline(node: &Node, step: impl FnOnce()) {
     // While the database lags, the applier blocks on the commit thread, which must not happen on this one.
     let applier = if node.is_database_behind() { None } else { node.apply().claim() };
     step();
@@ -49,8 +49,8 @@ pub(crate) fn apply_at_once(node: &Node, step: impl FnOnce()) {
 }
 
 /// Whether one of the member's own proposals is a lease expiry. The member revokes leases for no other reason.
-fn is_expiry(own: &Proposal) -> bool {
-    request::decode(own.data.clone()).is_ok_and(|entry| matches!(entry.request, Request::LeaseRevoke(_)))
+fn is_expiry(proposal: &Proposal) -> bool {
+    request::decode(proposal.data.clone()).is_ok_and(|entry| matches!(entry.request, Request::LeaseRevoke(_)))
 }
 
 pub(super) struct ApplyMachine {
@@ -66,13 +66,13 @@ pub(super) struct ApplyMachine {
 pub(super) struct Outputs {
     pub node: Arc<Node>,
     pub commit: Sender<CommitCommand>,
-    pub compact: Arc<Upcoming>,
+    pub compact: Arc<CompactionQueue>,
     /// Wakes the thread that sends events to many watchers.
     pub watch: Sender<()>,
     pub ready: watch::Sender<bool>,
     pub wakeups: Wakeups,
     /// A caller of the current batch has its response. Only the first one's wakeup is timed.
-    pub has_answered: bool,
+    pub has_responded: bool,
     /// Disconnects when the applier has stopped.
     pub _running: Sender<()>,
 }
@@ -106,7 +106,7 @@ impl ApplyMachine {
             progress: node.progress(),
             outcome: &mut self.outcome,
         };
-        stage.run(command, &|| node.now(), &mut |effect| self.outputs.carry_out(effect))?;
+        stage.run(command, &|| node.now(), &mut |effect| self.outputs.run_effect(effect))?;
         // Any command that is already queued there also commits.
         if node.backend().should_commit() && self.outputs.commit.is_empty() {
             let _ = self.outputs.commit.send(CommitCommand::Full);
@@ -115,7 +115,7 @@ impl ApplyMachine {
     }
 
     fn install(&mut self, snapshot: Snapshot) {
-        let (node, incoming, begun) = (self.outputs.node.clone(), Incoming::new(snapshot.clone()), Instant::now());
+        let (node, incoming, started) = (self.outputs.node.clone(), Incoming::new(snapshot.clone()), Instant::now());
         let fields = [
             field("current-snapshot-index", node.progress().snapshot_index()),
             field("current-applied-index", node.progress().applied().0),
@@ -129,7 +129,7 @@ impl ApplyMachine {
             fatal("failed to apply a received snapshot", &error);
         }
         node.metrics().server_snapshot_apply_in_progress_total.set(0);
-        log::info("applied snapshot", &[&fields[..], &[field("took", begun.elapsed())]].concat());
+        log::info("applied snapshot", &[&fields[..], &[field("took", started.elapsed())]].concat());
     }
 }
 
@@ -145,10 +145,10 @@ impl Outputs {
         }
     }
 
-    fn carry_out(&mut self, effect: ApplyEffect) {
+    fn run_effect(&mut self, effect: ApplyEffect) {
         let node = &self.node;
         match effect {
-            ApplyEffect::Report(fact) => facts::tell(node, &fact),
+            ApplyEffect::Report(fact) => changes::log_applied(node, &fact),
             ApplyEffect::SnapshotOpened => log::info("applySnapshot: opened snapshot backend", &[]),
             ApplyEffect::Restored => self.update_all_peers(),
             ApplyEffect::MemberChanged(id) => self.update_peer(id),
@@ -161,23 +161,23 @@ impl Outputs {
                 }
                 node.raft().execute(RaftCommand::Input(input));
             }
-            ApplyEffect::Answer(answer) => {
-                if let Some(waiter) = node.take_proposer(answer.id) {
-                    if !std::mem::replace(&mut self.has_answered, true) {
-                        node.recorder().stages.hand_off(answer.id, node.now());
+            ApplyEffect::Answer(response) => {
+                if let Some(waiter) = node.take_proposer(response.id) {
+                    if !std::mem::replace(&mut self.has_responded, true) {
+                        node.recorder().stages.hand_off(response.id, node.now());
                     }
-                    self.wakeups.answer(waiter, answer.result);
+                    self.wakeups.proposal(waiter, response.result);
                 }
             }
             ApplyEffect::Notify => {
-                self.has_answered = false;
+                self.has_responded = false;
                 self.wakeups.flush();
                 let hub = node.store().watch_hub();
-                if hub.is_wide() {
+                if hub.has_high_fanout() {
                     // If it is full, a wakeup is pending.
                     let _ = self.watch.try_send(());
                 } else {
-                    hub.pump();
+                    hub.dispatch();
                 }
                 node.raft().flush();
             }
@@ -193,7 +193,7 @@ impl Outputs {
             }
             ApplyEffect::Ready if *self.ready.borrow() => {}
             ApplyEffect::Ready => {
-                facts::tell_published(node);
+                changes::log_published(node);
                 self.ready.send_replace(true);
             }
         }
@@ -204,7 +204,7 @@ impl Outputs {
         let members = self.node.cluster().members();
         let ids = transport.peers().into_iter().chain(members.iter().map(|member| member.id()));
         ids.for_each(|id| self.update_peer(id));
-        facts::tell_known(&self.node, &members);
+        changes::log_recovered_members(&self.node, &members);
     }
 
     /// Adds, updates or removes a peer in the transport, to match the membership.
@@ -212,7 +212,7 @@ impl Outputs {
         let Some(transport) = self.node.transport().filter(|_| id != self.node.member_id()) else {
             return;
         };
-        let followed = match self.node.cluster().member(id) {
+        let updated = match self.node.cluster().member(id) {
             Some(member) => transport
                 .add_peer(id, &member.peer_urls)
                 .and_then(|()| transport.update_peer(id, &member.peer_urls)),
@@ -221,7 +221,7 @@ impl Outputs {
                 Ok(())
             }
         };
-        if let Err(error) = followed {
+        if let Err(error) = updated {
             // Not fatal: every member has applied the same URLs, and validating them was the proposer's job.
             log::error(
                 "a member has invalid peer URLs",

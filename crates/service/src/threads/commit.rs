@@ -18,7 +18,7 @@ use member::replicate::Input;
 use member::snapshot::{DiskSnapshot, Outgoing};
 use telemetry::log::{self, Field, display, field};
 
-use super::times::{CommitTimes, SnapshotTimes};
+use super::timing::{CommitTimes, SnapshotTimes};
 use super::{Settings, fatal};
 use crate::node::Node;
 use crate::queues::{CommitCommand, RaftCommand, spawn};
@@ -39,10 +39,10 @@ pub(super) struct CommitThread {
 const RECLAIM_PAGES: usize = 512;
 
 /// A defragmentation waits for read views that pin pages only until this long after its start.
-const READERS_PATIENCE: Duration = Duration::from_millis(500);
+const READER_WAIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The size of the chunks in which a snapshot is passed to the transport, which buffers a few of them.
-const IMAGE_CHUNK: usize = 128 << 10;
+const SNAPSHOT_CHUNK_BYTES: usize = 128 << 10;
 
 /// Log fields for the size of the database file, and the part of it that is in use.
 pub(super) fn db_sizes(node: &Node) -> [Field<'static>; 4] {
@@ -131,7 +131,7 @@ impl CommitThread {
         transport.send_snapshot(message, image);
         spawn("send-snapshot", move || {
             let written = outgoing.write_image(&mut |bytes| {
-                let mut chunks = bytes.chunks(IMAGE_CHUNK);
+                let mut chunks = bytes.chunks(SNAPSHOT_CHUNK_BYTES);
                 chunks.try_for_each(|chunk| writer.blocking_write(Bytes::copy_from_slice(chunk)))
             });
             // The transport detects the truncated stream, and reports the failure to Raft.
@@ -148,7 +148,7 @@ impl CommitThread {
             return;
         }
         let mut times = CommitTimes::begin();
-        let commit = || self.committer.commit_telling(&mut |stage| times.at(Some(stage)));
+        let commit = || self.committer.commit_with_observer(&mut |stage| times.enter(Some(stage)));
         if let Err(error) = self.node.write_database(self.node.backend().pending_bytes(), commit) {
             fatal("failed to commit the database", &error);
         }
@@ -156,7 +156,7 @@ impl CommitThread {
     }
 
     fn defragment(&mut self) {
-        let begun = Instant::now();
+        let started = Instant::now();
         let backend = self.node.backend();
         let (before, used_before) = (backend.size(), backend.size_in_use());
         log::info(
@@ -171,7 +171,7 @@ impl CommitThread {
         loop {
             match self.node.write_database(0, || self.committer.reclaim(RECLAIM_PAGES)) {
                 // Most read views close quickly, so a short wait reclaims their pages in this run.
-                Ok(step) if step.held && begun.elapsed() < READERS_PATIENCE => {
+                Ok(step) if step.held && started.elapsed() < READER_WAIT_TIMEOUT => {
                     std::thread::sleep(pause);
                     pause *= 2;
                 }
@@ -188,7 +188,7 @@ impl CommitThread {
         self.node
             .metrics()
             .disk_backend_defrag_duration_seconds
-            .observe_duration(begun.elapsed());
+            .observe_duration(started.elapsed());
         let backend = self.node.backend();
         let (after, used) = (backend.size(), backend.size_in_use());
         log::info(
@@ -201,7 +201,7 @@ impl CommitThread {
                 field("current-db-size-in-use-bytes-diff", used as i64 - used_before as i64),
                 field("current-db-size-in-use-bytes", used),
                 field("current-db-size-in-use", sizes::text(used)),
-                field("took", begun.elapsed()),
+                field("took", started.elapsed()),
             ],
         );
     }

@@ -17,25 +17,25 @@ use crate::queues::CommitCommand;
 
 /// Holds the next compaction. Only the newest one waits, because it deletes everything that the earlier ones would.
 #[derive(Default)]
-pub(crate) struct Upcoming {
-    next: Mutex<Option<Next>>,
+pub(crate) struct CompactionQueue {
+    next: Mutex<Option<PendingCompaction>>,
     wake: Condvar,
     closed: AtomicBool,
 }
 
-struct Next {
+struct PendingCompaction {
     job: CompactJob,
     /// The number of scheduled compactions that this one covers, including itself.
     count: usize,
 }
 
-impl Upcoming {
+impl CompactionQueue {
     /// Replaces the waiting compaction. Jobs arrive in Raft log order, so each has a higher revision than the last.
     pub(super) fn add(&self, job: CompactJob) {
-        let mut place = self.next.lock();
-        let count = place.take().map_or(0, |before| before.count) + 1;
-        *place = Some(Next { job, count });
-        drop(place);
+        let mut slot = self.next.lock();
+        let count = slot.take().map_or(0, |before| before.count) + 1;
+        *slot = Some(PendingCompaction { job, count });
+        drop(slot);
         self.wake.notify_one();
     }
 
@@ -50,7 +50,7 @@ impl Upcoming {
         self.closed.load(Ordering::Relaxed)
     }
 
-    fn wait(&self) -> Option<Next> {
+    fn wait(&self) -> Option<PendingCompaction> {
         let mut next = self.next.lock();
         self.wake.wait_while(&mut next, |next| next.is_none() && !self.is_closed());
         next.take()
@@ -58,7 +58,7 @@ impl Upcoming {
 }
 
 /// The bytes received from clients, and the commit index. If either changes, the member is serving requests.
-fn asked(node: &Node) -> (u64, u64) {
+fn activity(node: &Node) -> (u64, u64) {
     (
         node.metrics().network_client_grpc_received_bytes_total.get(),
         node.progress().committed().0,
@@ -67,14 +67,14 @@ fn asked(node: &Node) -> (u64, u64) {
 
 /// Runs compactions until the queue is closed. It sleeps for `pause` between slices, but only while the member is
 /// serving requests.
-pub(super) fn compact(node: &Node, upcoming: &Upcoming, pause: Duration) {
-    let mut asked_before = asked(node);
-    while let Some(mut compaction) = upcoming.wait() {
-        let begun = Instant::now();
+pub(super) fn compact(node: &Node, queue: &CompactionQueue, pause: Duration) {
+    let mut last_activity = activity(node);
+    while let Some(mut compaction) = queue.wait() {
+        let started = Instant::now();
         let revision = compaction.job.revision();
         let metrics = node.metrics();
         let hash = loop {
-            if upcoming.is_closed() {
+            if queue.is_closed() {
                 return;
             }
             let in_index = compaction.job.is_in_index();
@@ -88,10 +88,10 @@ pub(super) fn compact(node: &Node, upcoming: &Upcoming, pause: Duration) {
             pauses.observe(slice.elapsed().as_secs_f64() * 1e3);
             match step {
                 Ok(mvcc::Step::More) => {
-                    keep_pace(node);
-                    let asked_now = asked(node);
-                    if asked_now != asked_before {
-                        asked_before = asked_now;
+                    wait_for_commit_if_full(node);
+                    let current_activity = activity(node);
+                    if current_activity != last_activity {
+                        last_activity = current_activity;
                         std::thread::sleep(pause);
                     }
                 }
@@ -101,13 +101,13 @@ pub(super) fn compact(node: &Node, upcoming: &Upcoming, pause: Duration) {
         };
         metrics
             .debugging_mvcc_db_compaction_total_duration_milliseconds
-            .observe(begun.elapsed().as_secs_f64() * 1e3);
+            .observe(started.elapsed().as_secs_f64() * 1e3);
         metrics.debugging_mvcc_db_compaction_keys_total.add(compaction.job.deleted());
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         metrics.debugging_mvcc_db_compaction_last.set(since_epoch.as_secs() as i64);
         let done = [
             field("compact-revision", revision),
-            field("took", begun.elapsed()),
+            field("took", started.elapsed()),
             field("number-of-keys-compacted", compaction.job.deleted()),
             field("hash", hash.hash),
         ];
@@ -119,7 +119,7 @@ pub(super) fn compact(node: &Node, upcoming: &Upcoming, pause: Duration) {
 
 /// Waits for a commit once a full batch of deletes is pending. A larger batch would lengthen commits that others wait
 /// for.
-fn keep_pace(node: &Node) {
+fn wait_for_commit_if_full(node: &Node) {
     let (done, committed) = oneshot::channel();
     if node.backend().should_commit() && node.committer().send(CommitCommand::Commit(done)).is_ok() {
         let _ = committed.blocking_recv();

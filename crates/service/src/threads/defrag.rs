@@ -28,8 +28,8 @@ impl CommitThread {
                     Err(error) => fatal("failed to defragment the database", &error),
                 },
                 Step::Finished { freed_bytes, took } if freed_bytes > 0 => {
-                    let about = [field("freed-bytes", freed_bytes), field("took", took)];
-                    let fields = [&about[..], &db_sizes(&self.node)[..]].concat();
+                    let summary = [field("freed-bytes", freed_bytes), field("took", took)];
+                    let fields = [&summary[..], &db_sizes(&self.node)[..]].concat();
                     break log::info("finished automatic defragmentation", &fields);
                 }
                 Step::Finished { .. } | Step::Idle => break,

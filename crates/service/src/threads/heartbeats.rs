@@ -11,29 +11,31 @@ use telemetry::metrics::Metrics;
 /// The time of the last heartbeat to each member.
 pub(super) struct Heartbeats {
     interval: Duration,
-    sent: HashMap<u64, Instant>,
+    last_sent: HashMap<u64, Instant>,
 }
 
 impl Heartbeats {
     pub(super) fn new(interval: Duration) -> Heartbeats {
         Heartbeats {
             interval,
-            sent: HashMap::new(),
+            last_sent: HashMap::new(),
         }
     }
 
     /// Forgets all times after a leader change, so that the gap between two terms does not count as lateness.
-    pub(super) fn forget(&mut self) {
-        self.sent.clear();
+    pub(super) fn reset(&mut self) {
+        self.last_sent.clear();
     }
 
     /// Counts and logs the late heartbeats among outgoing messages.
-    pub(super) fn look(&mut self, messages: &[Message], metrics: &Metrics) {
+    pub(super) fn observe(&mut self, messages: &[Message], metrics: &Metrics) {
         let heartbeats = messages
             .iter()
             .filter(|message| message.r#type == Some(MessageType::MsgHeartbeat as i32));
         for to in heartbeats.map(|message| message.to.unwrap_or(0)) {
-            let Some(late) = self.sent(to, Instant::now()) else { continue };
+            let Some(late) = self.record_sent(to, Instant::now()) else {
+                continue;
+            };
             metrics.server_heartbeat_send_failures_total.inc();
             log::warn(
                 "leader failed to send out heartbeat on time; took too long, leader is overloaded likely from slow \
@@ -53,8 +55,8 @@ impl Heartbeats {
     }
 
     /// Records a heartbeat. Returns the time by which it exceeds the limit, if it does.
-    fn sent(&mut self, to: u64, now: Instant) -> Option<Duration> {
-        let before = self.sent.insert(to, now)?;
+    fn record_sent(&mut self, to: u64, now: Instant) -> Option<Duration> {
+        let before = self.last_sent.insert(to, now)?;
         (now - before).checked_sub(self.limit()).filter(|late| !late.is_zero())
     }
 }
@@ -64,15 +66,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn late_ones_are_told_for_each_member() {
+    fn lateness_is_tracked_per_member() {
         let ms = Duration::from_millis;
         let mut heartbeats = Heartbeats::new(ms(100));
-        let begun = Instant::now();
-        assert_eq!(heartbeats.sent(1, begun), None);
-        assert_eq!(heartbeats.sent(2, begun), None);
-        assert_eq!(heartbeats.sent(1, begun + ms(200)), None);
-        assert_eq!(heartbeats.sent(2, begun + ms(250)), Some(ms(50)));
-        heartbeats.forget();
-        assert_eq!(heartbeats.sent(1, begun + ms(900)), None, "of another leader");
+        let start = Instant::now();
+        assert_eq!(heartbeats.record_sent(1, start), None);
+        assert_eq!(heartbeats.record_sent(2, start), None);
+        assert_eq!(heartbeats.record_sent(1, start + ms(200)), None);
+        assert_eq!(heartbeats.record_sent(2, start + ms(250)), Some(ms(50)));
+        heartbeats.reset();
+        assert_eq!(
+            heartbeats.record_sent(1, start + ms(900)),
+            None,
+            "the first heartbeat after a leader change"
+        );
     }
 }

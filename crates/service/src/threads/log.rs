@@ -17,10 +17,10 @@ use member::snapshot::Incoming;
 use recorder::Stage;
 use world::DynDisk;
 
-use super::apply::apply_at_once;
+use super::apply::step_and_apply_inline;
 use super::chores::Chore;
 use super::fatal;
-use super::times::{SnapshotTimes, look_at_sync};
+use super::timing::{SnapshotTimes, warn_if_slow_sync};
 use crate::node::Node;
 use crate::queues::{LogCommand, Machine, RaftCommand};
 
@@ -33,15 +33,15 @@ pub(crate) struct LogMachine {
     pub(super) disk: DynDisk,
     pub(super) snap_dir: PathBuf,
     /// The appends that the next write will contain.
-    pub(super) gathered: Gathered,
+    pub(super) pending: PendingWrite,
     /// The time spent in writes since the last sync. It is added to the sync's time, because a slow disk can block
     /// either.
-    pub(super) writing: Duration,
+    pub(super) write_time: Duration,
 }
 
 /// Consecutive append batches, merged into one.
 #[derive(Default)]
-pub(super) struct Gathered {
+pub(super) struct PendingWrite {
     entries: Vec<Entry>,
     hard_state: Option<HardState>,
     bytes: usize,
@@ -49,7 +49,7 @@ pub(super) struct Gathered {
 }
 
 /// Pending entries are written once they reach this size, because a write is encoded in memory in full.
-const WRITE_BYTES: usize = 4 << 20;
+const MAX_WRITE_BYTES: usize = 4 << 20;
 
 impl Machine for LogMachine {
     type Command = LogCommand;
@@ -65,10 +65,10 @@ impl Machine for LogMachine {
                 LogCommand::Append(mut batch) => {
                     if let Some(snapshot) = batch.snapshot.take() {
                         self.write(&mut wal);
-                        self.save_received(&mut wal, Incoming::new(snapshot), &mut batch);
+                        self.save_received_snapshot(&mut wal, Incoming::new(snapshot), &mut batch);
                     }
-                    self.gathered.add(batch);
-                    if self.gathered.bytes >= WRITE_BYTES {
+                    self.pending.add(batch);
+                    if self.pending.bytes >= MAX_WRITE_BYTES {
                         self.write(&mut wal);
                     }
                 }
@@ -78,17 +78,17 @@ impl Machine for LogMachine {
                     self.node.progress().note_snapshot_recorded(record.index());
                 }
                 LogCommand::Prepared(prepared) => wal.prepared(prepared),
-                LogCommand::Pass(passed) => {
-                    let _ = passed.send(());
+                LogCommand::Probe(reached) => {
+                    let _ = reached.send(());
                 }
                 LogCommand::Close(done) => closed = Some(done),
             }
         }
         self.write(&mut wal);
-        if let Some(ack) = self.gathered.ack.take() {
+        if let Some(ack) = self.pending.ack.take() {
             self.sync(&mut wal);
             world::fail::point("raftAfterSave");
-            self.report(ack);
+            self.report_synced(ack);
         }
         self.node.recorder().stages.set_oldest(Stage::Fsync, None);
         if let Some(job) = wal.segment_to_prepare() {
@@ -106,7 +106,7 @@ impl Machine for LogMachine {
     }
 }
 
-impl Gathered {
+impl PendingWrite {
     fn add(&mut self, mut batch: LogBatch) {
         self.bytes += batch
             .entries
@@ -128,10 +128,10 @@ impl Gathered {
 
 impl LogMachine {
     /// Reports a sync to the replicator. Entries that this commits are applied inline, unless more WAL commands wait.
-    fn report(&self, ack: LogAck) {
+    fn report_synced(&self, ack: LogAck) {
         let step = || self.node.raft().execute(RaftCommand::Input(Input::LogSynced(ack)));
         if self.node.log().waiting() == 0 {
-            apply_at_once(&self.node, step);
+            step_and_apply_inline(&self.node, step);
         } else {
             step();
         }
@@ -139,7 +139,7 @@ impl LogMachine {
 
     /// Saves a leader's snapshot, which replaces the whole Raft log, followed by the batch that came with it. It leaves
     /// the batch empty.
-    fn save_received(&self, wal: &mut wal::Wal, incoming: Incoming, batch: &mut LogBatch) {
+    fn save_received_snapshot(&self, wal: &mut wal::Wal, incoming: Incoming, batch: &mut LogBatch) {
         let rest = wal::WalBatch {
             entries: &batch.entries,
             hard_state: batch.hard_state.as_ref(),
@@ -153,17 +153,17 @@ impl LogMachine {
     }
 
     fn write(&mut self, wal: &mut wal::Wal) {
-        let Gathered {
+        let PendingWrite {
             entries,
             hard_state,
             bytes,
             ..
-        } = &mut self.gathered;
+        } = &mut self.pending;
         if entries.is_empty() && hard_state.is_none() {
             return;
         }
         world::fail::point("raftBeforeSave");
-        let begun = Instant::now();
+        let started = Instant::now();
         let written = wal.append(&wal::WalBatch {
             entries: &*entries,
             hard_state: hard_state.as_ref(),
@@ -173,22 +173,22 @@ impl LogMachine {
         }
         entries.clear();
         (*hard_state, *bytes) = (None, 0);
-        let (metrics, took) = (self.node.metrics(), begun.elapsed());
-        self.writing += took;
+        let (metrics, took) = (self.node.metrics(), started.elapsed());
+        self.write_time += took;
         metrics.disk_wal_write_duration_seconds.observe_duration(took);
         metrics.disk_wal_write_bytes_total.set(wal.total_bytes() as i64);
     }
 
     fn sync(&mut self, wal: &mut wal::Wal) {
-        let begun = Instant::now();
+        let started = Instant::now();
         if let Err(error) = wal.sync() {
             fatal("failed to sync the write-ahead log", &error);
         }
-        let took = begun.elapsed();
+        let took = started.elapsed();
         self.node.metrics().disk_wal_fsync_duration_seconds.observe_duration(took);
-        let took = std::mem::take(&mut self.writing) + took;
+        let took = std::mem::take(&mut self.write_time) + took;
         self.node.recorder().stages.observe(Stage::Fsync, took);
-        look_at_sync(took, None);
+        warn_if_slow_sync(took, None);
     }
 }
 

@@ -13,7 +13,7 @@ mod heartbeats;
 mod log;
 mod raft;
 mod record;
-mod times;
+mod timing;
 mod wal_read;
 
 use std::sync::Arc;
@@ -34,16 +34,16 @@ use world::DynDisk;
 use self::apply::{ApplyMachine, Outputs};
 use self::chores::chores;
 use self::commit::CommitThread;
-use self::compact::{Upcoming, compact};
+use self::compact::{CompactionQueue, compact};
 use self::heartbeats::Heartbeats;
-use self::log::{Gathered, LogMachine};
+use self::log::{LogMachine, PendingWrite};
 use self::raft::RaftMachine;
 use crate::backup::WalHold;
 use crate::node::Node;
 use crate::queues::{Combiner, LogCommand, Machine, Tick, Wakeups, spawn};
-use crate::report::applied::Told;
+use crate::report::applied::ApplyReporter;
 
-pub(crate) use self::apply::apply_at_once;
+pub(crate) use self::apply::step_and_apply_inline;
 pub use crate::queues::{Client, CommitCommand, Pool, Pools, Queues, RaftCommand, deliver_wakeups, pool};
 
 /// How long a shutdown waits for each of the WAL, the applier and the database.
@@ -86,7 +86,7 @@ pub struct Settings {
 /// The running threads.
 pub struct Threads {
     node: Arc<Node>,
-    compactions: Arc<Upcoming>,
+    compactions: Arc<CompactionQueue>,
     applier_running: Receiver<()>,
     ready: tokio::sync::watch::Receiver<bool>,
     clean_stop: CleanStop,
@@ -105,13 +105,13 @@ fn spawn_driver<M: Machine>(name: &str, queue: Arc<Combiner<M::Command>>, machin
 /// Starts the thread that sends events to many watchers, so that the applier does not wait for them.
 fn spawn_watch(hub: Arc<mvcc::watch::WatchHub>) -> Sender<()> {
     let (wake, woken) = bounded(1);
-    spawn("watch", move || woken.iter().for_each(|()| hub.pump()));
+    spawn("watch", move || woken.iter().for_each(|()| hub.dispatch()));
     wake
 }
 
 /// Starts all threads.
 pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: Settings) -> Threads {
-    let compactions = Arc::new(Upcoming::default());
+    let compactions = Arc::new(CompactionQueue::default());
     let (chore_sender, chore_receiver) = unbounded();
     let (ready_sender, ready) = tokio::sync::watch::channel(false);
     let (_running, applier_running) = bounded(0);
@@ -120,7 +120,7 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
         node.begin_compaction();
         compactions.add(unfinished);
     }
-    machines.applier.observe(Box::new(Told::new(&node)));
+    machines.applier.observe(Box::new(ApplyReporter::new(&node)));
 
     let raft_machine = RaftMachine {
         node: node.clone(),
@@ -147,8 +147,8 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
         chores: chore_sender,
         disk: settings.disk.clone(),
         snap_dir: settings.snap_dir.clone(),
-        gathered: Gathered::default(),
-        writing: Duration::ZERO,
+        pending: PendingWrite::default(),
+        write_time: Duration::ZERO,
     };
     spawn_driver("log", queues.log.clone(), log_machine, None);
 
@@ -164,7 +164,7 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
             watch: spawn_watch(node.store().watch_hub().clone()),
             ready: ready_sender,
             wakeups: Wakeups::default(),
-            has_answered: false,
+            has_responded: false,
             _running,
         },
     };
@@ -183,8 +183,8 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
         settings: settings.clone(),
     };
     spawn("commit", move || commit_thread.run(&commit_receiver));
-    let (compacting, upcoming, pause) = (node.clone(), compactions.clone(), settings.compaction_pause);
-    spawn("compact", move || compact(&compacting, &upcoming, pause));
+    let (compacting, compaction_queue, pause) = (node.clone(), compactions.clone(), settings.compaction_pause);
+    spawn("compact", move || compact(&compacting, &compaction_queue, pause));
     let clean_stop = CleanStop::new(&settings.disk, &settings.snap_dir, &settings.wal_dir);
     spawn("chores", move || chores(&chore_receiver, &queues.log, &settings));
     Threads {

@@ -73,7 +73,7 @@ impl Machine for RaftMachine {
         if let Some(wait) = self.replicator.take_longest_wait() {
             self.node.recorder().stages.observe(Stage::Queue, wait);
         }
-        self.carry_out(now);
+        self.run_effects(now);
     }
 }
 
@@ -87,9 +87,9 @@ impl RaftMachine {
         }
     }
 
-    fn carry_out(&mut self, now: Duration) {
-        let leads = self.node.leads();
-        if leads && !self.effects.is_empty() {
+    fn run_effects(&mut self, now: Duration) {
+        let is_leader = self.node.leads();
+        if is_leader && !self.effects.is_empty() {
             // Precedes both the sending of this step's messages and the parallel WAL write.
             world::fail::point("raftBeforeLeaderSend");
         }
@@ -98,15 +98,15 @@ impl RaftMachine {
             if matches!(effect, Effect::InstallSnapshot(_)) {
                 world::fail::point("raftAfterApplySnap");
             }
-            self.time(&effect, now);
+            self.record_stage_times(&effect, now);
             let (effect, command) = driver::route(effect, self.node.progress());
-            effect.into_iter().for_each(|effect| self.carry_out_one(effect, leads));
+            effect.into_iter().for_each(|effect| self.run_effect(effect, is_leader));
             command.into_iter().for_each(|command| self.node.apply().send(command));
         }
         self.effects = effects;
     }
 
-    fn time(&mut self, effect: &Effect, now: Duration) {
+    fn record_stage_times(&mut self, effect: &Effect, now: Duration) {
         let stages = &self.node.recorder().stages;
         match effect {
             Effect::Append(batch) => {
@@ -123,7 +123,7 @@ impl RaftMachine {
         }
     }
 
-    fn carry_out_one(&mut self, effect: Effect, leads: bool) {
+    fn run_effect(&mut self, effect: Effect, is_leader: bool) {
         match effect {
             Effect::Append(batch) => self.node.log().send(LogCommand::Append(batch)),
             Effect::RecordSnapshot(record) => self.node.log().send(LogCommand::RecordSnapshot(record)),
@@ -131,13 +131,13 @@ impl RaftMachine {
             Effect::ReadAt(_, reads) => self.node.release_reads(reads, &mut self.wakeups),
             Effect::Refuse(ProposalId(id), refusal) => {
                 self.node.metrics().server_proposals_failed_total.inc();
-                self.node.refuse(id, refusal.into());
+                self.node.reject_proposal(id, refusal.into());
             }
-            Effect::RefuseReads(reads) => self.node.refuse_reads(reads),
+            Effect::RefuseReads(reads) => self.node.reject_reads(reads),
             // Logged while the sync still hangs, because the "slow fdatasync" line appears only if it returns.
             Effect::LogStalled => log::warn(
                 "waiting for slow fdatasync; overloaded likely from slow disk",
-                &[field("took-so-far", self.node.limits().election), field("is-leader", leads)],
+                &[field("took-so-far", self.node.limits().election), field("is-leader", is_leader)],
             ),
             Effect::ReadLate(id) => {
                 let mut fields = vec![field("retry-timeout", READ_RETRY)];
@@ -154,20 +154,20 @@ impl RaftMachine {
                     );
                 }
             }
-            Effect::BecameLeader(_) => self.node.leadership().begun(),
+            Effect::BecameLeader(_) => self.node.leadership().notify_elected(),
             Effect::LeaderChanged(leader, term) => {
-                tell_leader(self.node.member_id(), std::mem::replace(&mut self.leader, leader), leader, term);
-                self.node.leadership().changed();
-                self.heartbeats.forget();
+                log_leader_change(self.node.member_id(), std::mem::replace(&mut self.leader, leader), leader, term);
+                self.node.leadership().notify_changed();
+                self.heartbeats.reset();
             }
             Effect::Elected(election) => report_election(&self.node, election),
             Effect::WakeAfter(delay) => self.node.raft().send_after(delay, RaftCommand::Input(Input::Wake)),
             Effect::Stop(reason) => fatal("this member cannot go on", &reason),
             Effect::Send(messages) => {
-                if !leads {
+                if !is_leader {
                     world::fail::point("raftBeforeFollowerSend");
                 }
-                self.heartbeats.look(&messages, self.node.metrics());
+                self.heartbeats.observe(&messages, self.node.metrics());
                 if let Some(transport) = &self.transport {
                     transport.send(messages);
                 }
@@ -197,7 +197,7 @@ fn report_election(node: &Node, election: Election) {
 }
 
 /// Uses Go raft's wording, which operators search for.
-fn tell_leader(local: MemberId, before: MemberId, leader: MemberId, term: Term) {
+fn log_leader_change(local: MemberId, before: MemberId, leader: MemberId, term: Term) {
     let line = match (before.0, leader.0) {
         (0, _) => format!("raft.node: {local} elected leader {leader} at term {}", term.0),
         (_, 0) => format!("raft.node: {local} lost leader {before} at term {}", term.0),

@@ -18,7 +18,7 @@ pub(super) fn start(node: Arc<Node>, settings: &Settings) -> Sender<WalRead> {
     spawn("wal-read", move || {
         for request in requests {
             let entries = reader.read(request).unwrap_or_else(|error| {
-                report(request, &error);
+                log_failure(request, &error);
                 Vec::new()
             });
             node.raft().execute(RaftCommand::Input(Input::WalRead(request, entries)));
@@ -27,7 +27,7 @@ pub(super) fn start(node: Arc<Node>, settings: &Settings) -> Sender<WalRead> {
     sender
 }
 
-fn report(request: WalRead, error: &WalError) {
+fn log_failure(request: WalRead, error: &WalError) {
     let fields = [
         field("remote-peer-id", request.peer.to_string()),
         field("index", request.from),

@@ -12,8 +12,8 @@ use super::otlp::{ExportTraceServiceRequest, KeyValue, Resource, ResourceSpans, 
 
 const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 /// A batch is sent when it reaches this size or [`MAX_BATCH_AGE`].
-const BATCH: usize = 512;
-const BATCH_AGE: Duration = Duration::from_secs(5);
+const MAX_BATCH_SPANS: usize = 512;
+const MAX_BATCH_AGE: Duration = Duration::from_secs(5);
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The connection to the collector, and the resource attributes that identify this member.
@@ -71,15 +71,15 @@ impl Collector {
 }
 
 /// Exports batches until `stop`, and then flushes the queue.
-pub async fn run(collector: Collector, mut waiting: mpsc::Receiver<Span>, mut stop: watch::Receiver<bool>) {
+pub async fn run(collector: Collector, mut queue: mpsc::Receiver<Span>, mut stop: watch::Receiver<bool>) {
     loop {
         let mut batch = Vec::new();
         let stopped = tokio::select! {
-            () = gather(&mut waiting, &mut batch) => false,
+            () = fill_batch(&mut queue, &mut batch) => false,
             _ = stop.wait_for(|stop| *stop) => true,
         };
-        while batch.len() < BATCH
-            && let Ok(span) = waiting.try_recv()
+        while batch.len() < MAX_BATCH_SPANS
+            && let Ok(span) = queue.try_recv()
         {
             batch.push(span);
         }
@@ -91,15 +91,15 @@ pub async fn run(collector: Collector, mut waiting: mpsc::Receiver<Span>, mut st
     }
 }
 
-async fn gather(waiting: &mut mpsc::Receiver<Span>, batch: &mut Vec<Span>) {
+async fn fill_batch(queue: &mut mpsc::Receiver<Span>, batch: &mut Vec<Span>) {
     // The sender lives as long as the member.
-    let Some(first) = waiting.recv().await else {
+    let Some(first) = queue.recv().await else {
         return std::future::pending().await;
     };
     batch.push(first);
-    let deadline = Instant::now() + BATCH_AGE;
-    while batch.len() < BATCH
-        && let Ok(Some(span)) = timeout_at(deadline, waiting.recv()).await
+    let deadline = Instant::now() + MAX_BATCH_AGE;
+    while batch.len() < MAX_BATCH_SPANS
+        && let Ok(Some(span)) = timeout_at(deadline, queue.recv()).await
     {
         batch.push(span);
     }

@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 use crate::auth::Caller;
 use otlp::{KeyValue, Span};
 
-const WAITING: usize = 2048;
+const MAX_QUEUED_SPANS: usize = 2048;
 const MILLION: u64 = 1_000_000;
 
 /// Samples requests, and queues their spans for export.
@@ -31,11 +31,11 @@ pub struct Tracer {
 }
 
 /// A sampled request in flight.
-pub struct Traced {
+pub struct ActiveTrace {
     trace_id: [u8; 16],
     span_id: [u8; 8],
     parent: Vec<u8>,
-    begun: SystemTime,
+    started: SystemTime,
 }
 
 impl Tracer {
@@ -44,9 +44,9 @@ impl Tracer {
         if !config.enable_distributed_tracing {
             return None;
         }
-        let (spans, waiting) = mpsc::channel(WAITING);
+        let (spans, queue) = mpsc::channel(MAX_QUEUED_SPANS);
         let sampled_per_million = u64::try_from(config.distributed_tracing_sampling_rate).unwrap_or(0);
-        let exporting = tokio::spawn(export::run(export::Collector::new(config), waiting, stop));
+        let exporting = tokio::spawn(export::run(export::Collector::new(config), queue, stop));
         Some((
             Tracer {
                 sampled_per_million,
@@ -58,12 +58,12 @@ impl Tracer {
 
     /// Begins a trace if the request is sampled. A W3C `traceparent` from the client decides that, or else the sampling
     /// rate.
-    pub fn begin(&self, caller: &Caller) -> Option<Traced> {
-        let parent = caller.field("traceparent").and_then(parse_parent);
+    pub fn begin(&self, caller: &Caller) -> Option<ActiveTrace> {
+        let parent = caller.metadata_value("traceparent").and_then(parse_parent);
         let (trace_id, parent) = match parent {
             Some(parent) if !parent.sampled => return None,
             Some(parent) => (parent.trace_id, parent.span_id.to_vec()),
-            None => (chance(), Vec::new()),
+            None => (random_id(), Vec::new()),
         };
         if parent.is_empty() {
             let [.., a, b, c, d] = trace_id;
@@ -71,17 +71,17 @@ impl Tracer {
                 return None;
             }
         }
-        Some(Traced {
+        Some(ActiveTrace {
             trace_id,
-            span_id: chance(),
+            span_id: random_id(),
             parent,
-            begun: SystemTime::now(),
+            started: SystemTime::now(),
         })
     }
 
     /// Queues the spans of a finished call. `message` is the request of a unary call. Streams use
     /// [`Tracer::trace_message`] instead.
-    pub(crate) fn end(&self, traced: &Traced, entry: &Entry, message: Option<&Bytes>, status: Option<&Status>) {
+    pub(crate) fn end(&self, traced: &ActiveTrace, entry: &Entry, message: Option<&Bytes>, status: Option<&Status>) {
         let name = format!("{}/{}", entry.service, entry.name);
         let call = Span {
             kind: otlp::SERVER,
@@ -92,7 +92,7 @@ impl Tracer {
                 KeyValue::text("rpc.method", &name),
                 KeyValue::text("rpc.response.status_code", code_name(status.map_or(Code::Ok, |status| status.code))),
             ],
-            status: status.filter(|status| is_servers_fault(status.code)).map(|status| otlp::Status {
+            status: status.filter(|status| is_server_error(status.code)).map(|status| otlp::Status {
                 message: status.message.to_string(),
                 code: otlp::ERROR,
             }),
@@ -108,7 +108,7 @@ impl Tracer {
     }
 
     /// Queues a span for one request of a stream, if it is sampled.
-    pub fn note(&self, caller: &Caller, method: Method, message: &Bytes) {
+    pub fn trace_message(&self, caller: &Caller, method: Method, message: &Bytes) {
         let Some(traced) = self.begin(caller) else { return };
         if let Some((name, attributes)) = operation::of(method, message) {
             self.send(Span {
@@ -125,16 +125,16 @@ impl Tracer {
     }
 }
 
-impl Traced {
+impl ActiveTrace {
     /// A child span of the call, from the call's start until now.
     fn span(&self, name: String) -> Span {
         Span {
             trace_id: self.trace_id.to_vec(),
-            span_id: chance::<8>().to_vec(),
+            span_id: random_id::<8>().to_vec(),
             parent_span_id: self.span_id.to_vec(),
             name,
             kind: otlp::INTERNAL,
-            start_time_unix_nano: nanoseconds(self.begun),
+            start_time_unix_nano: nanoseconds(self.started),
             end_time_unix_nano: nanoseconds(SystemTime::now()),
             ..Span::default()
         }
@@ -165,7 +165,7 @@ fn parse_parent(text: &[u8]) -> Option<Parent> {
     })
 }
 
-fn chance<const N: usize>() -> [u8; N] {
+fn random_id<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     // If the RNG fails, the ID stays zero and the collector rejects the span. The request is unaffected.
     let _ = rand::fill(&mut bytes);
@@ -178,7 +178,7 @@ fn nanoseconds(time: SystemTime) -> u64 {
 }
 
 /// The codes that OpenTelemetry's gRPC conventions count as errors of a server span.
-fn is_servers_fault(code: Code) -> bool {
+fn is_server_error(code: Code) -> bool {
     use Code::{DataLoss, DeadlineExceeded, Internal, Unavailable, Unimplemented, Unknown};
     matches!(code, Unknown | DeadlineExceeded | Unimplemented | Internal | Unavailable | DataLoss)
 }
@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parents() {
+    fn parses_traceparent_headers() {
         let text = b"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
         let parent = parse_parent(text).unwrap();
         assert_eq!((parent.trace_id[0], parent.span_id[7], parent.sampled), (0x0a, 0x31, true));
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn chance_decides_where_no_client_does() {
+    async fn sampling_rate_applies_without_a_traceparent() {
         let traced = |sampled_per_million| {
             let tracer = Tracer {
                 sampled_per_million,

@@ -12,20 +12,20 @@ pub struct Bucket(Arc<Mutex<BTreeMap<String, Bytes>>>);
 
 impl Bucket {
     pub fn objects(&self) -> MutexGuard<'_, BTreeMap<String, Bytes>> {
-        self.0.lock().expect("one thread uses it")
+        self.0.lock().expect("only one thread uses the bucket")
     }
 }
 
 impl Store for Bucket {
     fn folders(&self) -> io::Result<Vec<String>> {
         let objects = self.objects();
-        let mut folders: Vec<&str> = objects.keys().filter_map(|path| Some(path.split_once('/')?.0)).collect();
-        folders.dedup();
-        Ok(folders.into_iter().map(str::to_owned).collect())
+        let mut dirs: Vec<&str> = objects.keys().filter_map(|path| Some(path.split_once('/')?.0)).collect();
+        dirs.dedup();
+        Ok(dirs.into_iter().map(str::to_owned).collect())
     }
 
-    fn list(&self, folder: &str, after: &str) -> io::Result<Vec<Item>> {
-        let (objects, prefix) = (self.objects(), format!("{folder}/"));
+    fn list(&self, dir: &str, after: &str) -> io::Result<Vec<Item>> {
+        let (objects, prefix) = (self.objects(), format!("{dir}/"));
         let items = objects.range(format!("{prefix}{after}\0")..).map_while(|(path, bytes)| {
             let (name, size) = (path.strip_prefix(&prefix)?.to_owned(), bytes.len() as u64);
             Some(Item { name, size })
@@ -39,7 +39,7 @@ impl Store for Bucket {
     }
 
     fn write(&self, path: &str, _: u64) -> io::Result<Box<dyn Upload>> {
-        Ok(Box::new(Pending(self.clone(), path.to_owned(), Vec::new())))
+        Ok(Box::new(PendingUpload(self.clone(), path.to_owned(), Vec::new())))
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
@@ -53,9 +53,9 @@ impl Store for Bucket {
 }
 
 /// The bucket, path and buffered content of an object that becomes visible when the upload finishes.
-struct Pending(Bucket, String, Vec<u8>);
+struct PendingUpload(Bucket, String, Vec<u8>);
 
-impl Write for Pending {
+impl Write for PendingUpload {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.2.write(bytes)
     }
@@ -65,9 +65,9 @@ impl Write for Pending {
     }
 }
 
-impl Upload for Pending {
+impl Upload for PendingUpload {
     fn finish(self: Box<Self>) -> io::Result<()> {
-        let Pending(bucket, path, bytes) = *self;
+        let PendingUpload(bucket, path, bytes) = *self;
         bucket.objects().insert(path, bytes.into());
         Ok(())
     }

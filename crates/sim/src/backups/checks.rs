@@ -11,7 +11,7 @@ use backup::uploader::{Request, TargetRequest};
 use backup::{History, HistoryName};
 use etcdutl::backup::{Reached, Until, verify_target};
 use etcdutl::restore::{Restore, restore_backup};
-use member::bootstrap::at_rest::AtRest;
+use member::bootstrap::offline::OfflineApplier;
 use prost::Message;
 use world::sim::SimDisk;
 
@@ -75,14 +75,14 @@ impl World {
     }
 
     /// Whether `cluster`, or one of its ancestors, has `writer`'s Raft log up to `index`.
-    fn descends(&self, cluster: usize, (writer, index): (usize, u64)) -> bool {
+    fn descends_from(&self, cluster: usize, (writer, index): (usize, u64)) -> bool {
         let entry = |cluster: usize| self.models[cluster].get(index).map(|committed| &committed.entry);
         let shares_log = self.models[cluster].family == self.models[writer].family && entry(cluster) == entry(writer);
         shares_log
             || self.models[cluster]
                 .ancestors
                 .iter()
-                .any(|ancestor| self.descends(*ancestor, (writer, index)))
+                .any(|ancestor| self.descends_from(*ancestor, (writer, index)))
     }
 
     fn has_ancestor(&self, cluster: usize, wanted: usize) -> bool {
@@ -91,18 +91,18 @@ impl World {
         ancestors.any(|ancestor| is_wanted(ancestor) || self.has_ancestor(*ancestor, wanted))
     }
 
-    pub(super) fn check_request(&mut self, at: usize, request: &Request) -> Result<(), String> {
-        let cluster = self.hosts[at].cluster;
+    pub(super) fn check_request(&mut self, member: usize, request: &Request) -> Result<(), String> {
+        let cluster = self.hosts[member].cluster;
         let (history, file, bytes) = match request {
             Request::Target(TargetRequest::Put { history, file, bytes }) => (*history, file, Some(bytes)),
             Request::UploadPinned { history, file } => (*history, file, None),
             Request::Target(TargetRequest::Delete { history, files }) => {
-                return files.iter().try_for_each(|file| self.check_delete(at, *history, file));
+                return files.iter().try_for_each(|file| self.check_delete(member, *history, file));
             }
             _ => return Ok(()),
         };
         let path = format!("{history}/{file}");
-        self.trace(|| format!("m{at}: PUT {path}"));
+        self.trace(|| format!("m{member}: PUT {path}"));
         let is_own = |(writer, _): &(usize, u64)| self.models[*writer].family == self.models[cluster].family;
         require(self.writers(history).iter().all(is_own), 1, || {
             format!("{path} extends an unrelated history")
@@ -117,14 +117,14 @@ impl World {
         Ok(())
     }
 
-    fn check_delete(&mut self, at: usize, history: HistoryName, file: &str) -> Result<(), String> {
-        let (cluster, path) = (self.hosts[at].cluster, format!("{history}/{file}"));
-        self.trace(|| format!("m{at}: DELETE {path}"));
+    fn check_delete(&mut self, member: usize, history: HistoryName, file: &str) -> Result<(), String> {
+        let (cluster, path) = (self.hosts[member].cluster, format!("{history}/{file}"));
+        self.trace(|| format!("m{member}: DELETE {path}"));
         let Some(&(_, (first, last), writer, _)) = self.ledger.objects.get(&path).filter(|_| !self.is_forked(history))
         else {
             return Ok(());
         };
-        require(self.descends(cluster, (writer, last)), 1, || {
+        require(self.descends_from(cluster, (writer, last)), 1, || {
             format!("{path} of an unrelated history is deleted")
         })?;
         let acknowledged = self.models[writer].get(last).map_or(0, |committed| committed.acknowledged);
@@ -137,15 +137,17 @@ impl World {
             *of == history && **other != path && other.contains("/log-") && range.0 <= first && last <= range.1
         });
         let merged_at = replacements.map(|(_, (.., time))| *time).min().filter(|_| file.starts_with("log-"));
-        let has_leapt = self.models[cluster].offsets.len() > 1;
-        let is_settled = merged_at.is_some_and(|time| self.now >= time + TIMING.grace.as_millis() as u64);
-        require(is_settled, if has_leapt { 4 } else { 2 }, || format!("{path} is deleted too early"))?;
+        let clock_stepped = self.models[cluster].offsets.len() > 1;
+        let is_past_grace = merged_at.is_some_and(|time| self.now >= time + TIMING.grace.as_millis() as u64);
+        require(is_past_grace, if clock_stepped { 4 } else { 2 }, || {
+            format!("{path} is deleted too early")
+        })?;
         self.count("merged segments deleted");
         Ok(())
     }
 
     fn restore(&mut self, history: Option<HistoryName>, until: Until, bump: u64) -> Result<Restored, String> {
-        let order = Restore {
+        let request = Restore {
             snapshot: self.target.to_string().into(),
             until,
             name: "m".to_owned(),
@@ -159,7 +161,7 @@ impl World {
             mark_compacted: bump > 0,
         };
         let (disk, target) = (SimDisk::new(), self.target.with_history(history));
-        let result = restore_backup(&disk.dyn_disk(), &order, &target, None, etcdutl::log::nowhere);
+        let result = restore_backup(&disk.dyn_disk(), &request, &target, None, etcdutl::log::nowhere);
         self.trace(|| format!("restore of {until} of {history:?}: {result:?}"));
         self.count(if result.is_ok() { "restores" } else { "restores refused" });
         let (ready, reached) = result.map_err(|failure| failure.text)?;
@@ -177,31 +179,31 @@ impl World {
             history, index, revision, ..
         } = restored.reached;
         let database =
-            AtRest::open(&restored.disk.dyn_disk(), Path::new(DATABASE)).map_err(|error| error.to_string())?;
+            OfflineApplier::open(&restored.disk.dyn_disk(), Path::new(DATABASE)).map_err(|error| error.to_string())?;
         let hash = database.store().hash_kv(0).map_err(|error| error.to_string())?.hash;
-        let had_it = |model: &Model| {
+        let had_state = |model: &Model| {
             index <= model.head() && model.position(index).revision == revision && model.hash(revision) == hash
         };
         let found = self
             .writers(history)
             .into_iter()
             .map(|(cluster, _)| cluster)
-            .find(|cluster| had_it(&self.models[*cluster]));
+            .find(|cluster| had_state(&self.models[*cluster]));
         found.ok_or_else(|| format!("invariant 4: no cluster had the state restored as {:?}", restored.reached))
     }
 
     pub(super) fn spot_check(&mut self) -> Result<(), String> {
-        let at = self.chance.below(self.hosts.len() as u64) as usize;
-        match self.chance.below(4) {
+        let member = self.rng.below(self.hosts.len() as u64) as usize;
+        match self.rng.below(4) {
             0 => self.check_unnamed_restore().map(drop),
-            1 => self.check_time(at),
-            _ => self.check_claim(at),
+            1 => self.check_time(member),
+            _ => self.check_claim(member),
         }
     }
 
     /// Invariant 3: the position that a member reports as restorable restores to the right hash.
-    fn check_claim(&mut self, at: usize) -> Result<(), String> {
-        let (cluster, Some(process)) = (self.hosts[at].cluster, &self.hosts[at].process) else {
+    fn check_claim(&mut self, member: usize) -> Result<(), String> {
+        let (cluster, Some(process)) = (self.hosts[member].cluster, &self.hosts[member].process) else {
             return Ok(());
         };
         let (status, started) = (process.uploader.status(), process.started);
@@ -212,20 +214,20 @@ impl World {
         let real = |time: std::time::Duration| started + time.as_millis() as u64;
         let needed = self.models[cluster].index_before(real(until));
         require(needed <= position.index, 3, || {
-            format!("m{at} vouches for index {needed}, with {status:?}")
+            format!("m{member} vouches for index {needed}, with {status:?}")
         })?;
         // The member notices a lost object only at its next audit, and retention may have deleted an old position.
-        let is_informed = self.ledger.last_loss < status.audited.map(real);
-        if !is_informed
+        let audited_since_loss = self.ledger.last_loss < status.audited.map(real);
+        if !audited_since_loss
             || status.behind_seconds(process.uptime(self.now)) > TIMING.audit.as_secs()
             || self.is_forked(history)
         {
             return Ok(());
         }
         let restored = self.restore(Some(history), Until::Index(position.index), 0);
-        let restored = restored.map_err(|error| format!("invariant 3: m{at} reports {status:?}, but: {error}"))?;
-        let is_own = self.descends(cluster, (self.identify(&restored)?, position.index));
-        require(is_own, 3, || format!("m{at} reports another cluster's backup: {status:?}"))?;
+        let restored = restored.map_err(|error| format!("invariant 3: m{member} reports {status:?}, but: {error}"))?;
+        let is_own = self.descends_from(cluster, (self.identify(&restored)?, position.index));
+        require(is_own, 3, || format!("m{member} reports another cluster's backup: {status:?}"))?;
         self.count("claims checked");
         Ok(())
     }
@@ -247,7 +249,7 @@ impl World {
             let is_related = self
                 .writers(other.name)
                 .iter()
-                .all(|(writer, _)| self.descends(chosen, (*writer, other.tip())));
+                .all(|(writer, _)| self.descends_from(chosen, (*writer, other.tip())));
             let is_exempt = self.is_forked(restored.reached.history);
             require(is_related || is_exempt, 1, || {
                 format!("{:?} is chosen over {}", restored.reached, other.name)
@@ -265,7 +267,7 @@ impl World {
         else {
             return Ok(());
         };
-        let wall = self.models[self.hosts[at].cluster].wall(self.now.saturating_sub(self.chance.below(20_000)));
+        let wall = self.models[self.hosts[at].cluster].wall(self.now.saturating_sub(self.rng.below(20_000)));
         let Ok(restored) = self.restore(Some(history), Until::Time(wall), 0) else {
             return Ok(());
         };
@@ -291,8 +293,8 @@ impl World {
             return Ok(None);
         };
         let model = &self.models[cluster];
-        let revision = model.position(model.head().saturating_sub(self.chance.below(30))).revision;
-        let until = self.chance.pick(&[Until::Newest, Until::Revision(revision)]);
+        let revision = model.position(model.head().saturating_sub(self.rng.below(30))).revision;
+        let until = self.rng.pick(&[Until::Newest, Until::Revision(revision)]);
         let Ok(mut restored) = self.restore(Some(history), until, BUMP) else {
             return Ok(None);
         };
@@ -324,9 +326,11 @@ impl World {
             .map_err(|e| failed(&e))?
             .cluster_id
             .unwrap_or(0);
-        let moment = (history, reached.index, start);
-        let earlier = *self.ledger.restored.entry(id).or_insert(moment);
-        require(earlier == moment, 4, || format!("{earlier:?} and {moment:?} have one cluster ID"))?;
+        let restore_point = (history, reached.index, start);
+        let earlier = *self.ledger.restored.entry(id).or_insert(restore_point);
+        require(earlier == restore_point, 4, || {
+            format!("{earlier:?} and {restore_point:?} have one cluster ID")
+        })?;
         let image = restored.disk.read_file(Path::new(DATABASE)).map_err(|e| failed(&e))?;
         let mut model = Model::new(id, self.models.len(), Some(&image));
         model.ancestors = self.writers(history).into_iter().map(|(cluster, _)| cluster).collect();
@@ -341,10 +345,10 @@ impl World {
     }
 
     pub(super) fn final_check(&mut self) -> Result<(), String> {
-        (0..self.hosts.len()).try_for_each(|at| self.check_claim(at))?;
+        (0..self.hosts.len()).try_for_each(|member| self.check_claim(member))?;
         let refusal = self.check_unnamed_restore()?;
-        let confusing = [Fault::LostObject, Fault::WipedBucket, Fault::PurgedWal, Fault::WipedMember];
-        if self.models.len() == 1 && !self.faults.iter().any(|(fault, _)| confusing.contains(fault)) {
+        let lineage_faults = [Fault::LostObject, Fault::WipedBucket, Fault::PurgedWal, Fault::WipedMember];
+        if self.models.len() == 1 && !self.faults.iter().any(|(fault, _)| lineage_faults.contains(fault)) {
             require(refusal.is_none(), 1, || {
                 format!("one cluster's only lineage is refused: {refusal:?}")
             })?;

@@ -9,7 +9,7 @@ use backup::uploader::{Effect, Lane, Log, LogError, Observation, Request, Respon
 
 use super::model::Model;
 use super::{Bug, KEEP, Millis, TIMING};
-use crate::cluster::Chance;
+use crate::cluster::SimRng;
 
 /// An uploader request in flight. It takes effect first, and its response arrives after a further delay.
 pub struct InFlight {
@@ -27,7 +27,7 @@ pub struct Process {
     /// The deadline of a clean shutdown.
     pub stops_at: Option<Millis>,
     /// [`Bug::AgesByWallClock`]: the sum of forward steps.
-    pub leap: Millis,
+    pub clock_jump: Millis,
 }
 
 pub struct Host {
@@ -45,7 +45,7 @@ pub struct Host {
 
 impl Process {
     pub fn uptime(&self, now: Millis) -> Duration {
-        Duration::from_millis(now - self.started + self.leap)
+        Duration::from_millis(now - self.started + self.clock_jump)
     }
 }
 
@@ -63,7 +63,7 @@ impl Host {
         }
     }
 
-    pub fn start(&mut self, now: Millis, model: &Model, interval: Duration, bug: Option<Bug>, chance: &mut Chance) {
+    pub fn start(&mut self, now: Millis, model: &Model, interval: Duration, bug: Option<Bug>, rng: &mut SimRng) {
         let mut settings = Settings {
             target: "sim://bucket".to_owned(),
             meta: Meta {
@@ -73,7 +73,7 @@ impl Host {
             interval,
             keep: KEEP,
             timing: TIMING,
-            seed: chance.number(),
+            seed: rng.next_u64(),
         };
         if bug == Some(Bug::NoGracePeriod) {
             settings.timing.grace = Duration::ZERO;
@@ -84,7 +84,7 @@ impl Host {
             in_flight: Vec::new(),
             pinned: None,
             stops_at: None,
-            leap: 0,
+            clock_jump: 0,
         });
     }
 

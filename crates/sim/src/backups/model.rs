@@ -5,15 +5,15 @@ use std::path::Path;
 use api::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestHeader};
 use api::pb::raftpb::Entry;
 use backup::uploader::Position;
-use member::bootstrap::at_rest::AtRest;
+use member::bootstrap::offline::OfflineApplier;
 use member::propose::{Body, wrap};
 use prost::Message;
 use world::sim::SimDisk;
 
 use super::Millis;
-use crate::cluster::Chance;
+use crate::cluster::SimRng;
 
-const BEGAN_UNIX_MS: i64 = 1_700_000_000_000;
+const START_UNIX_MS: i64 = 1_700_000_000_000;
 
 #[derive(Clone)]
 pub struct Committed {
@@ -34,7 +34,7 @@ pub struct Model {
     /// The wall clock's offsets in milliseconds, each with the time from which it applies.
     pub offsets: Vec<(Millis, i64)>,
     term: u64,
-    database: AtRest,
+    database: OfflineApplier,
 }
 
 impl Model {
@@ -42,7 +42,7 @@ impl Model {
     pub fn new(id: u64, family: usize, image: Option<&[u8]>) -> Model {
         let (disk, path) = (SimDisk::new(), Path::new("/db"));
         image.inspect(|image| disk.install_file(path, image).expect("a healthy disk"));
-        let database = AtRest::open(&disk.dyn_disk(), path).expect("an intact database");
+        let database = OfflineApplier::open(&disk.dyn_disk(), path).expect("an intact database");
         Model {
             id,
             family,
@@ -98,7 +98,7 @@ impl Model {
             .iter()
             .rfind(|(from, _)| *from <= now)
             .expect("an offset from the start");
-        (BEGAN_UNIX_MS + now as i64 + offset) as u64
+        (START_UNIX_MS + now as i64 + offset) as u64
     }
 
     /// Each time at which the wall clock showed `wall`.
@@ -106,18 +106,18 @@ impl Model {
         let times = self
             .offsets
             .iter()
-            .filter_map(move |(_, offset)| u64::try_from(wall as i64 - BEGAN_UNIX_MS - offset).ok());
+            .filter_map(move |(_, offset)| u64::try_from(wall as i64 - START_UNIX_MS - offset).ok());
         times.filter(move |time| self.wall(*time) == wall)
     }
 
     /// Commits a random put or delete with a unique request ID. A delete of a missing key creates no revision.
-    pub fn write(&mut self, now: Millis, chance: &mut Chance) {
+    pub fn write(&mut self, now: Millis, rng: &mut SimRng) {
         let header = RequestHeader {
-            id: chance.number(),
+            id: rng.next_u64(),
             ..RequestHeader::default()
         };
-        let key = format!("key{}", chance.below(8)).into();
-        let data = if chance.one_in(4) {
+        let key = format!("key{}", rng.below(8)).into();
+        let data = if rng.one_in(4) {
             wrap(
                 &header,
                 Body::DeleteRange,

@@ -12,12 +12,12 @@ use super::checks::Ledger;
 use super::host::{Host, InFlight};
 use super::model::Model;
 use super::{Bug, Counts, Millis};
-use crate::cluster::Chance;
+use crate::cluster::SimRng;
 
 const TICK: Millis = 100;
-const BUSY: Millis = 60_000;
+const FAULT_PHASE: Millis = 60_000;
 /// Longer than the maximum backoff between snapshot attempts, which a run can reach.
-const MAX_CALM: Millis = 150_000;
+const RECOVERY_TIMEOUT: Millis = 150_000;
 const MAX_CLUSTERS: usize = 4;
 const NEVER: Millis = Millis::MAX;
 
@@ -57,7 +57,7 @@ const FAULTS: [(Fault, &str); 13] = [
 
 pub struct World {
     pub now: Millis,
-    pub chance: Chance,
+    pub rng: SimRng,
     pub bug: Option<Bug>,
     pub bucket: Bucket,
     pub target: Target,
@@ -77,17 +77,17 @@ pub struct World {
 
 impl World {
     pub fn new(seed: u64, bug: Option<Bug>, is_verbose: bool) -> World {
-        let (mut chance, bucket) = (Chance::new(seed), Bucket::default());
-        let share = chance.pick(&[20, 40, 80]);
+        let (mut rng, bucket) = (SimRng::new(seed), Bucket::default());
+        let fault_percent = rng.pick(&[20, 40, 80]);
         let mut world = World {
-            faults: FAULTS.into_iter().filter(|_| chance.percent(share)).collect(),
-            interval: Duration::from_secs(chance.pick(&[5, 12, 3600])),
-            max_latency: chance.pick(&[0, 200, 700]),
-            failure_percent: chance.pick(&[0, 0, 2, 10]),
-            may_delete: !chance.one_in(6),
+            faults: FAULTS.into_iter().filter(|_| rng.percent(fault_percent)).collect(),
+            interval: Duration::from_secs(rng.pick(&[5, 12, 3600])),
+            max_latency: rng.pick(&[0, 200, 700]),
+            failure_percent: rng.pick(&[0, 0, 2, 10]),
+            may_delete: !rng.one_in(6),
             target: Target::on(Arc::new(bucket.clone()), "sim://bucket"),
             now: 0,
-            chance,
+            rng,
             bug,
             bucket,
             models: Vec::new(),
@@ -102,8 +102,8 @@ impl World {
         world
     }
 
-    pub fn count(&mut self, what: &'static str) {
-        *self.counts.entry(what).or_default() += 1;
+    pub fn count(&mut self, name: &'static str) {
+        *self.counts.entry(name).or_default() += 1;
     }
 
     pub fn trace(&self, text: impl FnOnce() -> String) {
@@ -113,31 +113,31 @@ impl World {
     }
 
     pub fn run(mut self) -> Result<Counts, String> {
-        self.live().map_err(|violation| format!("at {} ms: {violation}", self.now))?;
+        self.simulate().map_err(|violation| format!("at {} ms: {violation}", self.now))?;
         Ok(self.counts)
     }
 
-    fn live(&mut self) -> Result<(), String> {
-        while self.now < BUSY {
+    fn simulate(&mut self) -> Result<(), String> {
+        while self.now < FAULT_PHASE {
             self.tick()?;
-            if self.chance.one_in(100) {
-                self.idle_until = self.now + self.chance.below(8000);
+            if self.rng.one_in(100) {
+                self.idle_until = self.now + self.rng.below(8000);
             }
             for cluster in 0..self.models.len() {
-                if self.now >= self.idle_until && self.is_alive(cluster) && self.chance.one_in(3) {
-                    self.models[cluster].write(self.now, &mut self.chance);
+                if self.now >= self.idle_until && self.is_alive(cluster) && self.rng.one_in(3) {
+                    self.models[cluster].write(self.now, &mut self.rng);
                 }
             }
-            if !self.faults.is_empty() && self.chance.one_in(30) {
+            if !self.faults.is_empty() && self.rng.one_in(30) {
                 self.inject()?;
             }
-            if self.chance.one_in(50) {
+            if self.rng.one_in(50) {
                 self.spot_check()?;
             }
         }
         self.failure_percent = 0;
         while !self.has_recovered() {
-            if self.now > BUSY + MAX_CALM {
+            if self.now > FAULT_PHASE + RECOVERY_TIMEOUT {
                 let statuses = self.hosts.iter().filter_map(|host| Some(host.process.as_ref()?.uploader.status()));
                 return Err(format!("the backup has not recovered: {:#?}", statuses.collect::<Vec<_>>()));
             }
@@ -145,7 +145,7 @@ impl World {
             // A member whose WAL begins after the history's end needs a new request to recognize it.
             for cluster in 0..self.models.len() {
                 if self.now.is_multiple_of(20_000) && self.is_alive(cluster) {
-                    self.models[cluster].write(self.now, &mut self.chance);
+                    self.models[cluster].write(self.now, &mut self.rng);
                 }
             }
         }
@@ -164,16 +164,16 @@ impl World {
             let (status, head) = (process.uploader.status(), self.models[host.cluster].head());
             let is_current = status
                 .audited
-                .is_some_and(|at| process.uptime(self.now) - at < Duration::from_millis(self.now - BUSY));
+                .is_some_and(|at| process.uptime(self.now) - at < Duration::from_millis(self.now - FAULT_PHASE));
             is_current
                 && status.behind_seconds(process.uptime(self.now)) == 0
                 && status.restorable.is_some_and(|at| at.index == head)
         };
-        self.now >= BUSY + 10_000 && self.hosts.iter().filter(|host| host.starts_at != NEVER).all(is_healthy)
+        self.now >= FAULT_PHASE + 10_000 && self.hosts.iter().filter(|host| host.starts_at != NEVER).all(is_healthy)
     }
 
     fn add_cluster(&mut self, model: Model, state: &State) {
-        let (cluster, members) = (self.models.len(), self.chance.pick(&[1, 3]));
+        let (cluster, members) = (self.models.len(), self.rng.pick(&[1, 3]));
         self.hosts
             .extend((0..members).map(|rank| Host::new(cluster, rank, &model, state.clone(), self.now)));
         self.models.push(model);
@@ -181,47 +181,50 @@ impl World {
 
     fn tick(&mut self) -> Result<(), String> {
         self.now += TICK;
-        for at in 0..self.hosts.len() {
-            let (now, cluster) = (self.now, self.hosts[at].cluster);
-            if self.hosts[at].process.is_none() && now >= self.hosts[at].starts_at {
-                self.hosts[at].start(now, &self.models[cluster], self.interval, self.bug, &mut self.chance);
+        for member in 0..self.hosts.len() {
+            let (now, cluster) = (self.now, self.hosts[member].cluster);
+            if self.hosts[member].process.is_none() && now >= self.hosts[member].starts_at {
+                self.hosts[member].start(now, &self.models[cluster], self.interval, self.bug, &mut self.rng);
                 // Every member publishes its attributes at startup.
-                self.models[cluster].write(now, &mut self.chance);
+                self.models[cluster].write(now, &mut self.rng);
             }
-            if (now / TICK + at as u64).is_multiple_of(2) {
-                self.observe(at);
+            if (now / TICK + member as u64).is_multiple_of(2) {
+                self.observe(member);
             }
-            self.advance_requests(at)?;
-            for effect in self.hosts[at].step(now, &self.models[cluster]) {
-                self.carry_out(at, effect);
+            self.advance_requests(member)?;
+            for effect in self.hosts[member].step(now, &self.models[cluster]) {
+                self.handle_effect(member, effect);
             }
-            let process = self.hosts[at].process.as_ref();
+            let process = self.hosts[member].process.as_ref();
             if process
                 .is_some_and(|process| process.stops_at.is_some_and(|end| now >= end || process.uploader.is_flushed()))
             {
-                self.halt(at);
+                self.halt(member);
             }
         }
         Ok(())
     }
 
-    fn observe(&mut self, at: usize) {
-        let cluster = self.hosts[at].cluster;
+    fn observe(&mut self, member: usize) {
+        let cluster = self.hosts[member].cluster;
         let is_alone = self.hosts.iter().filter(|host| host.cluster == cluster).count() == 1;
-        self.hosts[at].observe(self.now, &self.models[cluster], is_alone, at as Millis, self.bug);
+        self.hosts[member].observe(self.now, &self.models[cluster], is_alone, member as Millis, self.bug);
     }
 
-    fn halt(&mut self, at: usize) {
-        self.hosts[at].process = None;
-        self.hosts[at].starts_at = self.now + self.chance.below(6000);
+    fn halt(&mut self, member: usize) {
+        self.hosts[member].process = None;
+        self.hosts[member].starts_at = self.now + self.rng.below(6000);
     }
 
-    fn carry_out(&mut self, at: usize, effect: Effect) {
+    fn handle_effect(&mut self, member: usize, effect: Effect) {
         match effect {
             Effect::Start(lane, request) => {
-                let is_slow = matches!(request, Request::UploadPinned { .. }) && self.chance.one_in(4);
-                let due = self.now + self.chance.between(0, if is_slow { 5000 } else { self.max_latency });
-                let process = self.hosts[at].process.as_mut().expect("it has stepped");
+                let is_slow = matches!(request, Request::UploadPinned { .. }) && self.rng.one_in(4);
+                let due = self.now + self.rng.between(0, if is_slow { 5000 } else { self.max_latency });
+                let process = self.hosts[member]
+                    .process
+                    .as_mut()
+                    .expect("only a running uploader returns effects");
                 process.in_flight.push(InFlight {
                     lane,
                     request,
@@ -229,21 +232,21 @@ impl World {
                     result: None,
                 });
             }
-            Effect::Save(state) => self.hosts[at].state = state,
-            Effect::Log(event) => self.trace(|| format!("m{at}: {} {:?}", event.message, event.fields)),
+            Effect::Save(state) => self.hosts[member].state = state,
+            Effect::Log(event) => self.trace(|| format!("m{member}: {} {:?}", event.message, event.fields)),
         }
     }
 
-    fn advance_requests(&mut self, at: usize) -> Result<(), String> {
-        let Some(process) = &mut self.hosts[at].process else {
+    fn advance_requests(&mut self, member: usize) -> Result<(), String> {
+        let Some(process) = &mut self.hosts[member].process else {
             return Ok(());
         };
         for mut flight in std::mem::take(&mut process.in_flight) {
             if flight.result.is_none() && self.now >= flight.due {
-                flight.result = Some(self.execute(at, &flight.request)?);
-                flight.due = self.now + self.chance.between(0, self.max_latency);
+                flight.result = Some(self.execute(member, &flight.request)?);
+                flight.due = self.now + self.rng.between(0, self.max_latency);
             }
-            let process = self.hosts[at].process.as_mut().expect("it runs");
+            let process = self.hosts[member].process.as_mut().expect("the member is running");
             match flight.result.take_if(|_| self.now >= flight.due) {
                 Some(result) => process.uploader.finish(process.uptime(self.now), flight.lane, result),
                 None => process.in_flight.push(flight),
@@ -253,22 +256,22 @@ impl World {
     }
 
     /// Executes a request. The outer error is an invariant violation; the inner one is returned to the uploader.
-    fn execute(&mut self, at: usize, request: &Request) -> Result<Result<Response, String>, String> {
-        let cluster = self.hosts[at].cluster;
+    fn execute(&mut self, member: usize, request: &Request) -> Result<Result<Response, String>, String> {
+        let cluster = self.hosts[member].cluster;
         match request {
             Request::Release => return Ok(Ok(Response::Done)),
             // The model has a database only at its last index, which a partitioned member may not have reached.
-            Request::Pin if self.now < self.hosts[at].partitioned_until => return Ok(Err("no view".to_owned())),
+            Request::Pin if self.now < self.hosts[member].partitioned_until => return Ok(Err("no view".to_owned())),
             Request::Pin => {
-                let (host, model) = (&mut self.hosts[at], &mut self.models[cluster]);
-                host.process.as_mut().expect("it runs").pinned = Some(model.image());
+                let (host, model) = (&mut self.hosts[member], &mut self.models[cluster]);
+                host.process.as_mut().expect("the member is running").pinned = Some(model.image());
                 return Ok(Ok(Response::Pinned(model.position(model.head()))));
             }
             Request::Target(TargetRequest::Delete { .. }) if !self.may_delete => return Ok(Err("denied".to_owned())),
             Request::Target(_) | Request::UploadPinned { .. } => {}
         }
-        let fails = self.now < self.outage_until || self.chance.percent(self.failure_percent);
-        if fails && (self.now < self.outage_until || self.chance.one_in(2)) {
+        let fails = self.now < self.outage_until || self.rng.percent(self.failure_percent);
+        if fails && (self.now < self.outage_until || self.rng.one_in(2)) {
             let is_hidden = self.bug == Some(Bug::FailedUploadCounts)
                 && matches!(request, Request::Target(TargetRequest::Put { .. }));
             return Ok(if is_hidden {
@@ -277,19 +280,20 @@ impl World {
                 Err("unavailable".to_owned())
             });
         }
-        self.check_request(at, request)?;
+        self.check_request(member, request)?;
         let response = match request {
             Request::UploadPinned { history, file } => {
-                let image = self.hosts[at].process.as_mut().and_then(|process| process.pinned.take());
+                let image = self.hosts[member].process.as_mut().and_then(|process| process.pinned.take());
                 let upload = self
                     .target
                     .create_object(&format!("{history}/{file}"), 0)
                     .map(snapshot::Writer::new);
-                let written = upload.and_then(|mut writer| writer.write(&image.expect("a pin")).and(writer.finish()));
+                let written =
+                    upload.and_then(|mut writer| writer.write(&image.expect("a pinned snapshot")).and(writer.finish()));
                 written.map(|()| Response::Done)
             }
             Request::Target(request) => request.execute(&self.target),
-            Request::Pin | Request::Release => unreachable!("answered above"),
+            Request::Pin | Request::Release => unreachable!("handled above"),
         };
         let response = response.map_err(|error| error.to_string())?;
         Ok(if fails {
@@ -300,42 +304,44 @@ impl World {
     }
 
     fn inject(&mut self) -> Result<(), String> {
-        let (fault, name) = self.chance.pick(&self.faults);
-        let running: Vec<usize> = (0..self.hosts.len()).filter(|at| self.hosts[*at].process.is_some()).collect();
+        let (fault, name) = self.rng.pick(&self.faults);
+        let running: Vec<usize> = (0..self.hosts.len())
+            .filter(|member| self.hosts[*member].process.is_some())
+            .collect();
         let adds_cluster = matches!(fault, Fault::Twin | Fault::Copy | Fault::Restore);
         if running.is_empty() || (adds_cluster && self.models.len() == MAX_CLUSTERS) {
             return Ok(());
         }
-        let (at, now) = (self.chance.pick(&running), self.now);
-        let cluster = self.hosts[at].cluster;
+        let (member, now) = (self.rng.pick(&running), self.now);
+        let cluster = self.hosts[member].cluster;
         let members = self.hosts.iter().filter(|host| host.cluster == cluster).count() as u32;
-        self.trace(|| format!("m{at} of cluster {cluster}: {fault:?}"));
+        self.trace(|| format!("m{member} of cluster {cluster}: {fault:?}"));
         self.count(name);
         match fault {
-            Fault::Crash => self.halt(at),
+            Fault::Crash => self.halt(member),
             Fault::CleanStop => {
-                self.observe(at);
-                let process = self.hosts[at].process.as_mut().expect("it runs");
+                self.observe(member);
+                let process = self.hosts[member].process.as_mut().expect("the member is running");
                 process.uploader.stop();
                 process.stops_at = Some(now + 5000);
             }
-            Fault::Partition if members > 1 => self.hosts[at].partitioned_until = now + self.chance.below(12_000),
+            Fault::Partition if members > 1 => self.hosts[member].partitioned_until = now + self.rng.below(12_000),
             Fault::Partition | Fault::Election => {
                 self.models[cluster].elect(now);
                 let hosts = self.hosts.iter_mut().filter(|host| host.cluster == cluster);
                 hosts.for_each(|host| host.rank = (host.rank + 1) % members);
             }
             Fault::ClockStep => self.step_clock(cluster),
-            Fault::Outage => self.outage_until = now + self.chance.below(10_000),
+            Fault::Outage => self.outage_until = now + self.rng.below(10_000),
             Fault::LostObject | Fault::WipedBucket => self.lose_objects(fault == Fault::WipedBucket),
             Fault::PurgedWal => {
-                let host = &mut self.hosts[at];
-                host.wal_first = host.wal_first.max(host.applied.saturating_sub(self.chance.below(20)));
+                let host = &mut self.hosts[member];
+                host.wal_first = host.wal_first.max(host.applied.saturating_sub(self.rng.below(20)));
             }
             // The member rejoins with a snapshot from the leader.
             Fault::WipedMember if members > 1 => {
-                self.halt(at);
-                let (host, head) = (&mut self.hosts[at], self.models[cluster].head());
+                self.halt(member);
+                let (host, head) = (&mut self.hosts[member], self.models[cluster].head());
                 (host.state, host.applied, host.wal_first) = (State::default(), head, head + 1);
             }
             Fault::WipedMember | Fault::Twin => self.add_twin(cluster, fault == Fault::WipedMember),
@@ -346,7 +352,7 @@ impl World {
                     None => return Ok(()),
                 };
                 // Otherwise the restore is a rehearsal: both clusters run, with the same `--backup-to`.
-                if !self.chance.one_in(4) {
+                if !self.rng.one_in(4) {
                     self.destroy(cluster);
                 }
                 self.add_cluster(model, &state);
@@ -361,19 +367,19 @@ impl World {
         // The step takes effect after this tick's observations.
         model
             .offsets
-            .push((now + 1, self.chance.pick(&[0, 0, -15_000, 15_000, 30 * 86_400_000])));
+            .push((now + 1, self.rng.pick(&[0, 0, -15_000, 15_000, 30 * 86_400_000])));
         let leap = model.wall(now + 1).saturating_sub(before + 1) * u64::from(self.bug == Some(Bug::AgesByWallClock));
         let processes = self
             .hosts
             .iter_mut()
             .filter(|host| host.cluster == cluster)
             .filter_map(|host| host.process.as_mut());
-        processes.for_each(|process| process.leap += leap);
+        processes.for_each(|process| process.clock_jump += leap);
     }
 
     fn lose_objects(&mut self, all: bool) {
         let mut objects = self.bucket.objects();
-        let lost = objects.keys().nth(self.chance.below(objects.len() as u64 + 1) as usize).cloned();
+        let lost = objects.keys().nth(self.rng.below(objects.len() as u64 + 1) as usize).cloned();
         objects.retain(|path, _| !all && Some(path) != lost.as_ref());
         self.ledger.last_loss = Some(self.now);
     }

@@ -30,7 +30,7 @@ fn lost_of_key(operations: &[&Operation], found: Option<Seen>) -> Vec<Lost> {
             _ => false,
         })
     };
-    let stands = |operation: &Operation, revision: Revision| match found {
+    let survives = |operation: &Operation, revision: Revision| match found {
         Some(seen) if seen.mod_revision == revision => operation.action.written() == Some(seen.value),
         Some(seen) => seen.mod_revision > revision,
         None => may_be_deleted(revision),
@@ -39,7 +39,7 @@ fn lost_of_key(operations: &[&Operation], found: Option<Seen>) -> Vec<Lost> {
         .iter()
         .filter_map(|operation| operation.acknowledged().map(|revision| (**operation, revision)));
     acknowledged
-        .filter(|(operation, revision)| !stands(operation, *revision))
+        .filter(|(operation, revision)| !survives(operation, *revision))
         .map(|(write, _)| Lost { write, found })
         .collect()
 }

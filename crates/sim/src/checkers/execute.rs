@@ -24,7 +24,7 @@ pub struct Execution<'t> {
 
 impl<'t> Execution<'t> {
     /// Starts from the state at revision `before`.
-    pub fn on(timeline: &'t Timeline, before: Revision) -> Execution<'t> {
+    pub fn new(timeline: &'t Timeline, before: Revision) -> Execution<'t> {
         Execution {
             timeline,
             before,
@@ -94,12 +94,12 @@ impl<'t> Execution<'t> {
     fn delete(&mut self, request: &pb::DeleteRangeRequest) -> pb::DeleteRangeResponse {
         let found = self.keys.keys().filter(|key| is_in_range(key, &request.key, &request.range_end));
         let found: Vec<Bytes> = found.cloned().collect();
-        let gone: Vec<KeyValue> = found.iter().filter_map(|key| self.keys.remove(key)).collect();
+        let deleted: Vec<KeyValue> = found.iter().filter_map(|key| self.keys.remove(key)).collect();
         self.changed.extend(found.into_iter().map(|key| (key, None)));
         pb::DeleteRangeResponse {
             header: None,
-            deleted: gone.len() as i64,
-            prev_kvs: if request.prev_kv { gone } else { Vec::new() },
+            deleted: deleted.len() as i64,
+            prev_kvs: if request.prev_kv { deleted } else { Vec::new() },
         }
     }
 

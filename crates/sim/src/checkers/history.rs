@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+pub use crate::deprecated::checkers_history::*;
+
 /// Time since the start of the recording, in nanoseconds, from one monotonic clock for all clients.
 pub type Nanos = u64;
 
@@ -48,7 +50,7 @@ pub enum Action {
 
 /// The response to an [`Action`]. `seen` is the key before the operation, and `revision` is from the response header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Answer {
+pub enum KeyResponse {
     Put { revision: Revision },
     Got { seen: Option<Seen>, revision: Revision },
     Deleted { seen: Option<Seen>, revision: Revision },
@@ -62,7 +64,7 @@ pub struct Done {
     /// When the client received the response.
     pub at: Nanos,
     /// The response.
-    pub answer: Answer,
+    pub answer: KeyResponse,
 }
 
 /// One call by one client. Rejected calls, which certainly had no effect, are not recorded.
@@ -77,32 +79,34 @@ pub struct Operation {
     pub done: Option<Done>,
 }
 
-impl Answer {
+impl KeyResponse {
     /// The revision in the response header.
     pub fn revision(self) -> Revision {
         match self {
-            Answer::Put { revision }
-            | Answer::Got { revision, .. }
-            | Answer::Deleted { revision, .. }
-            | Answer::Swapped { revision }
-            | Answer::NotSwapped { revision, .. } => revision,
+            KeyResponse::Put { revision }
+            | KeyResponse::Got { revision, .. }
+            | KeyResponse::Deleted { revision, .. }
+            | KeyResponse::Swapped { revision }
+            | KeyResponse::NotSwapped { revision, .. } => revision,
         }
     }
 
     /// The key before the operation, or `None` if this kind of response does not report it.
     pub fn seen(self) -> Option<Option<Seen>> {
         match self {
-            Answer::Got { seen, .. } | Answer::Deleted { seen, .. } | Answer::NotSwapped { seen, .. } => Some(seen),
-            Answer::Put { .. } | Answer::Swapped { .. } => None,
+            KeyResponse::Got { seen, .. }
+            | KeyResponse::Deleted { seen, .. }
+            | KeyResponse::NotSwapped { seen, .. } => Some(seen),
+            KeyResponse::Put { .. } | KeyResponse::Swapped { .. } => None,
         }
     }
 
     /// Whether the operation created the revision in its header.
     pub fn is_write(self) -> bool {
         match self {
-            Answer::Put { .. } | Answer::Swapped { .. } => true,
-            Answer::Deleted { seen, .. } => seen.is_some(),
-            Answer::Got { .. } | Answer::NotSwapped { .. } => false,
+            KeyResponse::Put { .. } | KeyResponse::Swapped { .. } => true,
+            KeyResponse::Deleted { seen, .. } => seen.is_some(),
+            KeyResponse::Got { .. } | KeyResponse::NotSwapped { .. } => false,
         }
     }
 }
@@ -119,13 +123,13 @@ impl Action {
 
 impl Operation {
     /// The response, if the client received one.
-    pub fn answer(&self) -> Option<Answer> {
+    pub fn response(&self) -> Option<KeyResponse> {
         self.done.map(|done| done.answer)
     }
 
     /// The revision that this operation created, if it is an acknowledged write.
     pub fn acknowledged(&self) -> Option<Revision> {
-        self.answer().filter(|answer| answer.is_write()).map(Answer::revision)
+        self.response().filter(|response| response.is_write()).map(KeyResponse::revision)
     }
 }
 

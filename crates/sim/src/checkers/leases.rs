@@ -22,9 +22,9 @@ struct Lease {
     /// When a client first saw that it exists.
     seen: Option<Nanos>,
     /// A client has sent a LeaseRevoke request, so the lease may go at any time.
-    is_unwanted: bool,
+    revoke_requested: bool,
     /// Later reports are of the same revocation, from other members or from a replay.
-    has_ended: bool,
+    is_revoked: bool,
 }
 
 /// A lease that was revoked at `ended`, although it could not expire before `until`.
@@ -44,41 +44,41 @@ impl Leases {
     }
 
     /// Records that a call sent at `called_at` returned a TTL of `seconds`.
-    pub fn lives(&mut self, id: i64, begun: Nanos, seconds: i64) {
+    pub fn record_ttl(&mut self, id: i64, called_at: Nanos, seconds: i64) {
         let nanos = u64::try_from(seconds).unwrap_or(0) * 1_000_000_000;
-        let least = (u128::from(nanos) * 1_000_000 / u128::from(1_000_000 + self.drift)) as u64;
+        let min_ttl = (u128::from(nanos) * 1_000_000 / u128::from(1_000_000 + self.drift)) as u64;
         let lease = self.known.entry(id).or_default();
-        lease.until = lease.until.max(begun + least);
+        lease.until = lease.until.max(called_at + min_ttl);
     }
 
     /// Records that a response received at `at` showed that the lease exists.
-    pub fn exists(&mut self, id: i64, at: Nanos) {
+    pub fn record_exists(&mut self, id: i64, at: Nanos) {
         self.known.entry(id).or_default().seen.get_or_insert(at);
     }
 
     /// Records a restore from a snapshot, which may lack any lease.
-    pub fn restored(&mut self) {
+    pub fn record_restore(&mut self) {
         self.known.values_mut().for_each(|lease| lease.seen = None);
     }
 
     /// Whether the lease was known to exist at `since`, and has not been revoked.
     pub fn is_alive_since(&self, id: i64, since: Nanos) -> bool {
-        let is_alive = |lease: &Lease| !lease.has_ended && lease.seen.is_some_and(|seen| seen <= since);
+        let is_alive = |lease: &Lease| !lease.is_revoked && lease.seen.is_some_and(|seen| seen <= since);
         self.known.get(&id).is_some_and(is_alive)
     }
 
     /// Records that a client has requested the lease's revocation.
-    pub fn unwanted(&mut self, id: i64) {
-        self.known.entry(id).or_default().is_unwanted = true;
+    pub fn record_revoke_request(&mut self, id: i64) {
+        self.known.entry(id).or_default().revoke_requested = true;
     }
 
     /// Records that the lease's revocation was committed at `at`.
     ///
     /// # Errors
     /// If no client requested the revocation and the TTL had not passed.
-    pub fn ends(&mut self, id: i64, at: Nanos) -> Result<(), TooEarly> {
+    pub fn record_revoked(&mut self, id: i64, at: Nanos) -> Result<(), TooEarly> {
         let lease = self.known.entry(id).or_default();
-        if std::mem::replace(&mut lease.has_ended, true) || lease.is_unwanted || at >= lease.until {
+        if std::mem::replace(&mut lease.is_revoked, true) || lease.revoke_requested || at >= lease.until {
             return Ok(());
         }
         let until = lease.until;

@@ -8,12 +8,14 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::register::{Input, Register};
-use super::search::{Found, Interval, search};
-use super::settle::settle;
+use super::search::{Interval, SearchResult, search};
+use super::simplify::simplify;
 use super::{Done, Key, Nanos, Operation};
 
+pub use crate::deprecated::checkers_linearizable::*;
+
 /// The maximum number of search steps for one key. Beyond it, the result is [`Fault::GaveUp`].
-pub const STEPS_A_KEY: u64 = 5_000_000;
+pub const MAX_STEPS_PER_KEY: u64 = 5_000_000;
 
 /// The size of a history that passed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -66,32 +68,32 @@ pub fn check(operations: &[Operation]) -> Result<Counts, Fault> {
 
 fn check_key(key: Key, operations: &[Operation]) -> Result<(), Fault> {
     match find(operations) {
-        Found::Order(_) => Ok(()),
-        Found::GaveUp => Err(Fault::GaveUp(key)),
-        Found::Nothing { .. } => Err(explain(key, operations)),
+        SearchResult::Order(_) => Ok(()),
+        SearchResult::GaveUp => Err(Fault::GaveUp(key)),
+        SearchResult::Nothing { .. } => Err(explain(key, operations)),
     }
 }
 
-fn find(operations: &[Operation]) -> Found {
-    find_settled(&settle(operations))
+fn find(operations: &[Operation]) -> SearchResult {
+    find_simplified(&simplify(operations))
 }
 
-fn find_settled(settled: &[Operation]) -> Found {
-    let revisions = settled.iter().filter_map(Operation::acknowledged).collect();
-    search(&Register::new(revisions), &intervals(settled), STEPS_A_KEY)
+fn find_simplified(simplified: &[Operation]) -> SearchResult {
+    let revisions = simplified.iter().filter_map(Operation::acknowledged).collect();
+    search(&Register::new(revisions), &intervals(simplified), MAX_STEPS_PER_KEY)
 }
 
 fn intervals(operations: &[Operation]) -> Vec<Interval<Input>> {
     let interval = |operation: &Operation| Interval {
         call: operation.call,
         end: operation.done.map(|done| done.at),
-        input: (operation.action, operation.answer()),
+        input: (operation.action, operation.response()),
     };
     operations.iter().map(interval).collect()
 }
 
 /// The history as it was known at `until`: operations that completed later have no response yet.
-fn beginning(operations: &[Operation], until: Nanos) -> Vec<Operation> {
+fn prefix(operations: &[Operation], until: Nanos) -> Vec<Operation> {
     let known = |done: &Done| done.at <= until;
     let called = operations.iter().filter(|operation| operation.call <= until);
     called
@@ -109,14 +111,14 @@ fn explain(key: Key, operations: &[Operation]) -> Fault {
         .collect();
     ends.sort_unstable();
     // Every prefix of a linearizable history is linearizable, so a binary search finds the shortest one that is not.
-    let shortest = ends.partition_point(|until| matches!(find(&beginning(operations, *until)), Found::Order(_)));
+    let shortest = ends.partition_point(|until| matches!(find(&prefix(operations, *until)), SearchResult::Order(_)));
     let until = ends[shortest.min(ends.len() - 1)];
-    let settled = settle(&beginning(operations, until));
-    let Found::Nothing { tail, lacks } = find_settled(&settled) else {
+    let simplified = simplify(&prefix(operations, until));
+    let SearchResult::Nothing { tail, lacks } = find_simplified(&simplified) else {
         return Fault::GaveUp(key);
     };
-    let named = |places: Vec<usize>| places.into_iter().map(|place| settled[place]).collect();
-    let (ordered, unordered) = (named(tail), named(lacks));
+    let to_operations = |indexes: Vec<usize>| indexes.into_iter().map(|index| simplified[index]).collect();
+    let (ordered, unordered) = (to_operations(tail), to_operations(lacks));
     Fault::Violation(Box::new(Violation {
         key,
         until,
@@ -129,7 +131,7 @@ fn explain(key: Key, operations: &[Operation]) -> Fault {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let violation = match self {
-            Fault::GaveUp(key) => return write!(f, "key {}: gave up after {STEPS_A_KEY} configurations", key.0),
+            Fault::GaveUp(key) => return write!(f, "key {}: gave up after {MAX_STEPS_PER_KEY} configurations", key.0),
             Fault::Violation(violation) => violation,
         };
         let Violation {

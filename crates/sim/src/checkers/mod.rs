@@ -17,18 +17,19 @@
 //!
 //! `leases` checks that no lease expires early.
 
-pub mod answers;
 pub mod durable;
 mod execute;
-pub mod follow;
 pub mod history;
 pub mod leases;
 pub mod linearizable;
 pub mod register;
+pub mod responses;
 pub mod revisions;
 pub mod search;
-mod settle;
+mod simplify;
 pub mod timeline;
+pub mod watch_stream;
 pub mod watches;
 
-pub use history::{Action, Answer, Done, Expect, Key, Nanos, Operation, Revision, Seen, Value};
+pub use crate::deprecated::checkers::*;
+pub use history::{Action, Done, Expect, Key, KeyResponse, Nanos, Operation, Revision, Seen, Value};

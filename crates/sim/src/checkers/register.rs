@@ -4,10 +4,10 @@
 //! the revision of the write whose value it returns.
 
 use super::search::Model;
-use super::{Action, Answer, Expect, Revision, Seen, Value};
+use super::{Action, Expect, KeyResponse, Revision, Seen, Value};
 
 /// An action with its response, or `None` if the outcome is unknown.
-pub type Input = (Action, Option<Answer>);
+pub type Input = (Action, Option<KeyResponse>);
 
 /// A key between two operations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -49,28 +49,28 @@ impl Model for Register {
         State::default()
     }
 
-    fn step(&self, state: &State, (action, answer): &Input) -> Option<State> {
-        match (*action, *answer) {
+    fn step(&self, state: &State, (action, response): &Input) -> Option<State> {
+        match (*action, *response) {
             (Action::Put(value), None) => Some(state.written(value)),
-            (Action::Put(value), Some(Answer::Put { revision })) => state.written_at(self, value, revision),
+            (Action::Put(value), Some(KeyResponse::Put { revision })) => state.written_at(self, value, revision),
 
             (Action::Get, None) => Some(state.clone()),
-            (Action::Get, Some(Answer::Got { seen, .. })) => state.shown(self, seen),
+            (Action::Get, Some(KeyResponse::Got { seen, .. })) => state.observed(self, seen),
 
             (Action::Delete, None) => Some(state.deleted()),
-            (Action::Delete, Some(Answer::Deleted { seen: None, .. })) => state.shown(self, None),
-            (Action::Delete, Some(Answer::Deleted { seen, revision })) => {
-                state.shown(self, seen)?.deleted_at(self, revision)
+            (Action::Delete, Some(KeyResponse::Deleted { seen: None, .. })) => state.observed(self, None),
+            (Action::Delete, Some(KeyResponse::Deleted { seen, revision })) => {
+                state.observed(self, seen)?.deleted_at(self, revision)
             }
 
             // A swap that failed changed nothing, which is the same as leaving it out of the order.
             (Action::Swap { expect, value }, None) => Some(state.expected(self, expect)?.written(value)),
-            (Action::Swap { expect, value }, Some(Answer::Swapped { revision })) => {
+            (Action::Swap { expect, value }, Some(KeyResponse::Swapped { revision })) => {
                 state.expected(self, expect)?.written_at(self, value, revision)
             }
-            (Action::Swap { expect, .. }, Some(Answer::NotSwapped { seen, .. })) => {
-                let shown = state.shown(self, seen)?;
-                shown.expected(self, expect).is_none().then_some(shown)
+            (Action::Swap { expect, .. }, Some(KeyResponse::NotSwapped { seen, .. })) => {
+                let observed = state.observed(self, seen)?;
+                observed.expected(self, expect).is_none().then_some(observed)
             }
             // The response is of another kind than the action.
             _ => None,
@@ -87,8 +87,8 @@ impl State {
         }
     }
 
-    fn written_at(&self, key: &Register, value: Value, revision: Revision) -> Option<State> {
-        key.follows(self.floor, revision).then_some(State {
+    fn written_at(&self, register: &Register, value: Value, revision: Revision) -> Option<State> {
+        register.follows(self.floor, revision).then_some(State {
             value: Some(value),
             mod_revision: Some(revision),
             floor: revision,
@@ -103,8 +103,8 @@ impl State {
         }
     }
 
-    fn deleted_at(&self, key: &Register, revision: Revision) -> Option<State> {
-        key.follows(self.floor, revision).then_some(State {
+    fn deleted_at(&self, register: &Register, revision: Revision) -> Option<State> {
+        register.follows(self.floor, revision).then_some(State {
             value: None,
             mod_revision: None,
             floor: revision,
@@ -112,18 +112,18 @@ impl State {
     }
 
     /// The state, if it is consistent with a read of `seen`. It then knows the mod revision that the read reported.
-    fn shown(&self, key: &Register, seen: Option<Seen>) -> Option<State> {
+    fn observed(&self, register: &Register, seen: Option<Seen>) -> Option<State> {
         let Some(Seen { value, mod_revision }) = seen else {
             return self.value.is_none().then(|| self.clone());
         };
         (self.value == Some(value)).then_some(())?;
-        self.at(key, mod_revision)
+        self.at_revision(register, mod_revision)
     }
 
-    fn at(&self, key: &Register, revision: Revision) -> Option<State> {
+    fn at_revision(&self, register: &Register, revision: Revision) -> Option<State> {
         match self.mod_revision {
             Some(known) => (known == revision).then(|| self.clone()),
-            None => key.follows(self.floor, revision).then(|| State {
+            None => register.follows(self.floor, revision).then(|| State {
                 mod_revision: Some(revision),
                 floor: revision,
                 ..self.clone()
@@ -132,13 +132,13 @@ impl State {
     }
 
     /// The state, if it can satisfy the swap's condition.
-    fn expected(&self, key: &Register, expect: Expect) -> Option<State> {
+    fn expected(&self, register: &Register, expect: Expect) -> Option<State> {
         match expect {
             Expect::Value(value) => (self.value == Some(value)).then(|| self.clone()),
             Expect::ModRevision(0) => self.value.is_none().then(|| self.clone()),
             Expect::ModRevision(revision) => {
                 self.value?;
-                self.at(key, revision)
+                self.at_revision(register, revision)
             }
         }
     }

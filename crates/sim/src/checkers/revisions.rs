@@ -44,11 +44,11 @@ pub enum Fault<O = Operation> {
 /// The first pair of operations that violates the order.
 pub fn check<O: Timed>(operations: &[O]) -> Result<usize, Box<Fault<O>>> {
     let mut by_call: Vec<(&O, Nanos, Revision)> = Vec::new();
-    let mut makers: HashMap<Revision, &O> = HashMap::new();
+    let mut writers: HashMap<Revision, &O> = HashMap::new();
     for operation in operations {
         by_call.extend(operation.answered().map(|(end, revision)| (operation, end, revision)));
         if let Some(revision) = operation.made()
-            && let Some(other) = makers.insert(revision, operation)
+            && let Some(other) = writers.insert(revision, operation)
         {
             return Err(Box::new(Fault::Shared(other.clone(), operation.clone())));
         }
@@ -62,9 +62,9 @@ pub fn check<O: Timed>(operations: &[O]) -> Result<usize, Box<Fault<O>>> {
         while let Some((before, _, known)) = ended.next_if(|(_, end, _)| *end < operation.begun()) {
             highest = highest.filter(|highest| highest.1 >= *known).or(Some((before, *known)));
         }
-        let least = highest.map_or(0, |highest| highest.1) + i64::from(operation.made().is_some());
+        let min_revision = highest.map_or(0, |highest| highest.1) + i64::from(operation.made().is_some());
         if let Some((before, _)) = highest
-            && *revision < least
+            && *revision < min_revision
         {
             return Err(Box::new(Fault::Backwards(before.clone(), (*operation).clone())));
         }

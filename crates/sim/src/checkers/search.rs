@@ -13,6 +13,8 @@ use std::hash::Hash;
 
 use super::Nanos;
 
+pub use crate::deprecated::checkers_search::*;
+
 /// The sequential specification of an object.
 pub trait Model {
     type Input: PartialEq;
@@ -33,7 +35,7 @@ pub struct Interval<I> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum SearchResult {
     /// A linearization, as indexes into the input.
     Order(Vec<usize>),
     /// No linearization exists. `tail` holds the last operations of the longest partial one, and `lacks` the completed
@@ -51,7 +53,7 @@ struct Window {
 }
 
 impl Window {
-    fn has(&self, number: usize) -> bool {
+    fn contains(&self, number: usize) -> bool {
         match (number / 64).checked_sub(self.full_words) {
             None => true,
             Some(word) => self.words.get(word).is_some_and(|word| word >> (number % 64) & 1 == 1),
@@ -71,47 +73,47 @@ impl Window {
 }
 
 /// The operations that are in the current linearization.
-struct Taken {
+struct BitSet {
     words: Vec<u64>,
     /// All lower bits are set.
-    first_open: usize,
+    first_unset: usize,
     /// No higher bit is set.
     top: usize,
 }
 
-impl Taken {
-    fn new(size: usize) -> Taken {
-        Taken {
+impl BitSet {
+    fn new(size: usize) -> BitSet {
+        BitSet {
             words: vec![0; size / 64 + 1],
-            first_open: 0,
+            first_unset: 0,
             top: 0,
         }
     }
 
-    fn has(&self, place: usize) -> bool {
-        self.words[place / 64] >> (place % 64) & 1 == 1
+    fn contains(&self, index: usize) -> bool {
+        self.words[index / 64] >> (index % 64) & 1 == 1
     }
 
-    fn take(&mut self, place: usize) {
-        assert!(!self.has(place), "taken twice");
-        self.words[place / 64] |= 1 << (place % 64);
-        self.top = self.top.max(place);
-        while self.words[self.first_open / 64] >> (self.first_open % 64) & 1 == 1 {
-            self.first_open += 1;
+    fn insert(&mut self, index: usize) {
+        assert!(!self.contains(index), "the bit is already set");
+        self.words[index / 64] |= 1 << (index % 64);
+        self.top = self.top.max(index);
+        while self.words[self.first_unset / 64] >> (self.first_unset % 64) & 1 == 1 {
+            self.first_unset += 1;
         }
     }
 
-    fn give_back(&mut self, place: usize) {
-        assert!(self.has(place), "given back what was not taken");
-        self.words[place / 64] &= !(1 << (place % 64));
-        self.first_open = self.first_open.min(place);
-        while self.top > 0 && !self.has(self.top) {
+    fn remove(&mut self, index: usize) {
+        assert!(self.contains(index), "the bit is not set");
+        self.words[index / 64] &= !(1 << (index % 64));
+        self.first_unset = self.first_unset.min(index);
+        while self.top > 0 && !self.contains(self.top) {
             self.top -= 1;
         }
     }
 
     fn window(&self) -> Window {
-        let full_words = self.first_open / 64;
+        let full_words = self.first_unset / 64;
         let words = self.words[full_words..].iter().take((self.top / 64 + 1).saturating_sub(full_words));
         Window {
             full_words,
@@ -122,19 +124,19 @@ impl Taken {
 
 struct Frame<S> {
     /// The operation's index. Completed operations are numbered first, then pending ones.
-    place: usize,
+    index: usize,
     before: S,
     /// The operation left the state unchanged, so no alternative needs to be tried.
-    is_only: bool,
+    is_forced: bool,
 }
 
 /// How many operations of the longest partial linearization a failure reports.
-const TAIL: usize = 3;
+const TAIL_LEN: usize = 3;
 
 /// The configuration that holds the most completed operations.
 #[derive(Default)]
 struct Longest {
-    ended_taken: usize,
+    completed_taken: usize,
     /// Its last operations and its set of completed ones, recorded when the search backtracks from it.
     at: Option<(Vec<usize>, Window)>,
 }
@@ -143,84 +145,84 @@ struct Search<'a, M: Model> {
     model: &'a M,
     list: &'a [Interval<M::Input>],
     /// Indexes into `list`, in call order.
-    ended: Vec<usize>,
-    open: Vec<usize>,
-    taken: Taken,
-    taken_open: Taken,
+    completed: Vec<usize>,
+    pending: Vec<usize>,
+    taken: BitSet,
+    taken_pending: BitSet,
     state: M::State,
     stack: Vec<Frame<M::State>>,
     /// The visited configurations, each with the sets of pending operations that were used to reach it. A visit that
     /// used a subset dominates, because it had more of them left.
     seen: HashMap<(Window, M::State), Vec<Window>>,
-    ended_taken: usize,
+    completed_taken: usize,
     longest: Longest,
     /// For each pending operation, the previous one with the same input.
-    same_before: Vec<Option<usize>>,
+    previous_equal: Vec<Option<usize>>,
 }
 
 /// Searches for a linearization of all completed operations and any subset of the pending ones, in at most `steps`
 /// steps.
-pub fn search<M: Model>(model: &M, list: &[Interval<M::Input>], steps: u64) -> Found {
-    let places = |has_end: bool| {
-        let mut places: Vec<usize> = (0..list.len()).filter(|place| list[*place].end.is_some() == has_end).collect();
-        places.sort_by_key(|place| list[*place].call);
-        places
+pub fn search<M: Model>(model: &M, list: &[Interval<M::Input>], steps: u64) -> SearchResult {
+    let indexes = |has_end: bool| {
+        let mut indexes: Vec<usize> = (0..list.len()).filter(|index| list[*index].end.is_some() == has_end).collect();
+        indexes.sort_by_key(|index| list[*index].call);
+        indexes
     };
-    let (ended, open) = (places(true), places(false));
-    let same_before = (0..open.len())
-        .map(|at| (0..at).rfind(|other| list[open[*other]].input == list[open[at]].input))
+    let (completed, pending) = (indexes(true), indexes(false));
+    let previous_equal = (0..pending.len())
+        .map(|at| (0..at).rfind(|other| list[pending[*other]].input == list[pending[at]].input))
         .collect();
     Search {
         model,
         list,
         // One spare bit is never set, so that `first_unset` stays in range.
-        taken: Taken::new(ended.len() + 1),
-        taken_open: Taken::new(open.len() + 1),
-        ended,
-        open,
+        taken: BitSet::new(completed.len() + 1),
+        taken_pending: BitSet::new(pending.len() + 1),
+        completed,
+        pending,
         state: model.start(),
         stack: Vec::new(),
         seen: HashMap::new(),
-        ended_taken: 0,
+        completed_taken: 0,
         longest: Longest::default(),
-        same_before,
+        previous_equal,
     }
     .run(steps)
 }
 
 impl<M: Model> Search<'_, M> {
-    fn run(mut self, mut steps: u64) -> Found {
-        let mut from = Some(self.taken.first_open);
-        while self.ended_taken < self.ended.len() {
+    fn run(mut self, mut steps: u64) -> SearchResult {
+        let mut from = Some(self.taken.first_unset);
+        while self.completed_taken < self.completed.len() {
             if steps == 0 {
-                return Found::GaveUp;
+                return SearchResult::GaveUp;
             }
             steps -= 1;
             from = match self.next(from) {
-                Some((place, after)) => {
-                    self.take(place, after);
-                    Some(self.taken.first_open)
+                Some((index, after)) => {
+                    self.linearize(index, after);
+                    Some(self.taken.first_unset)
                 }
                 None => match self.stack.pop() {
-                    Some(frame) => self.take_back(frame),
-                    None => return self.nothing(),
+                    Some(frame) => self.backtrack(frame),
+                    None => return self.failure(),
                 },
             };
         }
-        Found::Order(self.order())
+        SearchResult::Order(self.order())
     }
 
     /// The completed operations that may come next, and the earliest end among them.
     fn candidates(&self) -> (Vec<usize>, Nanos) {
         let mut first_end = Nanos::MAX;
         let mut candidates = Vec::new();
-        for place in (self.taken.first_open..self.ended.len()).filter(|place| !self.taken.has(*place)) {
-            let interval = &self.list[self.ended[place]];
+        for index in (self.taken.first_unset..self.completed.len()).filter(|index| !self.taken.contains(*index)) {
+            let interval = &self.list[self.completed[index]];
             if interval.call > first_end {
                 break;
             }
             first_end = first_end.min(interval.end.unwrap_or(Nanos::MAX));
-            candidates.push(place);
+            candidates.push(index);
         }
         (candidates, first_end)
     }
@@ -230,28 +232,28 @@ impl<M: Model> Search<'_, M> {
     fn next(&mut self, from: Option<usize>) -> Option<(usize, M::State)> {
         let from = from?;
         let (candidates, first_end) = self.candidates();
-        if from == self.taken.first_open
-            && let Some(place) = candidates.iter().find(|place| self.step(**place).as_ref() == Some(&self.state))
+        if from == self.taken.first_unset
+            && let Some(index) = candidates.iter().find(|index| self.step(**index).as_ref() == Some(&self.state))
         {
-            return self.fits(*place).map(|after| (*place, after));
+            return self.try_step(*index).map(|after| (*index, after));
         }
         let fitting = candidates
             .into_iter()
-            .filter(|place| *place >= from)
-            .find_map(|place| Some((place, self.fits(place)?)));
+            .filter(|index| *index >= from)
+            .find_map(|index| Some((index, self.try_step(index)?)));
         if fitting.is_some() {
             return fitting;
         }
-        let count = self.ended.len();
+        let count = self.completed.len();
         let begin = from.saturating_sub(count);
-        for at in begin..self.open.len() {
-            if self.list[self.open[at]].call > first_end {
+        for at in begin..self.pending.len() {
+            if self.list[self.pending[at]].call > first_end {
                 break;
             }
-            let is_first_of_its_kind = self.same_before[at].is_none_or(|other| self.taken_open.has(other));
-            if !self.taken_open.has(at)
+            let is_first_of_its_kind = self.previous_equal[at].is_none_or(|other| self.taken_pending.contains(other));
+            if !self.taken_pending.contains(at)
                 && is_first_of_its_kind
-                && let Some(after) = self.fits(count + at)
+                && let Some(after) = self.try_step(count + at)
             {
                 return Some((count + at, after));
             }
@@ -259,89 +261,89 @@ impl<M: Model> Search<'_, M> {
         None
     }
 
-    fn step(&self, place: usize) -> Option<M::State> {
-        self.model.step(&self.state, &self.list[self.in_list(place)].input)
+    fn step(&self, index: usize) -> Option<M::State> {
+        self.model.step(&self.state, &self.list[self.in_list(index)].input)
     }
 
-    fn fits(&mut self, place: usize) -> Option<M::State> {
-        let after = self.step(place)?;
+    fn try_step(&mut self, index: usize) -> Option<M::State> {
+        let after = self.step(index)?;
         // A pending operation that changes nothing might as well be left out.
-        if place >= self.ended.len() && after == self.state {
+        if index >= self.completed.len() && after == self.state {
             return None;
         }
         // Likewise, if the previous operation is pending and this one hides its effect.
-        if let Some(last) = self.stack.last().filter(|last| last.place >= self.ended.len())
-            && self.model.step(&last.before, &self.list[self.in_list(place)].input).as_ref() == Some(&after)
+        if let Some(last) = self.stack.last().filter(|last| last.index >= self.completed.len())
+            && self.model.step(&last.before, &self.list[self.in_list(index)].input).as_ref() == Some(&after)
         {
             return None;
         }
-        self.mark(place, true);
-        let been = self.seen.entry((self.taken.window(), after.clone())).or_default();
-        let open = self.taken_open.window();
-        let is_new = !been.iter().any(|fewer| fewer.is_subset(&open));
+        self.mark(index, true);
+        let visited = self.seen.entry((self.taken.window(), after.clone())).or_default();
+        let pending = self.taken_pending.window();
+        let is_new = !visited.iter().any(|fewer| fewer.is_subset(&pending));
         if is_new {
-            been.push(open);
+            visited.push(pending);
         }
-        self.mark(place, false);
+        self.mark(index, false);
         is_new.then_some(after)
     }
 
-    fn take(&mut self, place: usize, after: M::State) {
-        self.mark(place, true);
-        let is_only = place < self.ended.len() && after == self.state;
+    fn linearize(&mut self, index: usize, after: M::State) {
+        self.mark(index, true);
+        let is_forced = index < self.completed.len() && after == self.state;
         let before = std::mem::replace(&mut self.state, after);
-        self.stack.push(Frame { place, before, is_only });
-        self.ended_taken += usize::from(place < self.ended.len());
-        if self.ended_taken > self.longest.ended_taken {
+        self.stack.push(Frame { index, before, is_forced });
+        self.completed_taken += usize::from(index < self.completed.len());
+        if self.completed_taken > self.longest.completed_taken {
             self.longest = Longest {
-                ended_taken: self.ended_taken,
+                completed_taken: self.completed_taken,
                 at: None,
             };
         }
     }
 
     /// Undoes `frame`. Returns the index at which to resume, or `None` to backtrack further.
-    fn take_back(&mut self, frame: Frame<M::State>) -> Option<usize> {
-        if self.ended_taken == self.longest.ended_taken && self.longest.at.is_none() {
-            let before = self.stack[self.stack.len().saturating_sub(TAIL - 1)..]
+    fn backtrack(&mut self, frame: Frame<M::State>) -> Option<usize> {
+        if self.completed_taken == self.longest.completed_taken && self.longest.at.is_none() {
+            let before = self.stack[self.stack.len().saturating_sub(TAIL_LEN - 1)..]
                 .iter()
-                .map(|frame| frame.place);
-            let tail = before.chain([frame.place]).map(|place| self.in_list(place)).collect();
+                .map(|frame| frame.index);
+            let tail = before.chain([frame.index]).map(|index| self.in_list(index)).collect();
             self.longest.at = Some((tail, self.taken.window()));
         }
-        self.mark(frame.place, false);
-        self.ended_taken -= usize::from(frame.place < self.ended.len());
+        self.mark(frame.index, false);
+        self.completed_taken -= usize::from(frame.index < self.completed.len());
         self.state = frame.before;
-        (!frame.is_only).then_some(frame.place + 1)
+        (!frame.is_forced).then_some(frame.index + 1)
     }
 
-    fn nothing(self) -> Found {
+    fn failure(self) -> SearchResult {
         let (tail, window) = self.longest.at.unwrap_or_default();
-        let lacks = (0..self.ended.len())
-            .filter(|place| !window.has(*place))
-            .map(|place| self.ended[place])
+        let lacks = (0..self.completed.len())
+            .filter(|index| !window.contains(*index))
+            .map(|index| self.completed[index])
             .collect();
-        Found::Nothing { tail, lacks }
+        SearchResult::Nothing { tail, lacks }
     }
 
-    fn mark(&mut self, place: usize, is_in: bool) {
-        let count = self.ended.len();
-        let (set, place) = if place < count {
-            (&mut self.taken, place)
+    fn mark(&mut self, index: usize, is_taken: bool) {
+        let count = self.completed.len();
+        let (set, index) = if index < count {
+            (&mut self.taken, index)
         } else {
-            (&mut self.taken_open, place - count)
+            (&mut self.taken_pending, index - count)
         };
-        if is_in { set.take(place) } else { set.give_back(place) }
+        if is_taken { set.insert(index) } else { set.remove(index) }
     }
 
-    fn in_list(&self, place: usize) -> usize {
-        match place.checked_sub(self.ended.len()) {
-            None => self.ended[place],
-            Some(open) => self.open[open],
+    fn in_list(&self, index: usize) -> usize {
+        match index.checked_sub(self.completed.len()) {
+            None => self.completed[index],
+            Some(pending) => self.pending[pending],
         }
     }
 
     fn order(&self) -> Vec<usize> {
-        self.stack.iter().map(|frame| self.in_list(frame.place)).collect()
+        self.stack.iter().map(|frame| self.in_list(frame.index)).collect()
     }
 }

@@ -16,12 +16,12 @@ use super::Revision;
 pub type Keys = BTreeMap<Bytes, KeyValue>;
 
 /// A key's content from a revision on. `None` is a deletion.
-type Life = (Revision, Option<KeyValue>);
+type KeyVersion = (Revision, Option<KeyValue>);
 
 #[derive(Clone, Debug, Default)]
 pub struct Timeline {
     changes: BTreeMap<Revision, Vec<Event>>,
-    keys: BTreeMap<Bytes, Vec<Life>>,
+    keys: BTreeMap<Bytes, Vec<KeyVersion>>,
     /// The revision at which a restored store starts. Changes up to it are unknown.
     restored: Revision,
     /// The highest compact revision of any member. Events up to it may lack `prev_kv`.
@@ -29,7 +29,7 @@ pub struct Timeline {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-#[expect(clippy::large_enum_variant, reason = "a fault comes alone, in a box")]
+#[expect(clippy::large_enum_variant, reason = "a fault is always boxed")]
 pub enum Fault {
     /// Two observers reported different changes for one revision.
     Differs {
@@ -67,13 +67,13 @@ impl Timeline {
             }));
         }
         for event in &events {
-            self.take(revision, event)?;
+            self.apply_event(revision, event)?;
         }
         self.changes.insert(revision, events);
         Ok(())
     }
 
-    fn take(&mut self, revision: Revision, event: &Event) -> Result<(), Box<Fault>> {
+    fn apply_event(&mut self, revision: Revision, event: &Event) -> Result<(), Box<Fault>> {
         let kv = event.kv.clone().unwrap_or_default();
         let before = self.get(&kv.key, revision).cloned();
         let is_put = event.r#type == EventType::Put as i32;
@@ -87,8 +87,8 @@ impl Timeline {
             let event = event.clone();
             return Err(Box::new(Fault::Impossible { before, event }));
         }
-        let lives = self.keys.entry(kv.key.clone()).or_default();
-        lives.push((revision, is_put.then_some(kv)));
+        let versions = self.keys.entry(kv.key.clone()).or_default();
+        versions.push((revision, is_put.then_some(kv)));
         Ok(())
     }
 
@@ -96,8 +96,8 @@ impl Timeline {
     /// `last`.
     #[must_use]
     pub fn restored(&self, snapshot: Revision, last: Revision) -> Timeline {
-        let as_saved = |(key, lives): (&Bytes, &Vec<Life>)| {
-            let saved = lives.iter().filter(|(revision, _)| *revision <= snapshot);
+        let as_saved = |(key, versions): (&Bytes, &Vec<KeyVersion>)| {
+            let saved = versions.iter().filter(|(revision, _)| *revision <= snapshot);
             (key.clone(), saved.cloned().collect())
         };
         Timeline {
@@ -109,7 +109,7 @@ impl Timeline {
     }
 
     /// The first revision whose changes are known.
-    pub fn begins(&self) -> Revision {
+    pub fn first_revision(&self) -> Revision {
         self.restored + 1
     }
 
@@ -133,9 +133,9 @@ impl Timeline {
 
     /// A key at a revision.
     pub fn get(&self, key: &[u8], at: Revision) -> Option<&KeyValue> {
-        let lives = self.keys.get(key)?;
-        let next = lives.partition_point(|(revision, _)| *revision <= at);
-        lives[..next].last()?.1.as_ref()
+        let versions = self.keys.get(key)?;
+        let next = versions.partition_point(|(revision, _)| *revision <= at);
+        versions[..next].last()?.1.as_ref()
     }
 
     /// All keys at a revision.

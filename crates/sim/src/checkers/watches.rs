@@ -71,28 +71,28 @@ pub enum Fault {
 pub type WatchFault = (usize, Box<Fault>);
 
 /// The writes of a history, indexed for matching with events.
-struct Book<'a> {
+struct Writes<'a> {
     acknowledged: HashMap<Revision, &'a Operation>,
     /// Writes with an unknown outcome, by key and value. A deletion has no value.
-    unanswered: HashSet<(Key, Option<Value>)>,
+    unknown: HashSet<(Key, Option<Value>)>,
 }
 
-impl Book<'_> {
-    fn of(operations: &[Operation]) -> Book<'_> {
-        let mut book = Book {
+impl Writes<'_> {
+    fn of(operations: &[Operation]) -> Writes<'_> {
+        let mut writes = Writes {
             acknowledged: HashMap::new(),
-            unanswered: HashSet::new(),
+            unknown: HashSet::new(),
         };
         for operation in operations {
             match (operation.acknowledged(), operation.done, operation.action) {
-                (Some(revision), ..) => drop(book.acknowledged.insert(revision, operation)),
+                (Some(revision), ..) => drop(writes.acknowledged.insert(revision, operation)),
                 (None, None, Action::Put(_) | Action::Swap { .. } | Action::Delete) => {
-                    book.unanswered.insert((operation.key, operation.action.written()));
+                    writes.unknown.insert((operation.key, operation.action.written()));
                 }
                 _ => {}
             }
         }
-        book
+        writes
     }
 }
 
@@ -101,20 +101,20 @@ impl Book<'_> {
 /// # Errors
 /// The first violation.
 pub fn check(operations: &[Operation], watches: &[Watch]) -> Result<usize, WatchFault> {
-    let book = Book::of(operations);
-    let mut shown: HashMap<Revision, Event> = HashMap::new();
+    let writes = Writes::of(operations);
+    let mut delivered: HashMap<Revision, Event> = HashMap::new();
     for (number, watch) in watches.iter().enumerate() {
         let faults = [
             check_order(watch),
-            check_lives(watch),
-            check_content(watch, &book),
-            check_complete(watch, &book),
+            check_generations(watch),
+            check_content(watch, &writes),
+            check_complete(watch, &writes),
         ];
         if let Some(Err(fault)) = faults.into_iter().find(Result::is_err) {
             return Err((number, fault));
         }
         for event in &watch.events {
-            let first = *shown.entry(event.revision).or_insert(*event);
+            let first = *delivered.entry(event.revision).or_insert(*event);
             if first != *event {
                 return Err((number, Box::new(Fault::Disagree(first, *event))));
             }
@@ -122,11 +122,11 @@ pub fn check(operations: &[Operation], watches: &[Watch]) -> Result<usize, Watch
     }
     // An event that one watch received must reach every watch that covers its revision.
     for (number, watch) in watches.iter().enumerate() {
-        let has: HashSet<Revision> = watch.events.iter().map(|event| event.revision).collect();
-        let owed = shown
+        let received: HashSet<Revision> = watch.events.iter().map(|event| event.revision).collect();
+        let missing = delivered
             .values()
-            .find(|event| (watch.first..=watch.last).contains(&event.revision) && !has.contains(&event.revision));
-        if let Some(event) = owed {
+            .find(|event| (watch.first..=watch.last).contains(&event.revision) && !received.contains(&event.revision));
+        if let Some(event) = missing {
             return Err((number, Box::new(Fault::Withheld(*event))));
         }
     }
@@ -152,10 +152,10 @@ fn check_order(watch: &Watch) -> Result<(), Box<Fault>> {
     Ok(())
 }
 
-fn check_lives(watch: &Watch) -> Result<(), Box<Fault>> {
-    let mut lives: HashMap<Key, Event> = HashMap::new();
+fn check_generations(watch: &Watch) -> Result<(), Box<Fault>> {
+    let mut latest: HashMap<Key, Event> = HashMap::new();
     for event in &watch.events {
-        let before = lives.insert(event.key, *event);
+        let before = latest.insert(event.key, *event);
         let follows = match before {
             // The state before the watch is unknown, but a generation that began during the watch must start at version
             // 1.
@@ -165,18 +165,18 @@ fn check_lives(watch: &Watch) -> Result<(), Box<Fault>> {
             Some(before) if before.value.is_none() => event.version == 1,
             Some(before) => event.version == before.version + 1 && event.create_revision == before.create_revision,
         };
-        let begins_well = event.version != 1 || event.create_revision == event.revision;
-        if !follows || !begins_well {
+        let is_valid_creation = event.version != 1 || event.create_revision == event.revision;
+        if !follows || !is_valid_creation {
             return Err(Box::new(Fault::Torn { before, after: *event }));
         }
     }
     Ok(())
 }
 
-fn check_content(watch: &Watch, book: &Book) -> Result<(), Box<Fault>> {
+fn check_content(watch: &Watch, writes: &Writes) -> Result<(), Box<Fault>> {
     let mut happened: HashMap<(Key, Value), Event> = HashMap::new();
     for event in &watch.events {
-        if let Some(write) = book.acknowledged.get(&event.revision) {
+        if let Some(write) = writes.acknowledged.get(&event.revision) {
             if (write.key, write.action.written()) != (event.key, event.value) {
                 return Err(Box::new(Fault::Different {
                     event: *event,
@@ -185,7 +185,7 @@ fn check_content(watch: &Watch, book: &Book) -> Result<(), Box<Fault>> {
             }
             continue;
         }
-        if !book.unanswered.contains(&(event.key, event.value)) {
+        if !writes.unknown.contains(&(event.key, event.value)) {
             return Err(Box::new(Fault::FromNowhere(*event)));
         }
         // Values are unique; deletions are not.
@@ -198,14 +198,14 @@ fn check_content(watch: &Watch, book: &Book) -> Result<(), Box<Fault>> {
     Ok(())
 }
 
-fn check_complete(watch: &Watch, book: &Book) -> Result<(), Box<Fault>> {
-    let has: HashSet<Revision> = watch.events.iter().map(|event| event.revision).collect();
-    let owed = book
+fn check_complete(watch: &Watch, writes: &Writes) -> Result<(), Box<Fault>> {
+    let received: HashSet<Revision> = watch.events.iter().map(|event| event.revision).collect();
+    let missing = writes
         .acknowledged
         .iter()
         .filter(|(revision, _)| (watch.first..=watch.last).contains(revision));
-    match owed
-        .filter(|(revision, _)| !has.contains(revision))
+    match missing
+        .filter(|(revision, _)| !received.contains(revision))
         .min_by_key(|(revision, _)| **revision)
     {
         Some((_, write)) => Err(Box::new(Fault::Missing(**write))),

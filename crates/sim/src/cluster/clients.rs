@@ -7,13 +7,13 @@ use api::pb::etcdserverpb::request_op::Request as Op;
 use bytes::Bytes;
 use member::lessor::call::Query;
 
-use super::chance::Chance;
+use super::generator::RequestGenerator;
 use super::options::Options;
 use super::requests::{self, Reply, Request};
-use super::users::User;
+use super::rng::SimRng;
 use super::{Micros, nanos};
 use crate::checkers::leases::Leases;
-use crate::checkers::{Action, Answer, Done, Expect, Key, Operation, Revision, Seen, Value, answers};
+use crate::checkers::{Action, Done, Expect, Key, KeyResponse, Operation, Revision, Seen, Value, responses};
 
 /// A call in flight to a member.
 #[derive(Debug)]
@@ -25,11 +25,11 @@ pub struct Call {
 
 /// Determines how a call's result is recorded.
 #[derive(Debug)]
-enum Asked {
+enum CallKind {
     /// An operation on a register key, for the linearizability checker.
     Key(Key, Action, Op),
     /// Any other KV request, checked against the timeline.
-    Free(Op),
+    General(Op),
     /// A serializable read. It may return an old state, but only one that existed.
     Stale(Op),
     /// A grant, renewal or time-to-live request for this lease.
@@ -43,7 +43,7 @@ struct Pending {
     client: usize,
     host: usize,
     call: Micros,
-    asked: Asked,
+    kind: CallKind,
 }
 
 #[derive(Debug, Default)]
@@ -51,7 +51,7 @@ struct Client {
     /// The member that the client uses. It changes occasionally.
     host: usize,
     seen: BTreeMap<Key, Option<Seen>>,
-    user: User,
+    generator: RequestGenerator,
 }
 
 #[derive(Debug)]
@@ -66,14 +66,14 @@ pub struct Clients {
     pending: BTreeMap<u64, Pending>,
     calls: u64,
     leases: i64,
-    pub lease_ends: Leases,
+    pub lease_checker: Leases,
     pub history: Vec<Operation>,
     /// The history before a disk rollback or a restore.
-    pub forgotten: Vec<Operation>,
+    pub earlier_history: Vec<Operation>,
     /// Every completed KV call, as etcd's request and response messages.
-    pub told: Vec<answers::Call>,
+    pub completed: Vec<responses::Call>,
     /// The number of completed KV and lease calls.
-    pub answered: u64,
+    pub completed_count: u64,
 }
 
 impl Clients {
@@ -82,7 +82,7 @@ impl Clients {
         let count = options.clients as usize + options.hosts();
         let value_bytes = if options.quota > 0 { 3_000 } else { 0 };
         let client = || Client {
-            user: User::new(value_bytes),
+            generator: RequestGenerator::new(value_bytes),
             ..Client::default()
         };
         Clients {
@@ -96,49 +96,49 @@ impl Clients {
             pending: BTreeMap::new(),
             calls: 0,
             leases: 0,
-            lease_ends: Leases::new(2 * options.drift),
+            lease_checker: Leases::new(2 * options.drift),
             history: Vec::new(),
-            forgotten: Vec::new(),
-            told: Vec::new(),
-            answered: 0,
+            earlier_history: Vec::new(),
+            completed: Vec::new(),
+            completed_count: 0,
         }
     }
 
     /// Generates a client's next call, and chooses the member for it.
-    pub fn call(&mut self, client: usize, now: Micros, chance: &mut Chance) -> Call {
-        if chance.one_in(12) {
-            self.list[client].host = chance.below(self.hosts) as usize;
+    pub fn next_call(&mut self, client: usize, now: Micros, rng: &mut SimRng) -> Call {
+        if rng.one_in(12) {
+            self.list[client].host = rng.below(self.hosts) as usize;
         }
         let host = self.list[client].host;
-        if chance.percent(self.lease_percent) {
-            return self.about_leases(client, host, now, chance);
+        if rng.percent(self.lease_percent) {
+            return self.lease_call(client, host, now, rng);
         }
-        if chance.percent(self.compact_percent) {
-            let revision = self.newest() - chance.below(if self.is_sparse { 1 } else { 30 }) as i64;
-            let request = requests::compact(revision.max(1), chance.one_in(3));
-            return self.begin(client, host, now, Asked::Other, request);
+        if rng.percent(self.compact_percent) {
+            let revision = self.newest() - rng.below(if self.is_sparse { 1 } else { 30 }) as i64;
+            let request = requests::compact(revision.max(1), rng.one_in(3));
+            return self.begin(client, host, now, CallKind::Other, request);
         }
-        if chance.percent(self.user_percent) {
-            let op = self.list[client].user.next(client, self.leases, chance);
+        if rng.percent(self.user_percent) {
+            let op = self.list[client].generator.next(client, self.leases, rng);
             let is_read = matches!(op, Op::RequestRange(_));
-            let stale = is_read && chance.one_in(4);
-            let request = requests::sent(&op, !stale);
-            let asked = if stale { Asked::Stale(op) } else { Asked::Free(op) };
-            return self.begin(client, host, now, asked, request);
+            let stale = is_read && rng.one_in(4);
+            let request = requests::from_op(&op, !stale);
+            let kind = if stale { CallKind::Stale(op) } else { CallKind::General(op) };
+            return self.begin(client, host, now, kind, request);
         }
-        let key = Key(self.keys.start + chance.below(self.keys.len() as u64) as u32);
-        if chance.one_in(10) {
-            let op = requests::of_action(key, Action::Get);
-            let request = requests::sent(&op, false);
-            return self.begin(client, host, now, Asked::Stale(op), request);
+        let key = Key(self.keys.start + rng.below(self.keys.len() as u64) as u32);
+        if rng.one_in(10) {
+            let op = requests::action_op(key, Action::Get);
+            let request = requests::from_op(&op, false);
+            return self.begin(client, host, now, CallKind::Stale(op), request);
         }
         let value = Value(self.calls + 1);
-        let action = match chance.below(12) {
+        let action = match rng.below(12) {
             0..5 => Action::Put(value),
             5..9 if self.is_sparse => Action::Delete,
             5..9 => Action::Get,
             9 => Action::Delete,
-            _ => self.swap(client, key, value, chance),
+            _ => self.swap(client, key, value, rng),
         };
         self.begin_action(client, host, now, key, action)
     }
@@ -150,64 +150,64 @@ impl Clients {
     }
 
     fn begin_action(&mut self, client: usize, host: usize, now: Micros, key: Key, action: Action) -> Call {
-        let op = requests::of_action(key, action);
-        let request = requests::sent(&op, true);
-        self.begin(client, host, now, Asked::Key(key, action, op), request)
+        let op = requests::action_op(key, action);
+        let request = requests::from_op(&op, true);
+        self.begin(client, host, now, CallKind::Key(key, action, op), request)
     }
 
     /// The highest revision that any client has seen.
     pub fn newest(&self) -> Revision {
-        self.list.iter().map(|client| client.user.newest).max().unwrap_or(0)
+        self.list.iter().map(|client| client.generator.newest).max().unwrap_or(0)
     }
 
-    fn swap(&mut self, client: usize, key: Key, value: Value, chance: &mut Chance) -> Action {
+    fn swap(&mut self, client: usize, key: Key, value: Value, rng: &mut SimRng) -> Action {
         let seen = self.list[client].seen.get(&key).copied().flatten();
         let expect = match seen {
-            Some(seen) if chance.one_in(2) => Expect::Value(seen.value),
+            Some(seen) if rng.one_in(2) => Expect::Value(seen.value),
             Some(seen) => Expect::ModRevision(seen.mod_revision),
             None => Expect::ModRevision(0),
         };
         Action::Swap { expect, value }
     }
 
-    fn about_leases(&mut self, client: usize, host: usize, now: Micros, chance: &mut Chance) -> Call {
+    fn lease_call(&mut self, client: usize, host: usize, now: Micros, rng: &mut SimRng) -> Call {
         // Prefer recent leases, because most older ones have expired.
-        let oldest = if chance.one_in(4) { 1 } else { (self.leases - 3).max(1) };
-        let lease = chance.between(oldest as u64, self.leases.max(1) as u64) as i64;
-        let request = match chance.below(8) {
+        let oldest = if rng.one_in(4) { 1 } else { (self.leases - 3).max(1) };
+        let lease = rng.between(oldest as u64, self.leases.max(1) as u64) as i64;
+        let request = match rng.below(8) {
             0 | 1 => {
                 self.leases += 1;
-                let request = requests::grant(self.leases, chance.between(2, 6) as i64);
-                return self.begin(client, host, now, Asked::Lease(self.leases), request);
+                let request = requests::grant(self.leases, rng.between(2, 6) as i64);
+                return self.begin(client, host, now, CallKind::Lease(self.leases), request);
             }
             5 | 6 => {
-                let query = chance.pick(&[Query::Renew, Query::Renew, Query::Renew, Query::TimeToLive { keys: false }]);
-                return self.begin(client, host, now, Asked::Lease(lease), Request::Lease(lease, query));
+                let query = rng.pick(&[Query::Renew, Query::Renew, Query::Renew, Query::TimeToLive { keys: false }]);
+                return self.begin(client, host, now, CallKind::Lease(lease), Request::Lease(lease, query));
             }
             // Attach one of several keys to the lease.
             2..=4 => {
                 let put = pb::PutRequest {
-                    key: Bytes::from(format!("lease/{lease}/{}", chance.below(8))),
+                    key: Bytes::from(format!("lease/{lease}/{}", rng.below(8))),
                     value: Bytes::from(format!("{}", self.calls)),
                     lease,
                     ..Default::default()
                 };
                 let op = Op::RequestPut(put);
-                let request = requests::sent(&op, true);
-                return self.begin(client, host, now, Asked::Free(op), request);
+                let request = requests::from_op(&op, true);
+                return self.begin(client, host, now, CallKind::General(op), request);
             }
             _ => {
-                self.lease_ends.unwanted(lease);
+                self.lease_checker.record_revoke_request(lease);
                 requests::revoke(lease)
             }
         };
-        self.begin(client, host, now, Asked::Other, request)
+        self.begin(client, host, now, CallKind::Other, request)
     }
 
-    fn begin(&mut self, client: usize, host: usize, call: Micros, asked: Asked, request: Request) -> Call {
+    fn begin(&mut self, client: usize, host: usize, call: Micros, kind: CallKind, request: Request) -> Call {
         self.calls += 1;
         let id = self.calls;
-        let pending = Pending { client, host, call, asked };
+        let pending = Pending { client, host, call, kind };
         self.pending.insert(id, pending);
         Call { id, host, request }
     }
@@ -215,48 +215,48 @@ impl Clients {
     /// The lease of a pending call, if it existed when the call started and has not been revoked.
     pub fn live_lease(&self, id: u64) -> Option<i64> {
         let pending = self.pending.get(&id)?;
-        match pending.asked {
-            Asked::Lease(lease) if self.lease_ends.is_alive_since(lease, nanos(pending.call)) => Some(lease),
+        match pending.kind {
+            CallKind::Lease(lease) if self.lease_checker.is_alive_since(lease, nanos(pending.call)) => Some(lease),
             _ => None,
         }
     }
 
     /// Records a reply. Returns the client, which can start its next call, and whether it got a KV response. Returns
     /// `None` if the call has already timed out.
-    pub fn replied(&mut self, id: u64, reply: &Reply, now: Micros) -> Option<(usize, bool)> {
+    pub fn on_reply(&mut self, id: u64, reply: &Reply, now: Micros) -> Option<(usize, bool)> {
         let pending = self.pending.remove(&id)?;
         let client = pending.client;
-        if let Asked::Lease(id) = pending.asked {
-            if let Some(seconds) = requests::lives(reply) {
-                self.lease_ends.lives(id, nanos(pending.call), seconds);
-                self.lease_ends.exists(id, nanos(now));
-                self.answered += 1;
+        if let CallKind::Lease(id) = pending.kind {
+            if let Some(seconds) = requests::ttl_of(reply) {
+                self.lease_checker.record_ttl(id, nanos(pending.call), seconds);
+                self.lease_checker.record_exists(id, nanos(now));
+                self.completed_count += 1;
             }
             return Some((client, false));
         }
         let Some(response) = requests::response(reply) else {
-            if let (Asked::Key(key, action, _), true) = (&pending.asked, requests::may_be_done(reply)) {
+            if let (CallKind::Key(key, action, _), true) = (&pending.kind, requests::may_have_applied(reply)) {
                 self.record(&pending, *key, *action, None);
             }
             return Some((client, false));
         };
-        let (op, stale) = match &pending.asked {
-            Asked::Key(key, action, op) => {
-                if let Some(answer) = requests::answer(&response) {
+        let (op, stale) = match &pending.kind {
+            CallKind::Key(key, action, op) => {
+                if let Some(answer) = requests::key_response(&response) {
                     self.remember(client, *key, *action, answer);
                     self.record(&pending, *key, *action, Some(Done { at: nanos(now), answer }));
                 }
                 (op, None)
             }
-            Asked::Free(op) => (op, None),
-            Asked::Stale(op) => match reply {
-                Reply::Read(_, life) => (op, Some((pending.host, *life))),
+            CallKind::General(op) => (op, None),
+            CallKind::Stale(op) => match reply {
+                Reply::Read(_, incarnation) => (op, Some((pending.host, *incarnation))),
                 _ => (op, None),
             },
-            Asked::Lease(_) | Asked::Other => return Some((client, false)),
+            CallKind::Lease(_) | CallKind::Other => return Some((client, false)),
         };
-        self.list[client].user.told(op, &response);
-        self.told.push(answers::Call {
+        self.list[client].generator.observe(op, &response);
+        self.completed.push(responses::Call {
             client: client as u32,
             request: op.clone(),
             stale,
@@ -264,14 +264,14 @@ impl Clients {
             ended: nanos(now),
             response,
         });
-        self.answered += 1;
+        self.completed_count += 1;
         Some((client, true))
     }
 
     /// Records a timeout and returns the client. The call's outcome is unknown: it may still take effect.
-    pub fn gave_up(&mut self, id: u64) -> Option<usize> {
+    pub fn on_timeout(&mut self, id: u64) -> Option<usize> {
         let pending = self.pending.remove(&id)?;
-        if let Asked::Key(key, action, _) = pending.asked {
+        if let CallKind::Key(key, action, _) = pending.kind {
             self.record(&pending, key, action, None);
         }
         Some(pending.client)
@@ -280,21 +280,21 @@ impl Clients {
     /// Times out all pending calls.
     pub fn finish(&mut self) {
         for id in self.pending.keys().copied().collect::<Vec<_>>() {
-            self.gave_up(id);
+            self.on_timeout(id);
         }
     }
 
     /// Weakens the history because the cluster may lose acknowledged writes: each write's outcome becomes unknown, and
     /// reads are dropped.
-    pub fn doubt(&mut self) {
+    pub fn mark_outcomes_unknown(&mut self) {
         self.history.retain(|operation| operation.action != Action::Get);
         self.history.iter_mut().for_each(|operation| operation.done = None);
     }
 
     /// Starts a new history on fresh keys, because the cluster may have lost acknowledged writes.
-    pub fn begin_again(&mut self) {
+    pub fn start_new_history(&mut self) {
         self.finish();
-        self.forgotten = std::mem::take(&mut self.history);
+        self.earlier_history = std::mem::take(&mut self.history);
         let count = self.keys.end - self.keys.start;
         self.keys = self.keys.end..self.keys.end + count;
     }
@@ -314,13 +314,13 @@ impl Clients {
         });
     }
 
-    fn remember(&mut self, client: usize, key: Key, action: Action, answer: Answer) {
+    fn remember(&mut self, client: usize, key: Key, action: Action, answer: KeyResponse) {
         let seen = match (action.written(), answer) {
-            (Some(value), Answer::Put { revision } | Answer::Swapped { revision }) => Some(Seen {
+            (Some(value), KeyResponse::Put { revision } | KeyResponse::Swapped { revision }) => Some(Seen {
                 value,
                 mod_revision: revision,
             }),
-            (_, Answer::Got { seen, .. } | Answer::NotSwapped { seen, .. }) => seen,
+            (_, KeyResponse::Got { seen, .. } | KeyResponse::NotSwapped { seen, .. }) => seen,
             _ => None,
         };
         self.list[client].seen.insert(key, seen);

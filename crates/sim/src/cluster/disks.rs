@@ -13,7 +13,7 @@ use world::Disk;
 use world::recovery::uncounted;
 use world::sim::{Fate, SimDisk};
 
-use super::chance::Chance;
+use super::rng::SimRng;
 use super::run::Cluster;
 
 /// The unit that a disk writes atomically.
@@ -23,17 +23,17 @@ const PAGE: usize = 4096;
 const META: std::ops::Range<usize> = 16..80;
 
 /// The Raft state that startup recovers from a data directory.
-pub(super) struct Found {
+pub(super) struct LogState {
     pub hard_state: HardState,
     /// The index and term of the snapshot that precedes `entries`.
     pub before: (u64, u64),
     pub entries: Vec<Entry>,
 }
 
-impl Found {
+impl LogState {
     /// Whether nothing of `before` is lost. The commit index may be lower: the leader sends it again, and no
     /// acknowledgement depends on it.
-    fn is_as_whole_as(&self, before: &Found) -> bool {
+    fn preserves(&self, before: &LogState) -> bool {
         let mut hard_state = self.hard_state;
         if hard_state.commit() <= before.hard_state.commit() {
             hard_state.commit = before.hard_state.commit;
@@ -43,10 +43,10 @@ impl Found {
 }
 
 /// Runs startup on a copy, so that `disk` stays unchanged.
-pub(super) fn found(disk: &SimDisk, config: &Config) -> Result<Found, OpenError> {
+pub(super) fn read_log_state(disk: &SimDisk, config: &Config) -> Result<LogState, OpenError> {
     let copy = copy(disk);
     let start = uncounted(|| bootstrap::open(&copy.dyn_disk(), config, Duration::ZERO, 0))?.start;
-    Ok(Found {
+    Ok(LogState {
         hard_state: start.hard_state,
         before: (start.snapshot.0.0, start.snapshot.1.0),
         entries: start.entries,
@@ -59,34 +59,34 @@ pub(super) fn copy(disk: &SimDisk) -> SimDisk {
 
 impl Cluster {
     /// Cuts the host's power, corrupts one file, and checks what startup would make of it.
-    pub(super) fn damage(&mut self, host: usize, is_misplaced: bool) {
-        if self.hosts[host].life.is_none() {
+    pub(super) fn corrupt_disk(&mut self, host: usize, is_misdirected: bool) {
+        if self.hosts[host].incarnation.is_none() {
             return;
         }
-        self.hosts[host].power_cut(&mut self.chance);
-        self.start_again(host);
+        self.hosts[host].power_cut(&mut self.rng);
+        self.schedule_restart(host);
         let (disk, config) = (self.hosts[host].disk.clone(), self.hosts[host].config.clone());
-        let Ok(before) = found(&disk, &config) else { return };
-        let whole = copy(&disk);
-        let damaged = if is_misplaced {
-            misplace(&disk, &config, &mut self.chance)
+        let Ok(before) = read_log_state(&disk, &config) else { return };
+        let intact = copy(&disk);
+        let corrupted = if is_misdirected {
+            misdirect_write(&disk, &config, &mut self.rng)
         } else {
-            rot(&disk, &config, &mut self.chance)
+            flip_bit(&disk, &config, &mut self.rng)
         };
-        let Some((path, offset)) = damaged else { return };
-        let what = if is_misplaced {
+        let Some((path, offset)) = corrupted else { return };
+        let template = if is_misdirected {
             "loses power, and a write had gone to a wrong place: in its file {}, at {}"
         } else {
             "loses power, and a bit of its disk has flipped: in its file {}, at {}"
         };
-        self.trace.mark(self.now, host, what, [path.0 as u64, offset as u64, 0, 0]);
-        match found(&disk, &config) {
-            Ok(after) if after.is_as_whole_as(&before) => {
+        self.trace.mark(self.now, host, template, [path.0 as u64, offset as u64, 0, 0]);
+        match read_log_state(&disk, &config) {
+            Ok(after) if after.preserves(&before) => {
                 self.reach("damage to a disk did no harm");
-                let segments = wal::segments(&whole.dyn_disk(), &config.wal_dir()).unwrap_or_default();
+                let segments = wal::segments(&intact.dyn_disk(), &config.wal_dir()).unwrap_or_default();
                 if segments.iter().rev().skip(1).any(|old| path.1.ends_with(old.to_string())) {
-                    let content = whole.read_file(&path.1).expect("it was listed");
-                    self.hosts[host].unread_damage.entry(path.1).or_insert(content);
+                    let content = intact.read_file(&path.1).expect("the file was listed");
+                    self.hosts[host].latent_corruption.entry(path.1).or_insert(content);
                 }
             }
             Ok(after) => self.fail(format!(
@@ -99,7 +99,7 @@ impl Cluster {
             )),
             Err(_) => {
                 self.reach("damage to a disk was noticed");
-                self.hosts[host].disk = whole;
+                self.hosts[host].disk = intact;
             }
         }
     }
@@ -108,12 +108,12 @@ impl Cluster {
     /// reads old segments only if it must search for its snapshot, so their corruption can surface late.
     pub(super) fn repair_old_segments(&mut self, host: usize) -> bool {
         let host = &mut self.hosts[host];
-        if host.unread_damage.is_empty() || host.is_dead() || host.is_sick() {
+        if host.latent_corruption.is_empty() || host.is_disk_dead() || host.is_disk_failing() {
             return false;
         }
         host.disk = copy(&host.disk);
         host.heal_disk();
-        for (path, content) in std::mem::take(&mut host.unread_damage) {
+        for (path, content) in std::mem::take(&mut host.latent_corruption) {
             if host.disk.exists(&path).expect("the disk is healthy") {
                 host.disk.install_file(&path, &content).expect("the disk is healthy");
             }
@@ -123,9 +123,9 @@ impl Cluster {
     }
 
     /// Checks that a power cut at this moment would leave a random member's database intact.
-    pub(super) fn look_through_a_database(&mut self) {
-        let host = self.chance.below(self.hosts.len() as u64) as usize;
-        let copy = self.hosts[host].disk.crash(self.chance.number());
+    pub(super) fn check_crashed_database(&mut self) {
+        let host = self.rng.below(self.hosts.len() as u64) as usize;
+        let copy = self.hosts[host].disk.crash(self.rng.next_u64());
         let path = self.hosts[host].config.db_path();
         if !copy.exists(&path).unwrap_or(false) {
             return;
@@ -145,9 +145,9 @@ impl Cluster {
 /// The files in the WAL and snapshot directories that hold data, with their content.
 fn files(disk: &SimDisk, config: &Config) -> Vec<(PathBuf, Vec<u8>)> {
     let mut files = Vec::new();
-    for folder in [config.wal_dir(), config.snap_dir()] {
-        let names = disk.list(&folder).unwrap_or_default();
-        let paths = names.iter().filter(|entry| !entry.is_dir).map(|entry| folder.join(&entry.name));
+    for dir in [config.wal_dir(), config.snap_dir()] {
+        let names = disk.list(&dir).unwrap_or_default();
+        let paths = names.iter().filter(|entry| !entry.is_dir).map(|entry| dir.join(&entry.name));
         files.extend(paths.filter_map(|path| disk.read_used(&path).ok().map(|content| (path, content))));
     }
     files.retain(|(_, content)| content.iter().any(|byte| *byte != 0));
@@ -155,35 +155,35 @@ fn files(disk: &SimDisk, config: &Config) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 /// The length up to and including the last nonzero byte.
-fn used(content: &[u8]) -> usize {
+fn used_len(content: &[u8]) -> usize {
     content.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
 
 /// The corrupted file's number and path, and the offset in it.
-type Place = ((usize, PathBuf), usize);
+type Corruption = ((usize, PathBuf), usize);
 
-fn rot(disk: &SimDisk, config: &Config, chance: &mut Chance) -> Option<Place> {
+fn flip_bit(disk: &SimDisk, config: &Config, rng: &mut SimRng) -> Option<Corruption> {
     let files = files(disk, config);
-    let number = chance.below(files.len().max(1) as u64) as usize;
+    let number = rng.below(files.len().max(1) as u64) as usize;
     let (path, content) = files.get(number)?;
     let offset = if *path == config.db_path() {
-        chance.below(2) as usize * PAGE + META.start + chance.below(META.len() as u64) as usize
+        rng.below(2) as usize * PAGE + META.start + rng.below(META.len() as u64) as usize
     } else {
-        chance.below(used(content) as u64) as usize
+        rng.below(used_len(content) as u64) as usize
     };
-    disk.rot(path, offset as u64, 1 << chance.below(8));
+    disk.flip_bits(path, offset as u64, 1 << rng.below(8));
     Some(((number, path.clone()), offset))
 }
 
 /// Overwrites a sector or page of a WAL segment or snapshot file with one from a random file.
-fn misplace(disk: &SimDisk, config: &Config, chance: &mut Chance) -> Option<Place> {
+fn misdirect_write(disk: &SimDisk, config: &Config, rng: &mut SimRng) -> Option<Corruption> {
     let files = files(disk, config);
-    let from = &files.get(chance.below(files.len().max(1) as u64) as usize)?.1;
-    let number = chance.below(files.len() as u64) as usize;
+    let from = &files.get(rng.below(files.len().max(1) as u64) as usize)?.1;
+    let number = rng.below(files.len() as u64) as usize;
     let (path, content) = files.get(number).filter(|(path, _)| *path != config.db_path())?;
-    let len = chance.pick(&[SECTOR, PAGE]);
-    let sector = |content: &[u8], chance: &mut Chance| chance.below(used(content).div_ceil(len) as u64) as usize * len;
-    let (source, target) = (sector(from, chance), sector(content, chance));
+    let len = rng.pick(&[SECTOR, PAGE]);
+    let sector = |content: &[u8], rng: &mut SimRng| rng.below(used_len(content).div_ceil(len) as u64) as usize * len;
+    let (source, target) = (sector(from, rng), sector(content, rng));
     let written = from.get(source..(source + len).min(from.len()))?;
     // A sector of zeros is indistinguishable from a torn write.
     if written.chunks(SECTOR).any(|sector| sector.iter().all(|byte| *byte == 0)) {
@@ -191,7 +191,7 @@ fn misplace(disk: &SimDisk, config: &Config, chance: &mut Chance) -> Option<Plac
     }
     for (at, (old, new)) in content[target..].iter().zip(written).enumerate() {
         if old != new {
-            disk.rot(path, (target + at) as u64, old ^ new);
+            disk.flip_bits(path, (target + at) as u64, old ^ new);
         }
     }
     Some(((number, path.clone()), target))

@@ -8,13 +8,13 @@ use member::bootstrap::{Config, ExistingCluster};
 use world::sim::{Fault, SimDisk};
 
 use super::Micros;
-use super::chance::Chance;
 use super::disks;
-use super::life::{Life, Stop};
+use super::incarnation::{Incarnation, Stop};
 use super::options::Options;
+use super::rng::SimRng;
 
 /// The wall-clock time at the start of a run.
-const BEGAN_UNIX_MS: u64 = 1_700_000_000_000;
+const START_UNIX_MS: u64 = 1_700_000_000_000;
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -26,19 +26,19 @@ pub struct Host {
     pub config: Config,
     pub disk: SimDisk,
     /// Old WAL segments whose corruption startup has not noticed yet, with their intact content.
-    pub unread_damage: BTreeMap<PathBuf, Vec<u8>>,
-    pub life: Option<Life>,
+    pub latent_corruption: BTreeMap<PathBuf, Vec<u8>>,
+    pub incarnation: Option<Incarnation>,
     /// The number of starts so far.
-    pub lives: u64,
+    pub incarnations: u64,
     /// The virtual time at which the incarnation's monotonic clock reads zero.
-    began: Micros,
+    clock_origin: Micros,
     /// How fast the clock runs, in parts per million. Negative if it is slow.
     drift: i64,
     /// The member handles no event before this time.
     paused_until: Micros,
     /// Whether the monotonic clock stands still during the pause.
-    sleeps: bool,
-    pub slow_log_until: Micros,
+    clock_stopped: bool,
+    pub slow_wal_until: Micros,
     pub slow_apply_until: Micros,
     /// The process was killed, but the host stayed up.
     killed: bool,
@@ -48,21 +48,21 @@ pub struct Host {
 }
 
 impl Host {
-    pub fn new(number: usize, options: &Options, chance: &mut Chance) -> Host {
-        let drift = chance.below(2 * options.drift + 1) as i64 - options.drift as i64;
+    pub fn new(number: usize, options: &Options, rng: &mut SimRng) -> Host {
+        let drift = rng.below(2 * options.drift + 1) as i64 - options.drift as i64;
         Host {
             is_member: number < options.members,
             is_old: options.upgrade_from.is_some(),
             config: config(number, options),
             disk: SimDisk::new(),
-            unread_damage: BTreeMap::new(),
-            life: None,
-            lives: 0,
-            began: 0,
+            latent_corruption: BTreeMap::new(),
+            incarnation: None,
+            incarnations: 0,
+            clock_origin: 0,
             drift,
             paused_until: 0,
-            sleeps: false,
-            slow_log_until: 0,
+            clock_stopped: false,
+            slow_wal_until: 0,
             slow_apply_until: 0,
             killed: false,
             fails_at: None,
@@ -74,21 +74,22 @@ impl Host {
     ///
     /// # Errors
     /// As for [`Incarnation::open`].
-    pub fn start(&mut self, now: Micros, options: &Options, chance: &mut Chance) -> Result<(), Stop> {
-        assert!(self.life.is_none(), "one life at a time");
-        if options.settings_change && self.lives > 0 {
-            self.config.snapshot_count = chance.pick(&[15, 40, 1_000]);
-            self.config.catch_up_entries = chance.pick(&[5, 50, 5_000]);
-            self.config.compaction_batch_limit = chance.pick(&[3, 20, 1_000]);
+    pub fn start(&mut self, now: Micros, options: &Options, rng: &mut SimRng) -> Result<(), Stop> {
+        assert!(self.incarnation.is_none(), "the member is already running");
+        if options.settings_change && self.incarnations > 0 {
+            self.config.snapshot_count = rng.pick(&[15, 40, 1_000]);
+            self.config.catch_up_entries = rng.pick(&[5, 50, 5_000]);
+            self.config.compaction_batch_limit = rng.pick(&[3, 20, 1_000]);
         }
-        let number = self.lives;
-        self.lives += 1;
-        self.wake(now);
-        self.began = now;
+        let number = self.incarnations;
+        self.incarnations += 1;
+        self.resume(now);
+        self.clock_origin = now;
         // The wall clock may have stepped in either direction.
-        let wall = unix_ms(now) + chance.pick(&[0, 0, 0, HOUR_MS]) - chance.pick(&[0, 0, 0, HOUR_MS]);
-        let life = Life::open(self.disk.dyn_disk(), &self.config, number, wall, options.policies, options.planted)?;
-        self.life = Some(life);
+        let wall = unix_ms(now) + rng.pick(&[0, 0, 0, HOUR_MS]) - rng.pick(&[0, 0, 0, HOUR_MS]);
+        let incarnation =
+            Incarnation::open(self.disk.dyn_disk(), &self.config, number, wall, options.policies, options.planted)?;
+        self.incarnation = Some(incarnation);
         // `--force-new-cluster` is needed for one successful start only.
         self.config.force_new_cluster = false;
         Ok(())
@@ -96,37 +97,37 @@ impl Host {
 
     /// The term and index of the last entry that a stopped member would recover at startup. The disk stays unchanged.
     pub fn log_end(&self) -> Option<(u64, u64)> {
-        let found = disks::found(&self.disk, &self.config).ok()?;
-        let (index, term) = found.before;
-        let last = found.entries.last();
+        let state = disks::read_log_state(&self.disk, &self.config).ok()?;
+        let (index, term) = state.before;
+        let last = state.entries.last();
         Some(last.map_or((term, index), |entry| (entry.term.unwrap_or(0), entry.index.unwrap_or(0))))
     }
 
     /// Pauses the member for `duration`. With `clock_stopped`, its monotonic clock pauses too.
-    pub fn pause(&mut self, now: Micros, time: Micros, sleeps: bool) {
-        self.wake(now);
-        self.paused_until = now + time;
-        self.sleeps = sleeps;
-        self.began += if sleeps { time } else { 0 };
+    pub fn pause(&mut self, now: Micros, duration: Micros, clock_stopped: bool) {
+        self.resume(now);
+        self.paused_until = now + duration;
+        self.clock_stopped = clock_stopped;
+        self.clock_origin += if clock_stopped { duration } else { 0 };
     }
 
     /// Ends the current pause, if any.
-    pub fn wake(&mut self, now: Micros) {
-        if std::mem::take(&mut self.sleeps) {
-            self.began -= self.still_paused(now);
+    pub fn resume(&mut self, now: Micros) {
+        if std::mem::take(&mut self.clock_stopped) {
+            self.clock_origin -= self.pause_remaining(now);
         }
         self.paused_until = 0;
     }
 
-    pub fn still_paused(&self, now: Micros) -> Micros {
+    pub fn pause_remaining(&self, now: Micros) -> Micros {
         self.paused_until.saturating_sub(now)
     }
 
     /// The time since the incarnation started, by the host's drifting clock.
     pub fn clock(&self, now: Micros) -> Duration {
-        let passed = (now - self.began) as i64;
+        let elapsed = (now - self.clock_origin) as i64;
         Duration::from_micros(
-            (passed + passed / 1_000_000 * self.drift + passed % 1_000_000 * self.drift / 1_000_000) as u64,
+            (elapsed + elapsed / 1_000_000 * self.drift + elapsed % 1_000_000 * self.drift / 1_000_000) as u64,
         )
     }
 
@@ -136,19 +137,19 @@ impl Host {
     }
 
     /// Whether every disk call fails, as after an injected power cut or kill. That explains the member's exit.
-    pub fn is_dead(&self) -> bool {
+    pub fn is_disk_dead(&self) -> bool {
         use world::Disk;
         self.disk.exists(Path::new("/data")).is_err()
     }
 
     /// Whether the disk may have returned an error that makes the member exit.
-    pub fn is_sick(&self) -> bool {
+    pub fn is_disk_failing(&self) -> bool {
         self.is_full || self.disk.is_off() || self.fails_at.is_some_and(|call| self.disk.calls() >= call)
     }
 
     /// Makes one of the next `calls` disk calls fail with EIO.
-    pub fn fail_within(&mut self, calls: u64, chance: &mut Chance) {
-        let at = self.disk.calls() + 1 + chance.below(calls);
+    pub fn fail_within(&mut self, calls: u64, rng: &mut SimRng) {
+        let at = self.disk.calls() + 1 + rng.below(calls);
         self.disk.fault_at(at, Fault::Errno(world::sim::EIO));
         self.fails_at = Some(self.fails_at.map_or(at, |before| before.min(at)));
     }
@@ -171,31 +172,31 @@ impl Host {
     }
 
     /// Ends an incarnation that a power cut or kill has already hit during a disk call.
-    pub fn bury(&mut self, chance: &mut Chance) {
+    pub fn finish_crash(&mut self, rng: &mut SimRng) {
         self.killed = !self.disk.is_off();
-        self.end(chance);
+        self.terminate(rng);
     }
 
-    pub fn power_cut(&mut self, chance: &mut Chance) {
+    pub fn power_cut(&mut self, rng: &mut SimRng) {
         self.disk.power_off();
-        self.end(chance);
+        self.terminate(rng);
     }
 
     /// Kills the process as SIGKILL does: unsynced writes survive in the page cache.
-    pub fn kill(&mut self, chance: &mut Chance) {
+    pub fn kill(&mut self, rng: &mut SimRng) {
         self.killed = true;
-        self.end(chance);
+        self.terminate(rng);
     }
 
-    fn end(&mut self, chance: &mut Chance) {
+    fn terminate(&mut self, rng: &mut SimRng) {
         let killed = std::mem::replace(&mut self.killed, false) && !self.disk.is_off();
         // Replace the disk first, so that writes by the incarnation's destructors do not reach it.
         self.disk = if killed {
             self.disk.kill()
         } else {
-            self.disk.crash(chance.number())
+            self.disk.crash(rng.next_u64())
         };
-        self.life = None;
+        self.incarnation = None;
         self.disk.clear_faults();
         if !killed {
             // The reboot remounts the file system, which clears I/O errors and the space limit.
@@ -203,7 +204,7 @@ impl Host {
             self.is_full = false;
         }
         self.paused_until = 0;
-        self.sleeps = false;
+        self.clock_stopped = false;
     }
 
     /// Configures this host for a new member that joins a running cluster.
@@ -223,29 +224,29 @@ impl Host {
     /// Removes the member permanently and wipes its disk.
     pub fn clear(&mut self, number: usize) {
         self.disk.power_off();
-        self.life = None;
+        self.incarnation = None;
         self.disk = SimDisk::new();
-        self.unread_damage.clear();
+        self.latent_corruption.clear();
         self.is_member = false;
         self.config.peer_urls = vec![peer_url(number)];
     }
 
     /// Cuts the power, and replaces the disk with an older copy.
-    pub fn put_back(&mut self, copy: SimDisk, chance: &mut Chance) {
-        self.power_cut(chance);
+    pub fn roll_back_disk(&mut self, copy: SimDisk, rng: &mut SimRng) {
+        self.power_cut(rng);
         self.disk = copy;
     }
 
     /// Schedules a power cut or a kill for one of the next `calls` disk calls.
-    pub fn end_within(&mut self, calls: u64, fault: Fault, chance: &mut Chance) {
-        let at = self.disk.calls() + 1 + chance.below(calls);
+    pub fn crash_within(&mut self, calls: u64, fault: Fault, rng: &mut SimRng) {
+        let at = self.disk.calls() + 1 + rng.below(calls);
         self.disk.fault_at(at, fault);
     }
 }
 
 /// The wall-clock time at virtual time `now`.
 pub fn unix_ms(now: Micros) -> u64 {
-    BEGAN_UNIX_MS + now / 1_000
+    START_UNIX_MS + now / 1_000
 }
 
 pub fn peer_url(number: usize) -> String {

@@ -12,30 +12,30 @@ use member::cluster::Version;
 use member::propose::Body;
 use prost::Message;
 
-use super::life::Life;
+use super::incarnation::Incarnation;
 use super::requests::{self, Request};
 use super::run::Cluster;
-use super::trace::NONE;
+use super::trace::NO_HOST;
 
 /// The version of upgraded members. Cached, because it is parsed from a string and needed for every event.
-static NEWEST: LazyLock<Version> = LazyLock::new(Version::server_minor);
+static CURRENT_VERSION: LazyLock<Version> = LazyLock::new(Version::server_minor);
 
 /// The call ID of a request for whose reply no client waits.
-pub(super) const NOBODY: u64 = 0;
+pub(super) const NO_CALLER: u64 = 0;
 
 /// The progress of the run's downgrade.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Downgrade {
     #[default]
-    Wanted,
-    Begun,
+    NotStarted,
+    Started,
     Cancelled,
 }
 
 impl Cluster {
-    pub(super) fn keep_house(&mut self) {
+    pub(super) fn run_housekeeping(&mut self) {
         if self.options.auth_from.is_some_and(|from| self.now > from) {
-            self.switch_authentication_on();
+            self.enable_auth();
         }
         if self.options.upgrade_from.is_some() {
             self.upgrade();
@@ -43,9 +43,9 @@ impl Cluster {
             self.downgrade();
         }
         if self.options.quota > 0 {
-            self.make_room();
+            self.recover_from_nospace();
         }
-        if self.options.prefix_quotas && self.calm_since.is_none() && self.chance.one_in(3) {
+        if self.options.prefix_quotas && self.faults_ended_at.is_none() && self.rng.one_in(3) {
             self.set_prefix_quotas();
         }
     }
@@ -55,11 +55,11 @@ impl Cluster {
         let mut settings = quotas::Settings::default();
         for prefix in ["u/", "u/1", "lease/", "lease/1"] {
             let limits = quotas::Limits {
-                bytes: Some(self.chance.between(8, 80)),
-                keys: Some(self.chance.between(1, 8)),
-                warn: self.chance.one_in(6),
+                bytes: Some(self.rng.between(8, 80)),
+                keys: Some(self.rng.between(1, 8)),
+                warn: self.rng.one_in(6),
             };
-            if !self.chance.one_in(4) {
+            if !self.rng.one_in(4) {
                 settings.0.insert(prefix.into(), limits);
             }
         }
@@ -73,14 +73,16 @@ impl Cluster {
 
     /// Proposes the requests through one random member.
     fn propose(&mut self, requests: Vec<(Body, Vec<u8>)>) {
-        let through = self.chance.below(self.hosts.len() as u64) as usize;
+        let via = self.rng.below(self.hosts.len() as u64) as usize;
         for (body, raw) in requests {
-            self.at(through, None, |life, out| life.request(NOBODY, Request::Propose { body, raw }, out));
+            self.with_member(via, None, |incarnation, out| {
+                incarnation.request(NO_CALLER, Request::Propose { body, raw }, out)
+            });
         }
     }
 
-    fn switch_authentication_on(&mut self) {
-        let Some(auth) = self.newest().map(|life| life.parts.auth.clone()) else {
+    fn enable_auth(&mut self) {
+        let Some(auth) = self.most_advanced().map(|incarnation| incarnation.parts.auth.clone()) else {
             return;
         };
         if auth.is_enabled() {
@@ -97,7 +99,7 @@ impl Cluster {
             role: root(),
         };
         self.trace
-            .mark(self.now, NONE, "authentication is to be switched on", [auth.revision(), 0, 0, 0]);
+            .mark(self.now, NO_HOST, "authentication is to be switched on", [auth.revision(), 0, 0, 0]);
         self.propose(vec![
             (Body::AuthUserAdd, user.encode_to_vec()),
             (Body::AuthRoleAdd, pb::AuthRoleAddRequest { name: root() }.encode_to_vec()),
@@ -109,22 +111,29 @@ impl Cluster {
 
     /// The lowest version of all members, or `None` if one of them is down.
     pub(super) fn lowest_version(&self) -> Option<Version> {
-        let now = *NEWEST;
+        let current = *CURRENT_VERSION;
         let mut members = self.hosts.iter().filter(|host| host.is_member);
-        let is_old = members.try_fold(false, |is_old, host| host.life.as_ref().map(|_| is_old || host.is_old))?;
-        Some(if is_old { Version::new(now.major, now.minor - 1, 0) } else { now })
+        let is_old =
+            members.try_fold(false, |is_old, host| host.incarnation.as_ref().map(|_| is_old || host.is_old))?;
+        Some(if is_old {
+            Version::new(current.major, current.minor - 1, 0)
+        } else {
+            current
+        })
     }
 
     /// Upgrades one member at a time, while all are healthy. The cluster version rises after the last one.
     fn upgrade(&mut self) {
-        if self.options.upgrade_from.is_none_or(|from| self.now < from) || !self.is_complete() {
+        if self.options.upgrade_from.is_none_or(|from| self.now < from) || !self.all_members_ready() {
             return;
         }
         if let Some(host) = self.hosts.iter().position(|host| host.is_member && host.is_old) {
             self.trace.mark(self.now, host, "is upgraded", [0; 4]);
             self.hosts[host].is_old = false;
-            self.leave(host);
-        } else if self.newest().and_then(|life| life.parts.cluster.version()) == Some(Version::server_minor()) {
+            self.restart_cleanly(host);
+        } else if self.most_advanced().and_then(|incarnation| incarnation.parts.cluster.version())
+            == Some(Version::server_minor())
+        {
             self.reach("the cluster's version was raised");
             self.options.upgrade_from = None;
         }
@@ -132,21 +141,21 @@ impl Cluster {
 
     /// Enables a downgrade, and cancels it before any member is replaced.
     fn downgrade(&mut self) {
-        let cluster = self.newest().map(|life| life.parts.cluster.clone());
+        let cluster = self.most_advanced().map(|incarnation| incarnation.parts.cluster.clone());
         let Some((cluster, version)) = cluster.and_then(|cluster| cluster.version().map(|version| (cluster, version)))
         else {
             return;
         };
-        let wanted = match (self.downgrade, cluster.downgrade().enabled) {
-            (Downgrade::Wanted, true) => {
-                self.downgrade = Downgrade::Begun;
+        let target = match (self.downgrade, cluster.downgrade().enabled) {
+            (Downgrade::NotStarted, true) => {
+                self.downgrade = Downgrade::Started;
                 return;
             }
             // The cluster version has not reached the members' version yet.
-            (Downgrade::Wanted, false) if version < Version::server_minor() => return,
-            (Downgrade::Wanted, false) => Some(Version::new(version.major, version.minor - 1, 0)),
-            (Downgrade::Begun, true) => None,
-            (Downgrade::Begun, false) => {
+            (Downgrade::NotStarted, false) if version < Version::server_minor() => return,
+            (Downgrade::NotStarted, false) => Some(Version::new(version.major, version.minor - 1, 0)),
+            (Downgrade::Started, true) => None,
+            (Downgrade::Started, false) => {
                 self.reach("a downgrade was cancelled");
                 self.downgrade = Downgrade::Cancelled;
                 return;
@@ -155,18 +164,25 @@ impl Cluster {
         };
         self.trace.mark(
             self.now,
-            NONE,
+            NO_HOST,
             "a downgrade is to begin or to end: begins {}",
-            [u64::from(wanted.is_some()), 0, 0, 0],
+            [u64::from(target.is_some()), 0, 0, 0],
         );
-        self.propose(vec![(Body::DowngradeInfoSet, member::duties::set_downgrade(wanted))]);
+        self.propose(vec![(Body::DowngradeInfoSet, member::duties::set_downgrade(target))]);
     }
 
     /// Recovers from a NOSPACE alarm: compacts, defragments, and disarms the alarm once the databases have shrunk.
-    fn make_room(&mut self) {
+    fn recover_from_nospace(&mut self) {
         // Use a member's revision: clients may have seen higher ones before a disk rollback.
-        let state = |life: &Life| (life.parts.alarms.list(pb::AlarmType::Nospace), life.parts.store.revision());
-        let Some((alarms, newest)) = self.newest().map(state) else { return };
+        let state = |incarnation: &Incarnation| {
+            (
+                incarnation.parts.alarms.list(pb::AlarmType::Nospace),
+                incarnation.parts.store.revision(),
+            )
+        };
+        let Some((alarms, newest)) = self.most_advanced().map(state) else {
+            return;
+        };
         if alarms.is_empty() {
             if std::mem::take(&mut self.was_full) {
                 self.reach("a full database had room again, and its alarm went");
@@ -183,17 +199,17 @@ impl Cluster {
             self.defragment(host);
         }
         let quota = self.options.quota;
-        let mut lives = self.hosts.iter().filter_map(|host| host.life.as_ref());
-        if lives.any(|life| life.parts.backend.size() * 10 > quota * 8) {
+        let mut running = self.hosts.iter().filter_map(|host| host.incarnation.as_ref());
+        if running.any(|incarnation| incarnation.parts.backend.size() * 10 > quota * 8) {
             return;
         }
-        let off = |alarm: &pb::AlarmMember| pb::AlarmRequest {
+        let disarm = |alarm: &pb::AlarmMember| pb::AlarmRequest {
             action: AlarmAction::Deactivate as i32,
             member_id: alarm.member_id,
             alarm: alarm.alarm,
         };
         self.trace
-            .mark(self.now, NONE, "alarms are to go: {}", [alarms.len() as u64, 0, 0, 0]);
-        self.propose(alarms.iter().map(|alarm| (Body::Alarm, off(alarm).encode_to_vec())).collect());
+            .mark(self.now, NO_HOST, "alarms are to go: {}", [alarms.len() as u64, 0, 0, 0]);
+        self.propose(alarms.iter().map(|alarm| (Body::Alarm, disarm(alarm).encode_to_vec())).collect());
     }
 }

@@ -18,44 +18,45 @@
 //! | `final_checks` | the checks at the end of a run |
 //! | `trace`, `display` | the log hash and recent events; the text of a failure |
 
-mod agenda;
-mod asking;
-mod chance;
+mod calls;
 mod clients;
 mod disks;
+mod display;
+mod events;
 mod faults;
+mod final_checks;
+mod generator;
 mod host;
 mod housekeeping;
-mod judge;
-mod laws;
-mod life;
-mod members;
+mod incarnation;
+mod injected;
+mod invariants;
+mod membership;
 mod network;
 mod observe;
 mod operator;
 mod options;
 mod parts;
 mod peers;
-mod planted;
 mod policies;
 mod replay;
 mod requests;
-mod restoring;
+mod restore;
+mod rng;
 mod run;
-mod story;
 mod trace;
-mod traffic;
-mod users;
+mod transport;
 mod watchers;
 
 use std::collections::BTreeMap;
 
-pub use chance::Chance;
+pub use crate::deprecated::cluster::*;
+pub use generator::RequestGenerator;
+pub use injected::InjectedBug;
 pub use options::{Operations, Options, Settings};
 pub use parts::{PARTS, shrink};
-pub use planted::Planted;
 pub use policies::Policies;
-pub use users::User;
+pub use rng::SimRng;
 use world::recovery::Way;
 
 /// Virtual time since the start of a run, in microseconds.
@@ -104,12 +105,12 @@ impl Report {
         Report {
             log_hash: cluster.trace.hash(),
             events: cluster.trace.lines(),
-            answered: cluster.clients.answered,
+            answered: cluster.clients.completed_count,
             unanswered: history.iter().filter(|operation| operation.done.is_none()).count() as u64,
-            watched: cluster.watchers.iter().map(|watcher| watcher.follower.events).sum(),
-            entries: cluster.laws.last(),
-            terms: cluster.laws.terms() as u64,
-            restarts: cluster.hosts.iter().map(|host| host.lives.saturating_sub(1)).sum(),
+            watched: cluster.watchers.iter().map(|watcher| watcher.checker.events).sum(),
+            entries: cluster.invariants.last_index(),
+            terms: cluster.invariants.terms() as u64,
+            restarts: cluster.hosts.iter().map(|host| host.incarnations.saturating_sub(1)).sum(),
             joined: cluster.joined,
             removed: cluster.removed,
             contradicted: cluster.contradicted,

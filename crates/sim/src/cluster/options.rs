@@ -2,9 +2,9 @@
 
 use member::maintenance::corruption::Kind;
 
-use super::chance::Chance;
-use super::planted::Planted;
+use super::injected::InjectedBug;
 use super::policies::Policies;
+use super::rng::SimRng;
 use super::{Micros, SECOND};
 
 /// The operator's main activity in a run.
@@ -31,7 +31,7 @@ pub struct Settings {
     /// Ends the run at this time, and checks only the clients' histories up to it.
     pub until: Option<Micros>,
     /// The bug to inject.
-    pub planted: Option<Planted>,
+    pub planted: Option<InjectedBug>,
     pub operations: Option<Operations>,
     /// The database quota in bytes.
     pub quota: Option<u64>,
@@ -68,7 +68,7 @@ pub struct Weights {
 pub struct Options {
     pub seed: u64,
     /// The bug to inject.
-    pub planted: Option<Planted>,
+    pub planted: Option<InjectedBug>,
     pub until: Option<Micros>,
     pub members: usize,
     /// The duration of the workload and the faults.
@@ -147,62 +147,62 @@ pub struct Options {
 impl Options {
     /// Draws the options for a seed.
     pub fn of(seed: u64, settings: &Settings) -> Options {
-        let mut chance = Chance::new(seed ^ 0x6f70_7469_6f6e_7321);
-        let c = &mut chance;
-        let drawn = c.pick(&[1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 7]);
+        let mut seeded = SimRng::new(seed ^ 0x6f70_7469_6f6e_7321);
+        let rng = &mut seeded;
+        let drawn = rng.pick(&[1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 7]);
         let members = settings.members.unwrap_or(drawn);
-        let delay = c.pick(&[(50, 800), (500, 5_000), (1_000, 30_000), (1_000, 120_000)]);
-        let drawn = c.between(8, 16) * SECOND;
+        let delay = rng.pick(&[(50, 800), (500, 5_000), (1_000, 30_000), (1_000, 120_000)]);
+        let drawn = rng.between(8, 16) * SECOND;
         let mut options = Options {
             seed,
             planted: settings.planted,
             until: settings.until,
             members,
             busy: settings.seconds.map_or(drawn, |seconds| seconds * SECOND),
-            clients: c.between(2, 6) as u32,
-            keys: c.between(1, 4) as u32,
-            watchers: c.between(1, 3) as usize,
-            think: c.pick(&[(1_000, 20_000), (5_000, 200_000), (50_000, 400_000)]),
-            give_up: c.between(1, 4) * SECOND,
-            lease_percent: c.pick(&[0, 5, 15]),
-            compact_percent: c.pick(&[0, 1, 3]),
-            user_percent: c.pick(&[0, 40, 80]),
+            clients: rng.between(2, 6) as u32,
+            keys: rng.between(1, 4) as u32,
+            watchers: rng.between(1, 3) as usize,
+            think: rng.pick(&[(1_000, 20_000), (5_000, 200_000), (50_000, 400_000)]),
+            give_up: rng.between(1, 4) * SECOND,
+            lease_percent: rng.pick(&[0, 5, 15]),
+            compact_percent: rng.pick(&[0, 1, 3]),
+            user_percent: rng.pick(&[0, 40, 80]),
             has_idle_periods: false,
             is_sparse: false,
             slow_catch_up: false,
-            tick: c.pick(&[50_000, 100_000, 100_000]),
-            election_ticks: c.between(5, 12) as u32,
-            pre_vote: !c.one_in(6),
-            drift: c.pick(&[0, 1_000, 50_000, 200_000]),
+            tick: rng.pick(&[50_000, 100_000, 100_000]),
+            election_ticks: rng.between(5, 12) as u32,
+            pre_vote: !rng.one_in(6),
+            drift: rng.pick(&[0, 1_000, 50_000, 200_000]),
             delay,
-            loss_percent: c.pick(&[0, 0, 1, 5, 15]),
-            twice_percent: c.pick(&[0, 0, 2, 10]),
-            late_permille: c.pick(&[0, 0, 1, 10]),
+            loss_percent: rng.pick(&[0, 0, 1, 5, 15]),
+            twice_percent: rng.pick(&[0, 0, 2, 10]),
+            late_permille: rng.pick(&[0, 0, 1, 10]),
             held_back: false,
             long_delay_permille: 0,
-            in_order: c.one_in(3),
-            log_delay: c.pick(&[(50, 300), (200, 5_000), (1_000, 60_000)]),
-            apply_delay: c.pick(&[(10, 200), (100, 4_000), (1_000, 30_000)]),
-            commit_every: c.pick(&[20_000, 100_000, 100_000, 1_000_000]),
-            snapshot_count: c.pick(&[15, 40, 100, 1_000_000]),
-            catch_up_entries: c.pick(&[5, 50, 5_000]),
-            segment_bytes: c.pick(&[16 << 10, 64 << 10]),
-            compaction_batch: c.pick(&[3, 20, 1_000]),
-            settings_change: c.one_in(3),
-            quota: settings.quota.unwrap_or(c.pick(&[0, 0, 0, 0, 0, 0, 256 << 10])),
+            in_order: rng.one_in(3),
+            log_delay: rng.pick(&[(50, 300), (200, 5_000), (1_000, 60_000)]),
+            apply_delay: rng.pick(&[(10, 200), (100, 4_000), (1_000, 30_000)]),
+            commit_every: rng.pick(&[20_000, 100_000, 100_000, 1_000_000]),
+            snapshot_count: rng.pick(&[15, 40, 100, 1_000_000]),
+            catch_up_entries: rng.pick(&[5, 50, 5_000]),
+            segment_bytes: rng.pick(&[16 << 10, 64 << 10]),
+            compaction_batch: rng.pick(&[3, 20, 1_000]),
+            settings_change: rng.one_in(3),
+            quota: settings.quota.unwrap_or(rng.pick(&[0, 0, 0, 0, 0, 0, 256 << 10])),
             // Derived without the RNG, because an extra draw would change the runs of all other seeds.
             prefix_quotas: seed % 8 == 5,
-            auth_from: c.one_in(6).then(|| c.between(2, 8) * SECOND),
-            downgrade_from: c.one_in(8).then(|| c.between(2, 8) * SECOND),
-            upgrade_from: (members > 1 && c.one_in(8)).then(|| c.between(2, 8) * SECOND),
-            fault_every: c.pick(&[0, 500_000, 1_000_000, 2_000_000, 4_000_000]),
-            weights: Weights::drawn(c),
-            down: c.pick(&[(10_000, 300_000), (100_000, 3_000_000), (2_000_000, 6_000_000)]),
+            auth_from: rng.one_in(6).then(|| rng.between(2, 8) * SECOND),
+            downgrade_from: rng.one_in(8).then(|| rng.between(2, 8) * SECOND),
+            upgrade_from: (members > 1 && rng.one_in(8)).then(|| rng.between(2, 8) * SECOND),
+            fault_every: rng.pick(&[0, 500_000, 1_000_000, 2_000_000, 4_000_000]),
+            weights: Weights::random(rng),
+            down: rng.pick(&[(10_000, 300_000), (100_000, 3_000_000), (2_000_000, 6_000_000)]),
             policies: Policies::PLAIN,
             operations: Operations::None,
             spares: 0,
         };
-        let drawn = c.pick(&[
+        let drawn = rng.pick(&[
             Operations::None,
             Operations::None,
             Operations::ChangeMembers,
@@ -211,39 +211,39 @@ impl Options {
             Operations::ForceNewCluster,
             Operations::Restore,
         ]);
-        options.operate(settings.operations.unwrap_or(drawn));
-        if c.one_in(25) {
+        options.set_operations(settings.operations.unwrap_or(drawn));
+        if rng.one_in(25) {
             options.held_back = true;
             options.late_permille = options.late_permille.max(5);
         }
-        options.policies = Policies::drawn(members, c);
-        if c.one_in(3) || settings.long_delays {
-            options.long_delay_permille = c.pick(&[2, 10, 30]);
+        options.policies = Policies::random(members, rng);
+        if rng.one_in(3) || settings.long_delays {
+            options.long_delay_permille = rng.pick(&[2, 10, 30]);
         }
-        options.vary(settings, c);
+        options.vary(settings, rng);
         for part in &settings.without {
-            options.leave_out(part);
+            options.disable(part);
         }
         options
     }
 
     /// Draws the variants in which the end of the Raft log, an empty store or a new leader's catch-up lasts long enough
     /// to matter.
-    fn vary(&mut self, settings: &Settings, c: &mut Chance) {
-        let mut has = |part: &str, one_in: u64| c.one_in(one_in) && !settings.without.contains(&part);
+    fn vary(&mut self, settings: &Settings, rng: &mut SimRng) {
+        let mut has = |part: &str, one_in: u64| rng.one_in(one_in) && !settings.without.contains(&part);
         (self.has_idle_periods, self.slow_catch_up) = (has("idle", 3), has("slow-catch-up", 4));
         self.is_sparse = has("sparse", 10);
         if has("early-snapshots", if self.has_idle_periods { 2 } else { 6 }) {
-            self.snapshot_count = c.pick(&[0, 0, 0, 2, 7]);
+            self.snapshot_count = rng.pick(&[0, 0, 0, 2, 7]);
         }
         if self.is_sparse {
             (self.keys, self.lease_percent, self.user_percent, self.compact_percent) = (1, 0, 0, 20);
             self.think = (50_000, 400_000);
-            self.policies.corruption_check = Some(c.pick(&[Kind::Full, Kind::Compaction { forced: false }]));
+            self.policies.corruption_check = Some(rng.pick(&[Kind::Full, Kind::Compaction { forced: false }]));
         }
     }
 
-    fn operate(&mut self, operations: Operations) {
+    fn set_operations(&mut self, operations: Operations) {
         match operations {
             // Both need a second member.
             Operations::PutDisksBack | Operations::ForceNewCluster if self.members == 1 => {}
@@ -267,15 +267,15 @@ impl Options {
     }
 
     /// The time within which the cluster must recover after the faults end.
-    pub fn recovery(&self) -> Micros {
+    pub fn recovery_timeout(&self) -> Micros {
         90 * SECOND
     }
 }
 
 impl Weights {
     /// Disables some kinds of fault, so that the others also occur without them.
-    fn drawn(c: &mut Chance) -> Weights {
-        let mut weight = || c.pick(&[0, 1, 1, 4]);
+    fn random(rng: &mut SimRng) -> Weights {
+        let mut weight = || rng.pick(&[0, 1, 1, 4]);
         Weights {
             cut_off: weight(),
             one_way: weight(),

@@ -53,7 +53,7 @@ pub const PARTS: [&str; 44] = [
 ];
 
 impl Options {
-    pub(super) fn leave_out(&mut self, part: &str) {
+    pub(super) fn disable(&mut self, part: &str) {
         let weights = &mut self.weights;
         match part {
             "faults" => (self.fault_every, *weights) = (0, Weights::default()),
@@ -103,41 +103,41 @@ impl Options {
 
 /// How many further seeds each attempt tries. Disabling a part changes all later random draws, so the same failure may
 /// now need another seed.
-const OTHERS: u64 = 25;
+const EXTRA_SEEDS: u64 = 25;
 
 /// Minimizes a failing run: disables every part that the failure does not need, and ends the run as early as possible,
 /// ideally at the first wrong response. Returns the final settings and their failure, which may have another seed.
 pub fn shrink(seed: u64, settings: &Settings, failure: Box<Failure>) -> (Settings, Box<Failure>) {
-    let mut smallest = Smallest {
+    let mut shrinker = Shrinker {
         seed,
         settings: settings.clone(),
         failure,
     };
-    for members in 1..smallest.failure.options.members {
-        if smallest.attempt(|settings| settings.members = Some(members)) {
+    for members in 1..shrinker.failure.options.members {
+        if shrinker.attempt(|settings| settings.members = Some(members)) {
             break;
         }
     }
     for part in PARTS {
-        smallest.attempt(|settings| settings.without.push(part));
+        shrinker.attempt(|settings| settings.without.push(part));
     }
     for seconds in 1..16 {
-        let is_shorter = settings.seconds.is_none_or(|now| seconds < now);
-        if is_shorter && smallest.attempt(|settings| settings.seconds = Some(seconds)) {
+        let is_shorter = settings.seconds.is_none_or(|current| seconds < current);
+        if is_shorter && shrinker.attempt(|settings| settings.seconds = Some(seconds)) {
             break;
         }
     }
-    smallest.cut_short();
-    (smallest.settings, smallest.failure)
+    shrinker.bisect_end_time();
+    (shrinker.settings, shrinker.failure)
 }
 
-struct Smallest {
+struct Shrinker {
     seed: u64,
     settings: Settings,
     failure: Box<Failure>,
 }
 
-impl Smallest {
+impl Shrinker {
     /// Applies `change` and keeps it if a run still fails. Returns false without running if the options stay the same.
     fn attempt(&mut self, change: impl FnOnce(&mut Settings)) -> bool {
         let mut settings = self.settings.clone();
@@ -146,8 +146,8 @@ impl Smallest {
         if options(&settings) == options(&self.settings) {
             return false;
         }
-        let others = if settings.until.is_some() { 0 } else { OTHERS };
-        match (self.seed..=self.seed + others).find_map(|seed| run(seed, &settings).err()) {
+        let extra_seeds = if settings.until.is_some() { 0 } else { EXTRA_SEEDS };
+        match (self.seed..=self.seed + extra_seeds).find_map(|seed| run(seed, &settings).err()) {
             Some(failure) => {
                 (self.seed, self.settings, self.failure) = (failure.options.seed, settings, failure);
                 true
@@ -158,17 +158,17 @@ impl Smallest {
 
     /// Finds the earliest time at which the clients' histories are invalid. That takes a search, because they are
     /// checked only at the end of a run.
-    fn cut_short(&mut self) {
-        let (mut holds, mut fails) = (0, self.failure.at.saturating_sub(1));
+    fn bisect_end_time(&mut self) {
+        let (mut passes, mut fails) = (0, self.failure.at.saturating_sub(1));
         if !self.attempt(|settings| settings.until = Some(fails)) {
             return;
         }
-        while fails > holds + 1 {
-            let middle = holds + (fails - holds) / 2;
+        while fails > passes + 1 {
+            let middle = passes + (fails - passes) / 2;
             if self.attempt(|settings| settings.until = Some(middle)) {
                 fails = middle;
             } else {
-                holds = middle;
+                passes = middle;
             }
         }
     }

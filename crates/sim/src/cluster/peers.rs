@@ -4,26 +4,26 @@
 use api::MemberId;
 use member::lessor::call;
 use member::maintenance::corruption::{self, PeerHash};
-use member::removal::{Probe, ProbeResult, Question, Reception, Step};
+use member::removal::{Probe, ProbeKind, ProbeResult, Reception, Step};
 use member::replicate::Input;
 
 use super::Micros;
-use super::agenda::Event;
-use super::life::{Forward, Life, Work};
-use super::planted::Planted;
+use super::events::Event;
+use super::incarnation::{Forward, Incarnation, Work};
+use super::injected::InjectedBug;
 use super::policies::FastFailover;
 use super::run::Cluster;
 
 impl Cluster {
     /// The member on `to`, if a request from `from` and its response get through.
-    fn reachable(&self, from: usize, to: usize) -> Option<&Life> {
+    fn reachable(&self, from: usize, to: usize) -> Option<&Incarnation> {
         let is_cut = self.network.is_cut(from, to) || self.network.is_cut(to, from);
-        let is_awake = self.hosts[to].still_paused(self.now) == 0;
-        self.hosts[to].life.as_ref().filter(|_| from != to && !is_cut && is_awake)
+        let is_awake = self.hosts[to].pause_remaining(self.now) == 0;
+        self.hosts[to].incarnation.as_ref().filter(|_| from != to && !is_cut && is_awake)
     }
 
     fn latency(&mut self) -> Micros {
-        self.chance.between(self.options.delay.0, self.options.delay.1)
+        self.rng.between(self.options.delay.0, self.options.delay.1)
     }
 
     /// Makes a member's address respond like a `--force-new-cluster` copy, which tells all other members that they were
@@ -32,95 +32,99 @@ impl Cluster {
         let Some(host) = self.options.policies.impostor.filter(|_| self.options.fault_every > 0) else {
             return;
         };
-        if self.calm_since.is_none() && self.impostor.is_none() && self.chance.one_in(6) {
+        if self.faults_ended_at.is_none() && self.impostor.is_none() && self.rng.one_in(6) {
             self.trace
                 .mark(self.now, host, "is replaced by a copy with --force-new-cluster", [0; 4]);
             self.impostor = Some(host);
-            self.cut_off(&[host]);
+            self.partition(&[host]);
         }
     }
 
     /// Some members find that `host` refuses connections, whether or not it is still running.
     pub(super) fn refuse_connections(&mut self, host: usize) {
-        let members = self.places.iter().filter(|(_, at)| **at == host);
+        let members = self.member_hosts.iter().filter(|(_, peer_host)| **peer_host == host);
         let members: Vec<MemberId> = members.map(|(id, _)| MemberId(*id)).collect();
         if self.options.policies.fast_failover == FastFailover::None {
             return;
         }
         for other in (0..self.hosts.len()).filter(|other| *other != host) {
-            let life = self.hosts[other].life.as_ref().map(|life| life.number);
-            let Some(life) = life.filter(|_| !self.chance.one_in(5)) else {
+            let incarnation = self.hosts[other].incarnation.as_ref().map(|incarnation| incarnation.number);
+            let Some(incarnation) = incarnation.filter(|_| !self.rng.one_in(5)) else {
                 continue;
             };
             let after = 2 * self.latency();
             for member in &members {
-                self.plan(after, Event::Work(other, life, Work::Step(Input::PeerGone(*member))));
+                self.schedule(after, Event::Work(other, incarnation, Work::Step(Input::PeerGone(*member))));
             }
         }
     }
 
     /// Updates a member's connections. It runs at each tick, because the real transport keeps dialling all peers.
     pub(super) fn dial_peers(&mut self, host: usize) {
-        let Some(member) = self.hosts[host].life.as_ref().map(|life| life.member) else {
+        let Some(member) = self.hosts[host].incarnation.as_ref().map(|incarnation| incarnation.member) else {
             return;
         };
-        let reception = |(id, at): (&u64, &usize)| {
-            let reception = match self.reachable(host, *at) {
-                _ if self.impostor == Some(*at) && *at != host => Reception::Removed,
-                Some(there) if there.parts.cluster.is_removed(member) => Reception::Removed,
+        let reception = |(id, peer_host): (&u64, &usize)| {
+            let reception = match self.reachable(host, *peer_host) {
+                _ if self.impostor == Some(*peer_host) && *peer_host != host => Reception::Removed,
+                Some(peer) if peer.parts.cluster.is_removed(member) => Reception::Removed,
                 Some(_) => Reception::Accepted,
                 None => return None,
             };
             Some((MemberId(*id), reception))
         };
-        let receptions: Vec<_> = self.places.iter().filter_map(reception).collect();
-        let Some(life) = &mut self.hosts[host].life else { return };
-        life.links.retain(|id, _| receptions.contains(&(*id, Reception::Accepted)));
+        let receptions: Vec<_> = self.member_hosts.iter().filter_map(reception).collect();
+        let Some(incarnation) = &mut self.hosts[host].incarnation else {
+            return;
+        };
+        incarnation.links.retain(|id, _| receptions.contains(&(*id, Reception::Accepted)));
         for (id, reception) in &receptions {
             match reception {
-                Reception::Accepted => drop(life.links.entry(*id).or_insert(life.now)),
-                _ => life.is_doubted = true,
+                Reception::Accepted => drop(incarnation.links.entry(*id).or_insert(incarnation.now)),
+                _ => incarnation.is_claimed_removed = true,
             }
         }
-        if life.is_doubted {
+        if incarnation.is_claimed_removed {
             self.detect_removal(host, &receptions);
         }
     }
 
     fn detect_removal(&mut self, host: usize, receptions: &[(MemberId, Reception)]) {
-        let Some(life) = &mut self.hosts[host].life else { return };
-        let members = life.parts.cluster.members();
-        let had_leader = life.parts.progress.leader_seen_at().is_some();
-        let reported = had_leader && self.options.planted != Some(Planted::FirstClaimBelieved);
+        let Some(incarnation) = &mut self.hosts[host].incarnation else {
+            return;
+        };
+        let members = incarnation.parts.cluster.members();
+        let had_leader = incarnation.parts.progress.leader_seen_at().is_some();
+        let reported = had_leader && self.options.planted != Some(InjectedBug::FirstClaimBelieved);
         for (id, reception) in receptions {
             for url in members
                 .iter()
                 .filter(|member| member.id() == *id)
                 .flat_map(|member| &member.peer_urls)
             {
-                let is_new = life.detector.observe((*id, url.clone()), *reception, reported);
-                life.may_yield |= is_new && *reception == Reception::Removed && !had_leader;
+                let is_new = incarnation.detector.observe((*id, url.clone()), *reception, reported);
+                incarnation.may_yield |= is_new && *reception == Reception::Removed && !had_leader;
             }
         }
-        life.may_yield |= members.iter().filter(|member| !member.is_learner).count() <= 2;
-        if life.is_probing {
+        incarnation.may_yield |= members.iter().filter(|member| !member.is_learner).count() <= 2;
+        if incarnation.is_probing {
             return;
         }
-        let (member, number, may_yield) = (life.member, life.number, life.may_yield);
-        match life.detector.step(life.now, &members, life.leader().1 != 0) {
+        let (member, number, may_yield) = (incarnation.member, incarnation.number, incarnation.may_yield);
+        match incarnation.detector.step(incarnation.now, &members, incarnation.leader().1 != 0) {
             Step::Wait(_) => {}
             Step::Probe(probe) => {
-                life.is_probing = true;
+                incarnation.is_probing = true;
                 let after = 2 * self.latency();
-                self.plan(after, Event::Probe(host, number, probe));
+                self.schedule(after, Event::Probe(host, number, probe));
             }
             Step::Stop(_) if self.was_removed.contains(&member) => {
                 self.reach("a member learned of its removal from its peers");
-                self.goes(host, number);
+                self.schedule_decommission(host, number);
             }
             Step::Stop(_) if may_yield => {
                 self.reach("a member yielded to a forced cluster");
-                self.leave(host);
+                self.restart_cleanly(host);
             }
             Step::Stop(by) => self.fail(format!("m{host} stops as removed, and is not: claimed by {by:?}")),
         }
@@ -128,69 +132,75 @@ impl Cluster {
 
     pub(super) fn probe(&mut self, host: usize, number: u64, probe: &Probe) {
         let result = self.probe_result(host, probe).unwrap_or(ProbeResult::Inconclusive);
-        self.at(host, Some(number), |life, _| {
-            life.is_probing = false;
-            life.detector.probed(life.now, probe, result);
+        self.with_member(host, Some(number), |incarnation, _| {
+            incarnation.is_probing = false;
+            incarnation.detector.probed(incarnation.now, probe, result);
             Ok(())
         });
     }
 
     fn probe_result(&self, host: usize, probe: &Probe) -> Option<ProbeResult> {
-        let at = *self.places.get(&probe.address.0.0)?;
-        let is_impostor = self.impostor == Some(at);
-        let there = if is_impostor {
-            self.hosts[at].life.as_ref()
+        let peer_host = *self.member_hosts.get(&probe.address.0.0)?;
+        let is_impostor = self.impostor == Some(peer_host);
+        let peer = if is_impostor {
+            self.hosts[peer_host].incarnation.as_ref()
         } else {
-            self.reachable(host, at)
+            self.reachable(host, peer_host)
         }?;
         let holds = match probe.question {
-            Question::Identity => return Some(ProbeResult::Identity(Some(there.member))),
-            Question::Serves => is_impostor || there.leader().1 != 0,
-            Question::HasAllData => {
-                let own = self.hosts[host].life.as_ref()?.parts.store.hash_kv(0).ok()?;
-                there.parts.store.hash_kv(own.revision).is_ok_and(|theirs| theirs == own)
+            ProbeKind::Identity => return Some(ProbeResult::Identity(Some(peer.member))),
+            ProbeKind::Serves => is_impostor || peer.leader().1 != 0,
+            ProbeKind::HasAllData => {
+                let own = self.hosts[host].incarnation.as_ref()?.parts.store.hash_kv(0).ok()?;
+                peer.parts.store.hash_kv(own.revision).is_ok_and(|theirs| theirs == own)
             }
         };
         Some(if holds { ProbeResult::Yes } else { ProbeResult::No })
     }
 
     /// Delivers work to a member over the network. A lost request or response ends in its caller's timeout.
-    fn deliver(&mut self, from: usize, to: MemberId, life: Option<u64>, work: Work) -> bool {
-        let at = self.places.get(&to.0).copied().filter(|at| !self.network.is_cut(from, *at));
-        let Some((at, number)) = at.and_then(|at| Some((at, self.hosts[at].life.as_ref()?.number))) else {
+    fn deliver(&mut self, from: usize, to: MemberId, incarnation: Option<u64>, work: Work) -> bool {
+        let peer_host = self
+            .member_hosts
+            .get(&to.0)
+            .copied()
+            .filter(|peer_host| !self.network.is_cut(from, *peer_host));
+        let Some((peer_host, number)) =
+            peer_host.and_then(|peer_host| Some((peer_host, self.hosts[peer_host].incarnation.as_ref()?.number)))
+        else {
             return false;
         };
         let after = self.latency();
-        self.plan(after, Event::Work(at, life.unwrap_or(number), work));
+        self.schedule(after, Event::Work(peer_host, incarnation.unwrap_or(number), work));
         true
     }
 
     pub(super) fn forward(&mut self, host: usize, leader: MemberId, forward: Forward) {
         self.reach("a lease request was forwarded");
         if !self.deliver(host, leader, None, Work::Forwarded(forward)) {
-            let (life, token) = forward.token;
-            self.plan(1_000, Event::Work(host, life, Work::Lease(token, call::Event::Failed)));
+            let (incarnation, token) = forward.token;
+            self.schedule(1_000, Event::Work(host, incarnation, Work::Lease(token, call::Event::Failed)));
         }
     }
 
-    pub(super) fn respond(&mut self, host: usize, forward: Forward, event: call::Event) {
-        let (life, token) = forward.token;
-        self.deliver(host, forward.from, Some(life), Work::Lease(token, event));
+    pub(super) fn respond_to_forward(&mut self, host: usize, forward: Forward, event: call::Event) {
+        let (incarnation, token) = forward.token;
+        self.deliver(host, forward.from, Some(incarnation), Work::Lease(token, event));
     }
 
-    pub(super) fn ask_for_hashes(&mut self, host: usize, life: u64, (round, revision): (u64, i64)) {
+    pub(super) fn request_hashes(&mut self, host: usize, incarnation: u64, (round, revision): (u64, i64)) {
         // Hashing takes a while on a large database.
-        let after = self.latency() + self.chance.pick(&[0, 0, 700_000]);
-        self.plan(after, Event::Hashes(host, life, round, revision));
+        let after = self.latency() + self.rng.pick(&[0, 0, 700_000]);
+        self.schedule(after, Event::Hashes(host, incarnation, round, revision));
     }
 
     pub(super) fn collect_hashes(&mut self, host: usize, number: u64, round: u64, revision: i64) {
-        let Some(life) = &self.hosts[host].life else { return };
+        let Some(incarnation) = &self.hosts[host].incarnation else { return };
         let hash_of = |id: MemberId| {
-            let store = &self.reachable(host, *self.places.get(&id.0)?)?.parts.store;
+            let store = &self.reachable(host, *self.member_hosts.get(&id.0)?)?.parts.store;
             let hash = store.hash_kv(revision).ok()?;
             let compact_revision = match self.options.planted {
-                Some(Planted::CompactionsConfused) => life.parts.store.compact_revision(),
+                Some(InjectedBug::CompactionsConfused) => incarnation.parts.store.compact_revision(),
                 _ => hash.compact_revision,
             };
             Some(PeerHash {
@@ -199,10 +209,15 @@ impl Cluster {
                 revision: store.revision(),
             })
         };
-        let others = life.parts.cluster.members().into_iter().filter(|member| member.id() != life.member);
+        let others = incarnation
+            .parts
+            .cluster
+            .members()
+            .into_iter()
+            .filter(|member| member.id() != incarnation.member);
         let responses =
             corruption::Event::Responses(others.map(|member| (member.id(), hash_of(member.id()))).collect());
         let after = self.latency();
-        self.plan(after, Event::Work(host, number, Work::Check(round, responses)));
+        self.schedule(after, Event::Work(host, number, Work::Check(round, responses)));
     }
 }

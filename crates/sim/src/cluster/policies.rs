@@ -10,7 +10,7 @@ use member::limits::{MAX_UNAPPLIED, REQUEST_TIMEOUT};
 use member::maintenance::compaction::Mode;
 use member::maintenance::corruption::Kind;
 
-use super::chance::Chance;
+use super::rng::SimRng;
 
 /// Which members run with the feature gate `FastFailover`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,23 +62,23 @@ impl Policies {
         }
     }
 
-    pub fn drawn(members: usize, c: &mut Chance) -> Policies {
+    pub fn random(members: usize, rng: &mut SimRng) -> Policies {
         let second = Duration::from_secs(1);
         let by_revision = Mode::Revision {
             keep: 40,
             interval: 2 * second,
         };
         Policies {
-            request_timeout: c.pick(&[REQUEST_TIMEOUT, REQUEST_TIMEOUT, second]),
-            max_unapplied: c.pick(&[MAX_UNAPPLIED, MAX_UNAPPLIED, MAX_UNAPPLIED, 2]),
-            lease_checkpoints: c.one_in(2),
-            strict_reconfig: c.one_in(2),
-            stable_after: c.pick(&[second / 2, second / 2, STABLE_AFTER]),
-            impostor: c.one_in(6).then(|| c.below(members as u64) as usize),
-            compaction: c.pick(&[None, None, None, None, Some(Mode::Periodic(3 * second)), Some(by_revision)]),
-            corruption_check: c.pick(&[None, None, Some(Kind::Full), Some(Kind::Compaction { forced: false })]),
-            auto_defrag: c.one_in(3),
-            fast_failover: match c.below(10) {
+            request_timeout: rng.pick(&[REQUEST_TIMEOUT, REQUEST_TIMEOUT, second]),
+            max_unapplied: rng.pick(&[MAX_UNAPPLIED, MAX_UNAPPLIED, MAX_UNAPPLIED, 2]),
+            lease_checkpoints: rng.one_in(2),
+            strict_reconfig: rng.one_in(2),
+            stable_after: rng.pick(&[second / 2, second / 2, STABLE_AFTER]),
+            impostor: rng.one_in(6).then(|| rng.below(members as u64) as usize),
+            compaction: rng.pick(&[None, None, None, None, Some(Mode::Periodic(3 * second)), Some(by_revision)]),
+            corruption_check: rng.pick(&[None, None, Some(Kind::Full), Some(Kind::Compaction { forced: false })]),
+            auto_defrag: rng.one_in(3),
+            fast_failover: match rng.below(10) {
                 0 => FastFailover::None,
                 1..=3 => FastFailover::Mixed,
                 _ => FastFailover::All,

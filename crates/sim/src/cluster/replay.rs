@@ -13,7 +13,12 @@ use super::run::Cluster;
 
 /// The entries after a snapshot, by etcd's replay, which ignores records up to the snapshot's index. etcd starts at the
 /// last segment whose name's index is not above that; `all_segments` starts at the first instead.
-pub(super) fn as_etcd(disk: &DynDisk, dir: &Path, snapshot: u64, all_segments: bool) -> Result<Vec<Entry>, WalError> {
+pub(super) fn replay_as_etcd(
+    disk: &DynDisk,
+    dir: &Path,
+    snapshot: u64,
+    all_segments: bool,
+) -> Result<Vec<Entry>, WalError> {
     let names = wal::segments(disk, dir)?;
     let first = names.iter().rposition(|name| name.index <= snapshot && !all_segments);
     let mut records = Records::open(disk, dir, &names[first.unwrap_or(0)..])?;
@@ -30,8 +35,8 @@ pub(super) fn as_etcd(disk: &DynDisk, dir: &Path, snapshot: u64, all_segments: b
 
 impl Cluster {
     pub(super) fn check_replay(&mut self, host: usize) {
-        let Some(life) = &self.hosts[host].life else { return };
-        let start = &life.parts.start;
+        let Some(incarnation) = &self.hosts[host].incarnation else { return };
+        let start = &incarnation.parts.start;
         let terms = [start.snapshot.1.0].into_iter().chain(start.entries.iter().map(Entry::term));
         if !terms.is_sorted() {
             return self.fail(format!("m{host} starts with overwritten entries: their terms decrease"));
@@ -42,7 +47,7 @@ impl Cluster {
             let snapshots = wal::valid_snapshots(&disk, &dir)?;
             let newest = snapshots.into_iter().max_by_key(|snapshot| snapshot.index()).unwrap_or_default();
             let ours = wal::read(&disk, &dir, &newest)?.entries;
-            let read = |all_segments| as_etcd(&disk, &dir, newest.index(), all_segments);
+            let read = |all_segments| replay_as_etcd(&disk, &dir, newest.index(), all_segments);
             Ok::<_, WalError>((read(false)? == ours, read(true).is_ok_and(|all| all.len() > ours.len())))
         });
         match compared {

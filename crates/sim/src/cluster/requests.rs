@@ -13,19 +13,19 @@ use mvcc::{MvccError, Store};
 use prost::Message;
 
 use crate::checkers::watches::Event;
-use crate::checkers::{Action, Answer, Expect, Key, Revision, Seen, Value};
+use crate::checkers::{Action, Expect, Key, KeyResponse, Revision, Seen, Value};
 
 /// A request as it arrives at a member.
 #[derive(Clone, Debug)]
 pub enum Request {
     Propose { body: Body, raw: Vec<u8> },
-    Read { what: Op, linearizable: bool },
+    Read { op: Op, linearizable: bool },
     Lease(i64, Query),
 }
 
 impl Request {
     /// The trace line for sending this request.
-    pub fn title(&self) -> &'static str {
+    pub fn trace_template(&self) -> &'static str {
         match self {
             Request::Propose { body: Body::Put, .. } => "will be asked to put: call {} of client {}",
             Request::Propose {
@@ -100,7 +100,7 @@ fn range(key: Key) -> pb::RangeRequest {
 }
 
 /// The KV request for an action.
-pub fn of_action(key: Key, action: Action) -> Op {
+pub fn action_op(key: Key, action: Action) -> Op {
     match action {
         Action::Get => Op::RequestRange(range(key)),
         Action::Put(value) => Op::RequestPut(put(key, value)),
@@ -114,7 +114,7 @@ pub fn of_action(key: Key, action: Action) -> Op {
 }
 
 /// Routes an operation as the server does: writes are proposed, and read-only operations bypass the Raft log.
-pub fn sent(op: &Op, linearizable: bool) -> Request {
+pub fn from_op(op: &Op, linearizable: bool) -> Request {
     let propose = |body, raw| Request::Propose { body, raw };
     match op {
         Op::RequestPut(put) => propose(Body::Put, put.encode_to_vec()),
@@ -123,13 +123,13 @@ pub fn sent(op: &Op, linearizable: bool) -> Request {
             propose(Body::Txn, txn.enter(|txn| txn.encode_to_vec()))
         }
         Op::RequestTxn(_) | Op::RequestRange(_) => Request::Read {
-            what: op.clone(),
+            op: op.clone(),
             linearizable,
         },
     }
 }
 
-pub fn op(request: Op) -> pb::RequestOp {
+pub fn request_op(request: Op) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
@@ -147,8 +147,8 @@ fn swap(key: Key, expect: Expect, value: Value) -> pb::TxnRequest {
             target_union: Some(union),
             ..Default::default()
         }],
-        success: vec![op(Op::RequestPut(put(key, value)))],
-        failure: vec![op(Op::RequestRange(range(key)))],
+        success: vec![request_op(Op::RequestPut(put(key, value)))],
+        failure: vec![request_op(Op::RequestRange(range(key)))],
     }
 }
 
@@ -175,20 +175,22 @@ pub fn compact(revision: Revision, physical: bool) -> Request {
 }
 
 /// Serves a read from the store. The reply is tagged with `incarnation`.
-pub fn read(store: &Store, request: &Request, life: u64) -> Result<Reply, MvccError> {
-    let Request::Read { what, .. } = request else {
+pub fn read(store: &Store, request: &Request, incarnation: u64) -> Result<Reply, MvccError> {
+    let Request::Read { op, .. } = request else {
         return Ok(Reply::NotDone);
     };
-    let answer = match what {
+    let response = match op {
         Op::RequestRange(range) => store
             .range(range)
-            .and_then(|answer| answer.into_message())
+            .and_then(|response| response.into_message())
             .map(OpResponse::ResponseRange),
-        Op::RequestTxn(txn) => txn.enter(|txn| store.txn(txn)).map(|answer| OpResponse::ResponseTxn(answer.into())),
+        Op::RequestTxn(txn) => txn
+            .enter(|txn| store.txn(txn))
+            .map(|response| OpResponse::ResponseTxn(response.into())),
         _ => return Ok(Reply::NotDone),
     };
-    match answer {
-        Ok(answer) => Ok(Reply::Read(answer, life)),
+    match response {
+        Ok(response) => Ok(Reply::Read(response, incarnation)),
         Err(error) if error.api().is_some() => Ok(Reply::NotDone),
         Err(error) => Err(error),
     }
@@ -196,13 +198,13 @@ pub fn read(store: &Store, request: &Request, life: u64) -> Result<Reply, MvccEr
 
 /// Whether a failed write may have taken effect. A write that exceeds the database quota is applied, yet returns an
 /// error.
-pub fn may_be_done(reply: &Reply) -> bool {
+pub fn may_have_applied(reply: &Reply) -> bool {
     matches!(reply, Reply::Unknown)
         || matches!(reply, Reply::Applied(Err(status)) if *status == Status::from(api::Error::NoSpace))
 }
 
 /// The lease's TTL in seconds, if the reply has one.
-pub fn lives(reply: &Reply) -> Option<i64> {
+pub fn ttl_of(reply: &Reply) -> Option<i64> {
     match reply {
         Reply::Renewed(seconds) => Some(*seconds),
         Reply::Applied(Ok(Response::LeaseGrant(grant))) => Some(grant.ttl),
@@ -222,24 +224,24 @@ pub fn response(reply: &Reply) -> Option<OpResponse> {
 }
 
 /// Converts a response for the register checkers. Returns `None` for a failed transaction without a range response.
-pub fn answer(response: &OpResponse) -> Option<Answer> {
-    let revision = crate::checkers::answers::revision(response);
+pub fn key_response(response: &OpResponse) -> Option<KeyResponse> {
+    let revision = crate::checkers::responses::revision(response);
     Some(match response {
-        OpResponse::ResponseRange(range) => Answer::Got {
+        OpResponse::ResponseRange(range) => KeyResponse::Got {
             seen: seen_in(&range.kvs),
             revision,
         },
-        OpResponse::ResponsePut(_) => Answer::Put { revision },
-        OpResponse::ResponseDeleteRange(deleted) => Answer::Deleted {
+        OpResponse::ResponsePut(_) => KeyResponse::Put { revision },
+        OpResponse::ResponseDeleteRange(deleted) => KeyResponse::Deleted {
             seen: seen_in(&deleted.prev_kvs),
             revision,
         },
         OpResponse::ResponseTxn(txn) => txn.enter(|txn| {
             if txn.succeeded {
-                return Some(Answer::Swapped { revision });
+                return Some(KeyResponse::Swapped { revision });
             }
             match txn.responses.first().and_then(|op| op.response.as_ref()) {
-                Some(OpResponse::ResponseRange(range)) => Some(Answer::NotSwapped {
+                Some(OpResponse::ResponseRange(range)) => Some(KeyResponse::NotSwapped {
                     seen: seen_in(&range.kvs),
                     revision,
                 }),

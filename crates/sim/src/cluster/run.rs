@@ -7,56 +7,56 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use api::MemberId;
 use member::replicate::Input;
 
-use super::agenda::{Agenda, Event};
-use super::chance::Chance;
 use super::clients::Clients;
+use super::events::{Event, EventQueue};
 use super::faults::is_vote;
 use super::host::Host;
 use super::housekeeping::Downgrade;
-use super::laws::Laws;
-use super::life::{Actor, Life, Out, Stop};
-use super::members::Change;
+use super::incarnation::{Actor, Incarnation, Output, Stop};
+use super::injected::InjectedBug;
+use super::invariants::Invariants;
+use super::membership::Change;
 use super::network::Network;
-use super::operator::Copies;
+use super::operator::DiskCopies;
 use super::options::Options;
-use super::planted::Planted;
-use super::restoring::Saved;
-use super::trace::{NONE, Trace};
+use super::restore::SavedSnapshot;
+use super::rng::SimRng;
+use super::trace::{NO_HOST, Trace};
 use super::watchers::Watcher;
 use super::{Failure, Micros, Report, SECOND};
 use crate::checkers::timeline::Timeline;
 
-const LOOK: Micros = 200_000;
+const RECOVERY_CHECK_INTERVAL: Micros = 200_000;
 
 pub(super) struct Cluster {
     pub options: Options,
-    pub chance: Chance,
+    pub rng: SimRng,
     pub now: Micros,
-    pub agenda: Agenda,
+    pub queue: EventQueue,
     pub hosts: Vec<Host>,
     /// The host of each member, by member ID.
-    pub places: BTreeMap<u64, usize>,
+    pub member_hosts: BTreeMap<u64, usize>,
     pub network: Network,
     pub clients: Clients,
     pub watchers: Vec<Watcher>,
     /// Each revision's changes, as reported by the first member that applied it.
     pub timeline: Timeline,
-    pub laws: Laws,
+    pub invariants: Invariants,
     pub trace: Trace,
     /// `None` during the fault phase. It moves to the arrival of the last late message, if that comes after recovery.
-    pub calm_since: Option<Micros>,
+    pub faults_ended_at: Option<Micros>,
     /// Clients start no call before this time.
     pub idle_until: Micros,
     /// Per host, whether its member has served a write since the faults ended.
     pub probed: Vec<bool>,
     pub change: Option<Change>,
-    pub copies: Option<Copies>,
-    pub saved: Option<Saved>,
+    pub copies: Option<DiskCopies>,
+    pub saved: Option<SavedSnapshot>,
     pub downgrade: Downgrade,
     /// A NOSPACE alarm was active at the last check.
     pub was_full: bool,
     /// Disks have been rolled back, so acknowledged writes may be lost.
-    pub has_forgotten: bool,
+    pub has_rolled_back: bool,
     /// The host whose address a forced copy has taken.
     pub impostor: Option<usize>,
     /// Members whose removal any member has applied.
@@ -75,13 +75,13 @@ pub(super) fn run(options: Options) -> Result<Report, Box<Failure>> {
     let _ = world::recovery::take_counts();
     let mut cluster = Cluster::new(options);
     let result = catch_unwind(AssertUnwindSafe(|| {
-        cluster.live()?;
+        cluster.simulate()?;
         if cluster.options.until.is_some() {
-            return cluster.judge_so_far();
+            return cluster.check_partial_run();
         }
-        cluster.judge()
+        cluster.check_final_state()
     }));
-    let result = result.unwrap_or_else(|panic| Err(format!("panic: {}", text_of(panic.as_ref()))));
+    let result = result.unwrap_or_else(|panic| Err(format!("panic: {}", panic_message(panic.as_ref()))));
     result.map_err(|what| {
         Box::new(Failure {
             what,
@@ -93,18 +93,16 @@ pub(super) fn run(options: Options) -> Result<Report, Box<Failure>> {
     })
 }
 
-fn text_of(panic: &(dyn Any + Send)) -> &str {
+fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("(no text)")
 }
 
 impl Cluster {
     fn new(options: Options) -> Cluster {
-        let mut chance = Chance::new(options.seed);
-        let hosts = (0..options.hosts())
-            .map(|number| Host::new(number, &options, &mut chance))
-            .collect();
-        let watchers = (0..options.watchers).map(|number| Watcher::new(number, &mut chance)).collect();
+        let mut rng = SimRng::new(options.seed);
+        let hosts = (0..options.hosts()).map(|number| Host::new(number, &options, &mut rng)).collect();
+        let watchers = (0..options.watchers).map(|number| Watcher::new(number, &mut rng)).collect();
         let mut cluster = Cluster {
             hosts,
             network: Network::new(&options),
@@ -117,7 +115,7 @@ impl Cluster {
             saved: None,
             downgrade: Downgrade::default(),
             was_full: false,
-            has_forgotten: false,
+            has_rolled_back: false,
             impostor: None,
             was_removed: BTreeSet::new(),
             joined: 0,
@@ -125,63 +123,63 @@ impl Cluster {
             contradicted: 0,
             reached: BTreeMap::new(),
             options,
-            chance,
+            rng,
             now: 0,
-            agenda: Agenda::default(),
-            places: BTreeMap::new(),
-            laws: Laws::default(),
+            queue: EventQueue::default(),
+            member_hosts: BTreeMap::new(),
+            invariants: Invariants::default(),
             trace: Trace::default(),
-            calm_since: None,
+            faults_ended_at: None,
             idle_until: 0,
             failure: None,
         };
-        if cluster.options.planted == Some(Planted::WatchLate) {
+        if cluster.options.planted == Some(InjectedBug::WatchLate) {
             cluster.watchers.iter_mut().for_each(|watcher| watcher.skips = 1);
         }
-        cluster.plan_all();
+        cluster.schedule_initial_events();
         cluster
     }
 
     /// Schedules the events from which all others follow.
-    fn plan_all(&mut self) {
+    fn schedule_initial_events(&mut self) {
         for host in 0..self.options.members {
-            let after = self.chance.below(200_000);
-            self.plan(after, Event::Start(host));
+            let after = self.rng.below(200_000);
+            self.schedule(after, Event::Start(host));
         }
         for client in 0..self.options.clients as usize {
-            let after = self.chance.below(2 * SECOND);
-            self.plan(after, Event::Client(client));
+            let after = self.rng.below(2 * SECOND);
+            self.schedule(after, Event::Client(client));
         }
         for watcher in 0..self.watchers.len() {
-            self.plan(SECOND, Event::Poll(watcher));
+            self.schedule(SECOND, Event::Poll(watcher));
         }
         if self.options.fault_every > 0 {
-            self.plan(SECOND, Event::Fault);
+            self.schedule(SECOND, Event::Fault);
         }
-        self.plan(SECOND, Event::Operate);
-        self.plan(self.options.busy, Event::Calm);
+        self.schedule(SECOND, Event::Operate);
+        self.schedule(self.options.busy, Event::EndFaults);
     }
 
-    pub fn plan(&mut self, after: Micros, event: Event) {
-        self.agenda.add(self.now + after, event);
+    pub fn schedule(&mut self, after: Micros, event: Event) {
+        self.queue.push(self.now + after, event);
     }
 
     /// Handles events until the cluster has recovered from its faults, or until `options.until`.
-    fn live(&mut self) -> Result<(), String> {
-        while let Some((at, event)) = self.agenda.next() {
+    fn simulate(&mut self) -> Result<(), String> {
+        while let Some((at, event)) = self.queue.pop() {
             if self.options.until.is_some_and(|until| at > until) {
                 return Ok(());
             }
             self.now = at;
-            if let Event::Look = event {
-                if self.is_well() && self.has_heard_all() {
+            if let Event::CheckRecovery = event {
+                if self.has_recovered() && self.late_messages_arrived() {
                     return Ok(());
                 }
-                let since = self.calm_since.unwrap_or(self.now);
-                if self.now > since + self.options.recovery() {
-                    return Err(self.unwell());
+                let since = self.faults_ended_at.unwrap_or(self.now);
+                if self.now > since + self.options.recovery_timeout() {
+                    return Err(self.describe_unrecovered());
                 }
-                self.plan(LOOK, Event::Look);
+                self.schedule(RECOVERY_CHECK_INTERVAL, Event::CheckRecovery);
                 continue;
             }
             self.handle(event);
@@ -194,66 +192,74 @@ impl Cluster {
 
     /// Whether all held-back messages have arrived. If not, each member must serve another write after the last one
     /// has.
-    fn has_heard_all(&mut self) -> bool {
-        let last = std::mem::take(&mut self.network.last_late);
+    fn late_messages_arrived(&mut self) -> bool {
+        let last = std::mem::take(&mut self.network.last_late_arrival);
         if last <= self.now {
             return true;
         }
         self.reach("a cluster was well, and heard messages of minutes ago");
-        self.calm_since = Some(last);
+        self.faults_ended_at = Some(last);
         self.probed.fill(false);
         for host in 0..self.hosts.len() {
-            self.plan(last + SECOND - self.now, Event::Client(self.options.clients as usize + host));
+            self.schedule(last + SECOND - self.now, Event::Client(self.options.clients as usize + host));
         }
         false
     }
 
-    pub fn fail(&mut self, what: String) {
-        self.failure.get_or_insert(what);
+    pub fn fail(&mut self, reason: String) {
+        self.failure.get_or_insert(reason);
     }
 
     fn handle(&mut self, event: Event) {
-        let event = match self.postponed(event) {
+        let event = match self.defer_if_paused(event) {
             Some(event) => event,
             None => return,
         };
         match event {
             Event::Start(host) => self.start(host),
-            Event::Tick(host, life) => self.tick(host, life),
-            Event::Work(host, life, work) => self.at(host, Some(life), |l, out| l.work(work, out)),
-            Event::Message(from, to, message) => self.arrive(from, to, *message),
-            Event::Image(from, life, to, image) => self.image_arrives(from, life, to, *image),
-            Event::Unreachable(host, life, peer) => {
-                self.at(host, Some(life), |l, out| l.step(Input::PeerUnreachable(MemberId(peer)), out));
+            Event::Tick(host, incarnation) => self.tick(host, incarnation),
+            Event::Work(host, incarnation, work) => {
+                self.with_member(host, Some(incarnation), |running, out| running.work(work, out))
             }
-            Event::Unsent(host, life, message) => {
-                self.at(host, Some(life), |l, out| l.step(Input::Unsent(message), out));
+            Event::Message(from, to, message) => self.deliver_message(from, to, *message),
+            Event::Image(from, incarnation, to, image) => self.deliver_image(from, incarnation, to, *image),
+            Event::Unreachable(host, incarnation, peer) => {
+                self.with_member(host, Some(incarnation), |running, out| {
+                    running.step(Input::PeerUnreachable(MemberId(peer)), out)
+                });
             }
-            Event::SnapshotSent(host, life, peer, received) => self.snapshot_sent(host, life, peer, received),
-            Event::Probe(host, life, probe) => self.probe(host, life, &probe),
-            Event::Hashes(host, life, round, revision) => self.collect_hashes(host, life, round, revision),
-            Event::Request(host, id, request) => self.requested(host, id, request),
-            Event::Reply(id, reply) => self.replied(id, &reply),
+            Event::Unsent(host, incarnation, message) => {
+                self.with_member(host, Some(incarnation), |running, out| running.step(Input::Unsent(message), out));
+            }
+            Event::SnapshotSent(host, incarnation, peer, received) => {
+                self.snapshot_sent(host, incarnation, peer, received)
+            }
+            Event::Probe(host, incarnation, probe) => self.probe(host, incarnation, &probe),
+            Event::Hashes(host, incarnation, round, revision) => {
+                self.collect_hashes(host, incarnation, round, revision)
+            }
+            Event::Request(host, id, request) => self.deliver_request(host, id, request),
+            Event::Reply(id, reply) => self.deliver_reply(id, &reply),
             Event::Operate => self.operate(),
-            Event::Gone(host, life) => self.gone(host, life),
+            Event::Decommission(host, incarnation) => self.decommission(host, incarnation),
             Event::Client(client) => self.client(client),
-            Event::GiveUp(id) => self.gave_up(id),
-            Event::Poll(watcher) => self.poll(watcher),
-            Event::Fault => self.fault(),
-            Event::Restart(host, life) => self.restart(host, life),
-            Event::Mend => {
-                self.trace.mark(self.now, NONE, "links and disks are mended", [0; 4]);
-                self.network.mend();
+            Event::CallTimeout(id) => self.time_out_call(id),
+            Event::Poll(watcher) => self.poll_watcher(watcher),
+            Event::Fault => self.inject_fault(),
+            Event::Restart(host, incarnation) => self.restart(host, incarnation),
+            Event::Heal => {
+                self.trace.mark(self.now, NO_HOST, "links and disks are mended", [0; 4]);
+                self.network.heal();
                 self.impostor = None;
                 self.hosts.iter_mut().for_each(Host::free_disk);
             }
-            Event::Calm => self.calm(),
-            Event::Look => {}
+            Event::EndFaults => self.end_faults(),
+            Event::CheckRecovery => {}
         }
     }
 
     /// Reschedules an event for a paused member to the end of its pause. Returns any other event.
-    fn postponed(&mut self, event: Event) -> Option<Event> {
+    fn defer_if_paused(&mut self, event: Event) -> Option<Event> {
         let host = match &event {
             Event::Tick(host, _) | Event::Work(host, ..) | Event::Message(_, host, _) | Event::Request(host, ..) => {
                 *host
@@ -262,92 +268,106 @@ impl Cluster {
             Event::Image(_, _, host, _) | Event::Probe(host, ..) => *host,
             _ => return Some(event),
         };
-        match self.hosts[host].still_paused(self.now) {
+        match self.hosts[host].pause_remaining(self.now) {
             0 => Some(event),
             time => {
-                self.plan(time, event);
+                self.schedule(time, event);
                 None
             }
         }
     }
 
     fn start(&mut self, host: usize) {
-        if self.hosts[host].life.is_some() || !self.hosts[host].is_member {
+        if self.hosts[host].incarnation.is_some() || !self.hosts[host].is_member {
             return;
         }
-        if self.options.fault_every > 0 && self.calm_since.is_none() && self.chance.one_in(8) {
-            let fault = self.chance.pick(&[world::sim::Fault::PowerCut, world::sim::Fault::Kill]);
-            self.hosts[host].end_within(60, fault, &mut self.chance);
+        if self.options.fault_every > 0 && self.faults_ended_at.is_none() && self.rng.one_in(8) {
+            let fault = self.rng.pick(&[world::sim::Fault::PowerCut, world::sim::Fault::Kill]);
+            self.hosts[host].crash_within(60, fault, &mut self.rng);
         }
-        let started = self.hosts[host].start(self.now, &self.options, &mut self.chance);
-        let (life, member) = self.hosts[host].life.as_ref().map_or((0, 0), |life| (life.number, life.member.0));
+        let started = self.hosts[host].start(self.now, &self.options, &mut self.rng);
+        let (incarnation, member) = self.hosts[host]
+            .incarnation
+            .as_ref()
+            .map_or((0, 0), |incarnation| (incarnation.number, incarnation.member.0));
         self.trace.mark(
             self.now,
             host,
             "starts: life {}, and comes up: {y}, as member {x}",
-            [self.hosts[host].lives, u64::from(started.is_ok()), member, 0],
+            [self.hosts[host].incarnations, u64::from(started.is_ok()), member, 0],
         );
         match started {
-            Err(_) if self.repair_old_segments(host) => return self.start_again(host),
-            Err(stop) => return self.ended(host, &stop),
+            Err(_) if self.repair_old_segments(host) => return self.schedule_restart(host),
+            Err(stop) => return self.handle_exit(host, &stop),
             Ok(()) => {}
         }
-        self.places.insert(member, host);
+        self.member_hosts.insert(member, host);
         self.check_replay(host);
-        self.plan(1, Event::Tick(host, life));
-        self.at(host, None, |l, out| {
-            l.begin(out);
+        self.schedule(1, Event::Tick(host, incarnation));
+        self.with_member(host, None, |running, out| {
+            running.begin(out);
             Ok(())
         });
     }
 
-    fn tick(&mut self, host: usize, life: u64) {
-        if self.hosts[host].life.as_ref().is_none_or(|l| l.number != life) {
+    fn tick(&mut self, host: usize, incarnation: u64) {
+        if self.hosts[host]
+            .incarnation
+            .as_ref()
+            .is_none_or(|running| running.number != incarnation)
+        {
             return;
         }
         let after = self.hosts[host].tick(&self.options);
-        self.plan(after, Event::Tick(host, life));
-        self.at(host, Some(life), Life::tick);
+        self.schedule(after, Event::Tick(host, incarnation));
+        self.with_member(host, Some(incarnation), Incarnation::tick);
         self.dial_peers(host);
-        if self.is_turned_away(host) {
-            self.stop_by_operator(host, life);
+        if self.is_rejected_by_peer(host) {
+            self.stop_by_operator(host, incarnation);
         }
     }
 
     /// Runs `action` on the host's member, then checks and dispatches its output. Does nothing if the member is down or
     /// paused, or if `number` names another incarnation.
-    pub fn at(&mut self, host: usize, number: Option<u64>, act: impl FnOnce(&mut Life, &mut Out) -> Result<(), Stop>) {
-        if self.hosts[host].life.is_none() || self.hosts[host].still_paused(self.now) > 0 {
+    pub fn with_member(
+        &mut self,
+        host: usize,
+        number: Option<u64>,
+        action: impl FnOnce(&mut Incarnation, &mut Output) -> Result<(), Stop>,
+    ) {
+        if self.hosts[host].incarnation.is_none() || self.hosts[host].pause_remaining(self.now) > 0 {
             return;
         }
         let clock = self.hosts[host].clock(self.now);
         let lowest = self.lowest_version();
-        let Some(life) = &mut self.hosts[host].life else { return };
-        if number.is_some_and(|number| number != life.number) {
+        let Some(incarnation) = &mut self.hosts[host].incarnation else {
+            return;
+        };
+        if number.is_some_and(|number| number != incarnation.number) {
             return;
         }
-        let mut out = Out::default();
-        life.now = clock;
-        life.lowest = lowest;
-        let result = act(life, &mut out);
-        let number = life.number;
-        let (term, leader) = life.leader();
-        self.timeline.compacted = self.timeline.compacted.max(life.parts.store.compact_revision());
-        if leader != 0 && self.laws.parts(term) {
-            self.clients.doubt();
+        let mut out = Output::default();
+        incarnation.now = clock;
+        incarnation.lowest_version = lowest;
+        let result = action(incarnation, &mut out);
+        let number = incarnation.number;
+        let (term, leader) = incarnation.leader();
+        self.timeline.compacted = self.timeline.compacted.max(incarnation.parts.store.compact_revision());
+        if leader != 0 && self.invariants.is_first_term_after_rollback(term) {
+            self.clients.mark_outcomes_unknown();
         }
-        let is_elected = leader != 0 && !self.laws.has_leader(term);
-        if let Err(what) = self.laws.leader(host, term, leader) {
-            self.fail(what);
+        let is_elected = leader != 0 && !self.invariants.has_leader(term);
+        if let Err(violation) = self.invariants.leader(host, term, leader) {
+            self.fail(violation);
         }
         if is_elected {
             self.slow_catch_up();
-            self.begin_idle_period(self.laws.terms() > 1);
+            self.begin_idle_period(self.invariants.terms() > 1);
         }
-        self.look_at(host, &mut out);
-        self.take(host, number, out);
+        self.check_output(host, &mut out);
+        self.dispatch_output(host, number, out);
         if let Err(stop) = result {
-            self.ended(host, &stop);
+            self.handle_exit(host, &stop);
         }
     }
 
@@ -356,83 +376,85 @@ impl Cluster {
         *self.reached.entry(path).or_default() += 1;
     }
 
-    fn take(&mut self, host: usize, life: u64, out: Out) {
+    fn dispatch_output(&mut self, host: usize, incarnation: u64, out: Output) {
         if out.removed {
-            self.goes(host, life);
+            self.schedule_decommission(host, incarnation);
         }
-        if out.has_snapshotted && self.options.has_idle_periods && self.calm_since.is_none() {
-            let after = self.chance.between(1, 20_000);
-            self.plan(after, Event::Restart(host, life));
+        if out.has_snapshotted && self.options.has_idle_periods && self.faults_ended_at.is_none() {
+            let after = self.rng.between(1, 20_000);
+            self.schedule(after, Event::Restart(host, incarnation));
         }
         for message in out.sends {
             let has_faults = self.options.fault_every > 0 && self.options.weights.kill > 0;
-            if is_vote(&message) && has_faults && self.calm_since.is_none() && self.chance.one_in(6) {
-                self.plan(1, Event::Restart(host, life));
+            if is_vote(&message) && has_faults && self.faults_ended_at.is_none() && self.rng.one_in(6) {
+                self.schedule(1, Event::Restart(host, incarnation));
             }
-            self.send(host, life, message);
+            self.send(host, incarnation, message);
         }
         for (leader, forward) in out.forwards {
             self.forward(host, leader, forward);
         }
-        for (forward, event) in out.forwarded {
-            self.respond(host, forward, event);
+        for (forward, event) in out.forward_responses {
+            self.respond_to_forward(host, forward, event);
         }
         if let Some(request) = out.hash_request {
-            self.ask_for_hashes(host, life, request);
+            self.request_hashes(host, incarnation, request);
         }
         for image in out.images {
-            self.send_image(host, life, image);
+            self.send_image(host, incarnation, image);
         }
         if !out.replies.is_empty()
             && self.options.weights.pause > 0
-            && self.calm_since.is_none()
-            && self.chance.one_in(400)
+            && self.faults_ended_at.is_none()
+            && self.rng.one_in(400)
         {
-            self.pause_after_answer(host);
+            self.pause_after_reply(host);
         }
         for (id, reply) in out.replies {
-            let late = self.chance.between(50, 3_000);
-            self.plan(late, Event::Reply(id, reply));
+            let delay = self.rng.between(50, 3_000);
+            self.schedule(delay, Event::Reply(id, reply));
         }
         for (work, actor) in out.work {
-            let after = self.takes(host, actor);
-            self.plan(after, Event::Work(host, life, work));
+            let after = self.actor_delay(host, actor);
+            self.schedule(after, Event::Work(host, incarnation, work));
         }
     }
 
     /// Draws the time that an actor's next task takes.
-    fn takes(&mut self, host: usize, actor: Actor) -> Micros {
+    fn actor_delay(&mut self, host: usize, actor: Actor) -> Micros {
         let now = self.now;
         let Host {
-            slow_log_until,
+            slow_wal_until,
             slow_apply_until,
             ..
         } = self.hosts[host];
         let (log, apply) = (self.options.log_delay, self.options.apply_delay);
         match actor {
-            Actor::Log if slow_log_until > now => self.chance.between(100_000, 2_500_000),
-            Actor::Log => self.chance.between(log.0, log.1),
-            Actor::Apply if slow_apply_until > now => self.chance.between(50_000, 1_000_000),
-            Actor::Apply => self.chance.between(apply.0, apply.1),
-            Actor::Commit => self
-                .chance
-                .between(self.options.commit_every / 2, self.options.commit_every * 3 / 2),
+            Actor::Log if slow_wal_until > now => self.rng.between(100_000, 2_500_000),
+            Actor::Log => self.rng.between(log.0, log.1),
+            Actor::Apply if slow_apply_until > now => self.rng.between(50_000, 1_000_000),
+            Actor::Apply => self.rng.between(apply.0, apply.1),
+            Actor::Commit => self.rng.between(self.options.commit_every / 2, self.options.commit_every * 3 / 2),
             Actor::Other(time) => time,
         }
     }
 
     /// Handles a member's exit or failed startup. The run fails unless a removal or an injected fault explains it.
-    fn ended(&mut self, host: usize, stop: &Stop) {
-        let place = self.places.iter().find(|(_, at)| **at == host).map(|(member, _)| MemberId(*member));
-        if let Some(member) = place.filter(|member| self.is_removed(*member)) {
-            return self.clear(host, member);
+    fn handle_exit(&mut self, host: usize, stop: &Stop) {
+        let occupant = self
+            .member_hosts
+            .iter()
+            .find(|(_, at)| **at == host)
+            .map(|(member, _)| MemberId(*member));
+        if let Some(member) = occupant.filter(|member| self.is_removed(*member)) {
+            return self.free_host(host, member);
         }
         if stop.0.contains("permanently removed") {
             // The other members will learn of the removal too.
-            return self.start_again(host);
+            return self.schedule_restart(host);
         }
-        if !self.hosts[host].is_dead() {
-            if self.hosts[host].is_sick() {
+        if !self.hosts[host].is_disk_dead() {
+            if self.hosts[host].is_disk_failing() {
                 self.trace.mark(
                     self.now,
                     host,
@@ -441,20 +463,20 @@ impl Cluster {
                 );
                 self.reach("a member ended on an error of its disk");
                 // After a failed directory sync, syncs keep failing until the file system is remounted.
-                if self.calm_since.is_some() || self.chance.one_in(3) {
-                    self.hosts[host].power_cut(&mut self.chance);
+                if self.faults_ended_at.is_some() || self.rng.one_in(3) {
+                    self.hosts[host].power_cut(&mut self.rng);
                 } else {
-                    self.hosts[host].kill(&mut self.chance);
+                    self.hosts[host].kill(&mut self.rng);
                 }
-                return self.start_again(host);
+                return self.schedule_restart(host);
             }
-            if !self.has_forgotten || !stop.is_contradiction() {
+            if !self.has_rolled_back || !stop.is_contradiction() {
                 return self.fail(format!("m{host} stops: {}", stop.0));
             }
             // The member stays down, because an operator must decide which history is valid.
             self.trace.mark(self.now, host, "stops, contradicted by its leader", [0; 4]);
             self.contradicted += 1;
-            self.hosts[host].life = None;
+            self.hosts[host].incarnation = None;
             self.hosts[host].is_member = false;
             return;
         }
@@ -464,14 +486,14 @@ impl Cluster {
             "ends in the middle of a call to its disk: number {}",
             [self.hosts[host].disk.calls(), 0, 0, 0],
         );
-        self.hosts[host].bury(&mut self.chance);
-        self.start_again(host);
+        self.hosts[host].finish_crash(&mut self.rng);
+        self.schedule_restart(host);
     }
 
-    pub fn start_again(&mut self, host: usize) {
+    pub fn schedule_restart(&mut self, host: usize) {
         self.refuse_connections(host);
-        let (least, most) = self.options.down;
-        let after = self.chance.between(least, most);
-        self.plan(after, Event::Start(host));
+        let (min, max) = self.options.down;
+        let after = self.rng.between(min, max);
+        self.schedule(after, Event::Start(host));
     }
 }

@@ -8,10 +8,10 @@ use api::pb::raftpb::MessageType;
 use super::Micros;
 
 /// The host index of a line that concerns the whole cluster or a client.
-pub const NONE: usize = usize::MAX;
+pub const NO_HOST: usize = usize::MAX;
 
 /// The capacity of each list of lines that a failure prints.
-const KEPT: usize = 400;
+const MAX_LINES: usize = 400;
 
 /// One event. It holds only numbers and a static template, and is formatted only if the run fails.
 #[derive(Clone, Copy, Debug)]
@@ -19,7 +19,7 @@ pub struct Line {
     pub at: Micros,
     pub host: usize,
     /// The event's name, optionally followed by a colon and details with placeholders for `numbers`.
-    pub what: &'static str,
+    pub template: &'static str,
     pub numbers: [u64; 4],
 }
 
@@ -36,16 +36,24 @@ pub struct Trace {
 
 impl Trace {
     /// Adds a line. The log hash covers the order and content of all lines.
-    pub fn line(&mut self, at: Micros, host: usize, what: &'static str, numbers: [u64; 4]) {
-        self.count(at, host, what, numbers);
-        keep(&mut self.last, Line { at, host, what, numbers });
+    pub fn line(&mut self, at: Micros, host: usize, template: &'static str, numbers: [u64; 4]) {
+        self.hash_only(at, host, template, numbers);
+        push_bounded(
+            &mut self.last,
+            Line {
+                at,
+                host,
+                template,
+                numbers,
+            },
+        );
     }
 
     /// Adds a frequent event, such as a heartbeat, to the hash without keeping its line.
-    pub fn count(&mut self, at: Micros, host: usize, what: &'static str, numbers: [u64; 4]) {
+    pub fn hash_only(&mut self, at: Micros, host: usize, template: &'static str, numbers: [u64; 4]) {
         self.mix(at);
         self.mix(host as u64);
-        for byte in what.bytes() {
+        for byte in template.bytes() {
             self.hash = (self.hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
         }
         for number in numbers {
@@ -55,11 +63,19 @@ impl Trace {
     }
 
     /// Adds a line for a rare and significant event, and also keeps it among the marked ones.
-    pub fn mark(&mut self, at: Micros, host: usize, what: &'static str, numbers: [u64; 4]) {
-        self.line(at, host, what, numbers);
-        keep(&mut self.marked, Line { at, host, what, numbers });
-        let name = what.split(':').next().unwrap_or(what);
-        *self.happened.entry((host != NONE, name)).or_default() += 1;
+    pub fn mark(&mut self, at: Micros, host: usize, template: &'static str, numbers: [u64; 4]) {
+        self.line(at, host, template, numbers);
+        push_bounded(
+            &mut self.marked,
+            Line {
+                at,
+                host,
+                template,
+                numbers,
+            },
+        );
+        let name = template.split(':').next().unwrap_or(template);
+        *self.happened.entry((host != NO_HOST, name)).or_default() += 1;
     }
 
     fn mix(&mut self, number: u64) {
@@ -78,8 +94,8 @@ impl Trace {
     }
 }
 
-fn keep(list: &mut VecDeque<Line>, line: Line) {
-    if list.len() == KEPT {
+fn push_bounded(list: &mut VecDeque<Line>, line: Line) {
+    if list.len() == MAX_LINES {
         list.pop_front();
     }
     list.push_back(line);
@@ -87,7 +103,7 @@ fn keep(list: &mut VecDeque<Line>, line: Line) {
 
 /// Formats one placeholder. `{}` is decimal, `{y}` yes or no, `{s}` microseconds as seconds, `{x}` hexadecimal, `{m}` a
 /// Raft message type, and `{f}` the sender's host from the lowest byte.
-fn put_number(out: &mut fmt::Formatter<'_>, kind: &str, number: u64) -> fmt::Result {
+fn write_number(out: &mut fmt::Formatter<'_>, kind: &str, number: u64) -> fmt::Result {
     match kind {
         "y" => out.write_str(if number == 0 { "no" } else { "yes" }),
         "s" => write!(out, "{:.3}", number as f64 / 1e6),
@@ -104,14 +120,14 @@ fn put_number(out: &mut fmt::Formatter<'_>, kind: &str, number: u64) -> fmt::Res
 impl fmt::Display for Line {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{:>10.6} s  ", self.at as f64 / 1e6)?;
-        if self.host != NONE {
+        if self.host != NO_HOST {
             write!(out, "m{} ", self.host)?;
         }
-        let mut parts = self.what.split('{');
+        let mut parts = self.template.split('{');
         out.write_str(parts.next().unwrap_or_default())?;
         for (part, number) in parts.zip(self.numbers) {
             let (kind, text) = part.split_once('}').unwrap_or(("", part));
-            put_number(out, kind, number)?;
+            write_number(out, kind, number)?;
             out.write_str(text)?;
         }
         Ok(())

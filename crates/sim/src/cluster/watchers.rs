@@ -12,18 +12,18 @@ use bytes::{Bytes, BytesMut};
 use mvcc::watch::{Polled, WatchStream};
 use prost::Message;
 
-use super::chance::Chance;
-use super::life::Life;
-use super::users;
+use super::generator;
+use super::incarnation::Incarnation;
+use super::rng::SimRng;
 use crate::checkers::Revision;
-use crate::checkers::follow::Follower;
 use crate::checkers::timeline::{Timeline, is_in_range};
+use crate::checkers::watch_stream::WatchChecker;
 
 pub struct Watcher {
     /// The host and incarnation that serve the stream.
-    at: Option<(usize, u64)>,
+    attached_to: Option<(usize, u64)>,
     stream: Option<WatchStream>,
-    pub follower: Follower,
+    pub checker: WatchChecker,
     /// The watcher must list its range before its next watch.
     has_to_list: bool,
     lists: bool,
@@ -32,12 +32,12 @@ pub struct Watcher {
 }
 
 /// Returns all responses that are ready on a stream, after a round trip through their wire encoding.
-pub(super) fn responses(stream: &WatchStream, store: &mvcc::Store) -> Result<Vec<WatchResponse>, String> {
-    let (header, mut answers) = (ResponseHeader::default(), Vec::new());
-    while stream.poll(store, &header, &mut answers).map_err(|error| error.to_string())? == Polled::More {}
-    let decoded = answers.into_iter().map(|answer| {
+pub(super) fn drain_responses(stream: &WatchStream, store: &mvcc::Store) -> Result<Vec<WatchResponse>, String> {
+    let (header, mut responses) = (ResponseHeader::default(), Vec::new());
+    while stream.poll(store, &header, &mut responses).map_err(|error| error.to_string())? == Polled::More {}
+    let decoded = responses.into_iter().map(|response| {
         let mut bytes = BytesMut::new();
-        answer.encode(&header, &mut bytes);
+        response.encode(&header, &mut bytes);
         WatchResponse::decode(bytes.freeze()).map_err(|error| error.to_string())
     });
     decoded.collect()
@@ -45,59 +45,59 @@ pub(super) fn responses(stream: &WatchStream, store: &mvcc::Store) -> Result<Vec
 
 impl Watcher {
     /// Creates a random watcher. Watcher 0 always watches all keys from revision 1.
-    pub fn new(number: usize, chance: &mut Chance) -> Watcher {
+    pub fn new(number: usize, rng: &mut SimRng) -> Watcher {
         let all: (&[u8], &[u8]) = (&[0], &[0]);
         let (key, range_end) = if number == 0 {
             all
         } else {
-            chance.pick(&[all, users::RANGE, (b"k", b"l"), (b"u/1", b""), (b"lease/", b"lease0")])
+            rng.pick(&[all, generator::RANGE, (b"k", b"l"), (b"u/1", b""), (b"lease/", b"lease0")])
         };
-        let mut wants = WatchCreateRequest {
+        let mut create = WatchCreateRequest {
             key: Bytes::from_static(key),
             range_end: Bytes::from_static(range_end),
             start_revision: 1,
             ..Default::default()
         };
         if number > 0 {
-            wants.start_revision = chance.pick(&[0, 1, 1, 20, 60]);
-            wants.prev_kv = chance.one_in(2);
-            wants.progress_notify = chance.one_in(2);
-            wants.filters = match chance.below(6) {
+            create.start_revision = rng.pick(&[0, 1, 1, 20, 60]);
+            create.prev_kv = rng.one_in(2);
+            create.progress_notify = rng.one_in(2);
+            create.filters = match rng.below(6) {
                 0 => vec![FilterType::Noput as i32],
                 1 => vec![FilterType::Nodelete as i32],
                 _ => Vec::new(),
             };
         }
-        let lists = number > 0 && chance.one_in(3);
+        let lists = number > 0 && rng.one_in(3);
         Watcher {
             has_to_list: lists,
             lists,
-            at: None,
+            attached_to: None,
             stream: None,
-            follower: Follower::new(wants),
+            checker: WatchChecker::new(create),
             skips: 0,
         }
     }
 
-    pub fn is_at(&self, host: usize, life: u64) -> bool {
-        self.at == Some((host, life))
+    pub fn is_attached_to(&self, host: usize, incarnation: u64) -> bool {
+        self.attached_to == Some((host, incarnation))
     }
 
     pub fn host(&self) -> Option<usize> {
-        self.at.map(|(host, _)| host)
+        self.attached_to.map(|(host, _)| host)
     }
 
     /// Resumes the watch on this member, after listing the range if that is due.
     ///
     /// # Errors
     /// If the list differs from the timeline.
-    pub fn attach(&mut self, host: usize, life: &Life, timeline: &Timeline) -> Result<(), String> {
-        if self.has_to_list && !self.list(life, timeline)? {
+    pub fn attach(&mut self, host: usize, incarnation: &Incarnation, timeline: &Timeline) -> Result<(), String> {
+        if self.has_to_list && !self.list(incarnation, timeline)? {
             return Ok(());
         }
-        let stream = life.parts.store.watch_hub().open_stream(Arc::new(|| ()));
-        let mut create = self.follower.request();
-        if self.follower.compacted > 0 {
+        let stream = incarnation.parts.store.watch_hub().open_stream(Arc::new(|| ()));
+        let mut create = self.checker.request();
+        if self.checker.compacted > 0 {
             create.start_revision += self.skips;
         }
         let create = RequestUnion::CreateRequest(create);
@@ -105,23 +105,23 @@ impl Watcher {
             request_union: Some(create),
         });
         self.stream = Some(stream);
-        self.at = Some((host, life.number));
+        self.attached_to = Some((host, incarnation.number));
         Ok(())
     }
 
     /// Lists the range in pages at one revision, and makes the watch start after it. Returns false if this member is
     /// behind the watcher.
-    fn list(&mut self, life: &Life, timeline: &Timeline) -> Result<bool, String> {
-        let wants = self.follower.request();
+    fn list(&mut self, incarnation: &Incarnation, timeline: &Timeline) -> Result<bool, String> {
+        let create = self.checker.request();
         let mut request = RangeRequest {
-            key: wants.key.clone(),
-            range_end: wants.range_end.clone(),
+            key: create.key.clone(),
+            range_end: create.range_end.clone(),
             limit: 2,
             ..Default::default()
         };
         let mut found = Vec::new();
         loop {
-            let page = life.parts.store.range(&request).and_then(|answer| answer.into_message());
+            let page = incarnation.parts.store.range(&request).and_then(|response| response.into_message());
             let page = page.map_err(|error| format!("a list: {error}"))?;
             if request.revision == 0 {
                 request.revision = page.header.map_or(0, |header| header.revision);
@@ -133,15 +133,15 @@ impl Watcher {
             }
         }
         let revision = request.revision;
-        if revision + 1 < wants.start_revision {
+        if revision + 1 < create.start_revision {
             return Ok(false);
         }
         let mut state = timeline.state(revision);
-        state.retain(|key, _| is_in_range(key, &wants.key, &wants.range_end));
+        state.retain(|key, _| is_in_range(key, &create.key, &create.range_end));
         if !state.values().eq(&found) {
             return Err(format!("a list at revision {revision} shows {found:?}, and there was {state:?}"));
         }
-        self.follower.begin_at(revision + 1);
+        self.checker.begin_at(revision + 1);
         self.has_to_list = false;
         Ok(true)
     }
@@ -149,13 +149,13 @@ impl Watcher {
     /// Drops the stream, as a lost connection does.
     pub fn detach(&mut self) {
         self.stream = None;
-        self.at = None;
+        self.attached_to = None;
     }
 
     /// Sends a progress request, or triggers a periodic progress notification.
-    pub fn disturb(&self, chance: &mut Chance) {
+    pub fn trigger_progress(&self, rng: &mut SimRng) {
         let Some(stream) = &self.stream else { return };
-        match chance.below(3) {
+        match rng.below(3) {
             0 => stream.handle(WatchRequest {
                 request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})),
             }),
@@ -167,13 +167,13 @@ impl Watcher {
     ///
     /// # Errors
     /// If a response violates etcd's watch guarantees.
-    pub fn poll(&mut self, life: &Life, timeline: &Timeline) -> Result<(), String> {
+    pub fn poll(&mut self, incarnation: &Incarnation, timeline: &Timeline) -> Result<(), String> {
         let Some(stream) = &self.stream else { return Ok(()) };
-        for answer in responses(stream, &life.parts.store)? {
-            self.follower.hear(timeline, &answer).map_err(|fault| fault.to_string())?;
-            if answer.canceled {
-                if answer.compact_revision == 0 {
-                    return Err(format!("a watch was cancelled: {:?}", answer.cancel_reason));
+        for response in drain_responses(stream, &incarnation.parts.store)? {
+            self.checker.observe(timeline, &response).map_err(|fault| fault.to_string())?;
+            if response.canceled {
+                if response.compact_revision == 0 {
+                    return Err(format!("a watch was cancelled: {:?}", response.cancel_reason));
                 }
                 self.has_to_list = self.lists;
                 self.detach();
@@ -187,12 +187,18 @@ impl Watcher {
     ///
     /// # Errors
     /// As for [`Watcher::poll`], or if an event is missing.
-    pub fn finish(&mut self, host: usize, life: &Life, timeline: &Timeline, last: Revision) -> Result<(), String> {
+    pub fn finish(
+        &mut self,
+        host: usize,
+        incarnation: &Incarnation,
+        timeline: &Timeline,
+        last: Revision,
+    ) -> Result<(), String> {
         // A compaction may cancel the first stream.
         for _ in 0..2 {
-            self.attach(host, life, timeline)?;
-            self.poll(life, timeline)?;
+            self.attach(host, incarnation, timeline)?;
+            self.poll(incarnation, timeline)?;
         }
-        self.follower.finish(timeline, last).map_err(|fault| fault.to_string())
+        self.checker.finish(timeline, last).map_err(|fault| fault.to_string())
     }
 }

@@ -3,12 +3,12 @@
 
 use std::collections::HashSet;
 
-use sim::checkers::{Action, Answer, Done, Expect, Key, Nanos, Operation, Revision, Seen, Value};
+use sim::checkers::{Action, Done, Expect, Key, KeyResponse, Nanos, Operation, Revision, Seen, Value};
 
 /// SplitMix64, so that a seed determines a history.
-pub struct Chance(pub u64);
+pub struct Rng(pub u64);
 
-impl Chance {
+impl Rng {
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -32,9 +32,9 @@ pub struct Shape {
     pub clients: u32,
     pub keys: u32,
     /// One in this many operations gets no response.
-    pub unanswered: u64,
+    pub timeout_one_in: u64,
     /// Whether swaps may expect revisions that no response has reported.
-    pub riddles: bool,
+    pub expects_unseen_revisions: bool,
 }
 
 struct Store {
@@ -49,14 +49,14 @@ impl Store {
         self.keys[key] = value.map(|value| Seen { value, mod_revision });
     }
 
-    fn apply(&mut self, key: usize, action: Action) -> Answer {
+    fn apply(&mut self, key: usize, action: Action) -> KeyResponse {
         let seen = self.keys[key];
         match action {
             Action::Put(value) => {
                 self.write(key, Some(value));
-                Answer::Put { revision: self.revision }
+                KeyResponse::Put { revision: self.revision }
             }
-            Action::Get => Answer::Got {
+            Action::Get => KeyResponse::Got {
                 seen,
                 revision: self.revision,
             },
@@ -64,31 +64,31 @@ impl Store {
                 if seen.is_some() {
                     self.write(key, None);
                 }
-                Answer::Deleted {
+                KeyResponse::Deleted {
                     seen,
                     revision: self.revision,
                 }
             }
             Action::Swap { expect, value } => {
-                let fits = match expect {
+                let holds = match expect {
                     Expect::Value(value) => seen.is_some_and(|seen| seen.value == value),
                     Expect::ModRevision(revision) => seen.map_or(0, |seen| seen.mod_revision) == revision,
                 };
-                if !fits {
-                    return Answer::NotSwapped {
+                if !holds {
+                    return KeyResponse::NotSwapped {
                         seen,
                         revision: self.revision,
                     };
                 }
                 self.write(key, Some(value));
-                Answer::Swapped { revision: self.revision }
+                KeyResponse::Swapped { revision: self.revision }
             }
         }
     }
 }
 
 /// A linearizable history. Values are unique unless `values` bounds them.
-pub fn history(chance: &mut Chance, shape: &Shape, values: Option<u64>) -> Vec<Operation> {
+pub fn history(rng: &mut Rng, shape: &Shape, values: Option<u64>) -> Vec<Operation> {
     let mut store = Store {
         keys: vec![None; shape.keys as usize],
         revision: 1,
@@ -97,31 +97,31 @@ pub fn history(chance: &mut Chance, shape: &Shape, values: Option<u64>) -> Vec<O
     // Schedule all operations first, then apply them in the order of their effects.
     let mut plan: Vec<(Nanos, Nanos, Operation)> = Vec::new();
     for number in 0..shape.operations {
-        let client = chance.below(u64::from(shape.clients)) as usize;
-        let call = free_at[client] + chance.below(20);
-        let end = call + 1 + chance.below(60);
-        let is_answered = !chance.one_in(shape.unanswered);
+        let client = rng.below(u64::from(shape.clients)) as usize;
+        let call = free_at[client] + rng.below(20);
+        let end = call + 1 + rng.below(60);
+        let has_response = !rng.one_in(shape.timeout_one_in);
         // An operation without a response may take effect much later.
-        let effect = if is_answered {
-            call + chance.below(end - call + 1)
+        let effect = if has_response {
+            call + rng.below(end - call + 1)
         } else {
-            call + chance.below(400)
+            call + rng.below(400)
         };
         free_at[client] = end + 1;
-        let value = Value(values.map_or(number as u64 + 1, |bound| 1 + chance.below(bound)));
-        let action = match chance.below(8) {
+        let value = Value(values.map_or(number as u64 + 1, |bound| 1 + rng.below(bound)));
+        let action = match rng.below(8) {
             0..3 => Action::Put(value),
             3..6 => Action::Get,
-            6 if chance.one_in(2) => Action::Delete,
+            6 if rng.one_in(2) => Action::Delete,
             _ => Action::Swap {
                 expect: Expect::ModRevision(0),
                 value,
             },
         };
-        let key = Key(chance.below(u64::from(shape.keys)) as u32);
-        let done = is_answered.then_some(Done {
+        let key = Key(rng.below(u64::from(shape.keys)) as u32);
+        let done = has_response.then_some(Done {
             at: end,
-            answer: Answer::Put { revision: 0 },
+            answer: KeyResponse::Put { revision: 0 },
         });
         plan.push((
             effect,
@@ -137,24 +137,24 @@ pub fn history(chance: &mut Chance, shape: &Shape, values: Option<u64>) -> Vec<O
     }
     plan.sort_by_key(|(effect, ..)| *effect);
     let mut operations = Vec::new();
-    let mut told = HashSet::new();
+    let mut reported = HashSet::new();
     for (_, at, mut operation) in plan {
         let key = operation.key.0 as usize;
-        if operation.done.is_none() && chance.one_in(3) {
+        if operation.done.is_none() && rng.one_in(3) {
             operations.push(operation); // It never takes effect.
             continue;
         }
         if let Action::Swap { value, .. } = operation.action {
             let seen = store.keys[key];
             let right = seen.map_or(Expect::ModRevision(0), |seen| {
-                if chance.one_in(2) || !(shape.riddles || told.contains(&seen.mod_revision)) {
+                if rng.one_in(2) || !(shape.expects_unseen_revisions || reported.contains(&seen.mod_revision)) {
                     Expect::Value(seen.value)
                 } else {
                     Expect::ModRevision(seen.mod_revision)
                 }
             });
-            let expect = if chance.one_in(3) {
-                Expect::Value(Value(1 + chance.below(5)))
+            let expect = if rng.one_in(3) {
+                Expect::Value(Value(1 + rng.below(5)))
             } else {
                 right
             };
@@ -162,8 +162,14 @@ pub fn history(chance: &mut Chance, shape: &Shape, values: Option<u64>) -> Vec<O
         }
         let answer = store.apply(key, operation.action);
         operation.done = operation.done.map(|_| Done { at, answer });
-        told.extend(operation.acknowledged());
-        told.extend(operation.answer().and_then(Answer::seen).flatten().map(|seen| seen.mod_revision));
+        reported.extend(operation.acknowledged());
+        reported.extend(
+            operation
+                .response()
+                .and_then(KeyResponse::seen)
+                .flatten()
+                .map(|seen| seen.mod_revision),
+        );
         operations.push(operation);
     }
     operations

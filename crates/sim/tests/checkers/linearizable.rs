@@ -4,25 +4,25 @@ use proptest::prelude::*;
 use sim::checkers::linearizable::{Fault, Violation, check};
 use sim::checkers::register::{Register, State};
 use sim::checkers::search::Model;
-use sim::checkers::{Action, Answer, Done, Expect, Key, Nanos, Operation, Revision, Seen, Value};
+use sim::checkers::{Action, Done, Expect, Key, KeyResponse, Nanos, Operation, Revision, Seen, Value};
 
-use crate::generate::{Chance, Shape, history};
+use crate::generate::{Rng, Shape, history};
 
-pub fn operation(client: u32, call: Nanos, action: Action, done: Option<(Nanos, Answer)>) -> Operation {
+pub fn operation(client: u32, call: Nanos, action: Action, done: Option<(Nanos, KeyResponse)>) -> Operation {
     Operation {
         client,
         key: Key(1),
         call,
         action,
-        done: done.map(|(at, answer)| Done { at, answer }),
+        done: done.map(|(at, response)| Done { at, answer: response }),
     }
 }
 
 pub fn put(client: u32, call: Nanos, at: Nanos, value: u64, revision: Revision) -> Operation {
-    operation(client, call, Action::Put(Value(value)), Some((at, Answer::Put { revision })))
+    operation(client, call, Action::Put(Value(value)), Some((at, KeyResponse::Put { revision })))
 }
 
-fn lost_put(client: u32, call: Nanos, value: u64) -> Operation {
+fn timed_out_put(client: u32, call: Nanos, value: u64) -> Operation {
     operation(client, call, Action::Put(Value(value)), None)
 }
 
@@ -35,7 +35,7 @@ pub fn seen(value: u64, mod_revision: Revision) -> Option<Seen> {
 
 pub fn get(client: u32, call: Nanos, at: Nanos, seen: Option<Seen>) -> Operation {
     let revision = seen.map_or(1, |seen| seen.mod_revision);
-    operation(client, call, Action::Get, Some((at, Answer::Got { seen, revision })))
+    operation(client, call, Action::Get, Some((at, KeyResponse::Got { seen, revision })))
 }
 
 fn violation(operations: &[Operation]) -> Violation {
@@ -46,7 +46,7 @@ fn violation(operations: &[Operation]) -> Violation {
 }
 
 #[test]
-fn concurrent_operations_are_ordered_as_their_answers_ask_for() {
+fn responses_determine_order_of_concurrent_operations() {
     // Both puts overlap both reads; only one order fits.
     let history = [
         put(1, 0, 100, 1, 3),
@@ -66,7 +66,7 @@ fn concurrent_operations_are_ordered_as_their_answers_ask_for() {
 }
 
 #[test]
-fn a_stale_read_is_found_with_the_shortest_beginning() {
+fn stale_read_is_reported_with_shortest_prefix() {
     let mut history = vec![put(1, 0, 10, 1, 2), put(1, 20, 30, 2, 3), get(2, 40, 50, seen(1, 2))];
     let stale = history[2];
     // Later operations must not be part of the counterexample.
@@ -83,7 +83,7 @@ fn a_stale_read_is_found_with_the_shortest_beginning() {
 }
 
 #[test]
-fn a_read_of_two_minds_is_found() {
+fn non_monotonic_reads_are_detected() {
     // The first read sees a concurrent write, and a later read does not.
     let history = [
         put(1, 0, 5, 1, 2),
@@ -95,10 +95,10 @@ fn a_read_of_two_minds_is_found() {
 }
 
 #[test]
-fn an_unanswered_write_may_happen_late_or_never_but_once() {
+fn timed_out_write_takes_effect_at_most_once() {
     let late = [
         put(1, 0, 5, 1, 2),
-        lost_put(2, 10, 2),
+        timed_out_put(2, 10, 2),
         get(3, 20, 30, seen(1, 2)),
         get(3, 400, 410, seen(2, 3)),
     ];
@@ -106,19 +106,19 @@ fn an_unanswered_write_may_happen_late_or_never_but_once() {
     assert!(check(&late[..3]).is_ok());
     // The value returns after being overwritten, so the write took effect twice.
     let twice = [
-        lost_put(2, 10, 2),
+        timed_out_put(2, 10, 2),
         get(3, 20, 30, seen(2, 2)),
         put(1, 40, 50, 3, 3),
         get(3, 60, 70, seen(2, 4)),
     ];
     assert_eq!(violation(&twice).until, 70);
     // A write cannot be seen before it is sent.
-    let early = [get(3, 20, 30, seen(2, 2)), lost_put(2, 40, 2)];
+    let early = [get(3, 20, 30, seen(2, 2)), timed_out_put(2, 40, 2)];
     assert_eq!(violation(&early).until, 30);
 }
 
 #[test]
-fn an_unanswered_delete_explains_absence_once() {
+fn timed_out_delete_explains_one_absence() {
     let delete = operation(2, 10, Action::Delete, None);
     let history = [put(1, 0, 5, 1, 2), delete, get(3, 20, 30, seen(1, 2)), get(3, 40, 50, None)];
     assert!(check(&history).is_ok());
@@ -128,8 +128,8 @@ fn an_unanswered_delete_explains_absence_once() {
 }
 
 #[test]
-fn a_swap_sees_what_it_expected() {
-    let swap = |client, call, at, expect, value, answer| {
+fn swap_result_must_match_its_condition() {
+    let swap = |client, call, at, expect, value, response| {
         operation(
             client,
             call,
@@ -137,12 +137,12 @@ fn a_swap_sees_what_it_expected() {
                 expect,
                 value: Value(value),
             },
-            Some((at, answer)),
+            Some((at, response)),
         )
     };
     let first = put(1, 0, 5, 1, 2);
-    let by_value = swap(2, 10, 20, Expect::Value(Value(1)), 2, Answer::Swapped { revision: 3 });
-    let by_revision = swap(3, 10, 20, Expect::ModRevision(2), 3, Answer::Swapped { revision: 4 });
+    let by_value = swap(2, 10, 20, Expect::Value(Value(1)), 2, KeyResponse::Swapped { revision: 3 });
+    let by_revision = swap(3, 10, 20, Expect::ModRevision(2), 3, KeyResponse::Swapped { revision: 4 });
     assert!(check(&[first, by_value]).is_ok());
     assert!(check(&[first, by_revision]).is_ok());
     // Both swaps cannot have succeeded on the same state.
@@ -153,7 +153,7 @@ fn a_swap_sees_what_it_expected() {
         40,
         Expect::ModRevision(2),
         3,
-        Answer::NotSwapped {
+        KeyResponse::NotSwapped {
             seen: seen(2, 3),
             revision: 3,
         },
@@ -165,7 +165,7 @@ fn a_swap_sees_what_it_expected() {
         40,
         Expect::ModRevision(3),
         3,
-        Answer::NotSwapped {
+        KeyResponse::NotSwapped {
             seen: seen(2, 3),
             revision: 3,
         },
@@ -181,42 +181,46 @@ fn a_swap_sees_what_it_expected() {
         },
         None,
     );
-    assert!(check(&[lost_put(4, 0, 7), chain, get(1, 30, 40, seen(8, 3))]).is_ok());
+    assert!(check(&[timed_out_put(4, 0, 7), chain, get(1, 30, 40, seen(8, 3))]).is_ok());
     assert!(check(&[chain, get(1, 30, 40, seen(8, 3))]).is_err());
 }
 
 #[test]
-fn keys_are_apart() {
+fn keys_are_independent() {
     let mut other = get(2, 40, 50, None);
     other.key = Key(2);
     assert_eq!(check(&[put(1, 0, 5, 1, 2), other]).map(|counts| counts.keys), Ok(2));
 }
 
 /// Tries all orders, without memoization or simplification.
-fn brute_force(state: &State, left: &[Operation]) -> bool {
-    let first_end = left.iter().filter_map(|operation| operation.done.map(|done| done.at)).min();
+fn brute_force(state: &State, remaining: &[Operation]) -> bool {
+    let first_end = remaining.iter().filter_map(|operation| operation.done.map(|done| done.at)).min();
     let Some(first_end) = first_end else { return true };
-    (0..left.len()).filter(|place| left[*place].call <= first_end).any(|place| {
-        let mut rest = left.to_vec();
-        let next = rest.remove(place);
-        Register::default()
-            .step(state, &(next.action, next.answer()))
-            .is_some_and(|after| brute_force(&after, &rest))
-    })
+    (0..remaining.len())
+        .filter(|index| remaining[*index].call <= first_end)
+        .any(|index| {
+            let mut rest = remaining.to_vec();
+            let next = rest.remove(index);
+            Register::default()
+                .step(state, &(next.action, next.response()))
+                .is_some_and(|after| brute_force(&after, &rest))
+        })
 }
 
 /// Changes one random response, which may make the history invalid.
-fn bend(chance: &mut Chance, operations: &mut [Operation]) {
-    let place = chance.below(operations.len() as u64) as usize;
-    let other = operations[chance.below(operations.len() as u64) as usize];
-    let Some(done) = &mut operations[place].done else { return };
-    let shown = other
+fn mutate_response(rng: &mut Rng, operations: &mut [Operation]) {
+    let index = rng.below(operations.len() as u64) as usize;
+    let other = operations[rng.below(operations.len() as u64) as usize];
+    let Some(done) = &mut operations[index].done else { return };
+    let observed = other
         .acknowledged()
         .zip(other.action.written())
         .and_then(|(revision, value)| seen(value.0, revision));
     match &mut done.answer {
-        Answer::Got { seen, .. } | Answer::Deleted { seen, .. } | Answer::NotSwapped { seen, .. } => *seen = shown,
-        Answer::Put { revision } | Answer::Swapped { revision } => *revision += 1,
+        KeyResponse::Got { seen, .. } | KeyResponse::Deleted { seen, .. } | KeyResponse::NotSwapped { seen, .. } => {
+            *seen = observed
+        }
+        KeyResponse::Put { revision } | KeyResponse::Swapped { revision } => *revision += 1,
     }
 }
 
@@ -224,21 +228,21 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(10_000))]
 
     #[test]
-    fn small_histories_are_judged_as_by_brute_force(seed: u64, operations in 2_usize..8,
-        values in prop::option::of(2_u64..5), bent: bool) {
-        let mut chance = Chance(seed);
-        let shape = Shape { operations, clients: 4, keys: 1, unanswered: 4, riddles: true };
-        let mut history = history(&mut chance, &shape, values);
-        if bent {
-            bend(&mut chance, &mut history);
+    fn small_histories_agree_with_brute_force(seed: u64, operations in 2_usize..8,
+        values in prop::option::of(2_u64..5), mutated: bool) {
+        let mut rng = Rng(seed);
+        let shape = Shape { operations, clients: 4, keys: 1, timeout_one_in: 4, expects_unseen_revisions: true };
+        let mut history = history(&mut rng, &shape, values);
+        if mutated {
+            mutate_response(&mut rng, &mut history);
         }
         let expected = brute_force(&State::default(), &history);
-        prop_assert!(bent || expected, "the history was made by a register");
+        prop_assert!(mutated || expected, "a generated history is linearizable");
         match check(&history) {
-            Ok(_) => prop_assert!(expected, "has no order: {history:#?}"),
+            Ok(_) => prop_assert!(expected, "accepted a non-linearizable history: {history:#?}"),
             Err(Fault::GaveUp(key)) => prop_assert!(false, "gave up on {key:?}"),
             Err(Fault::Violation(violation)) => {
-                prop_assert!(!expected, "has an order: {history:#?}\n{violation:?}");
+                prop_assert!(!expected, "rejected a linearizable history: {history:#?}\n{violation:?}");
                 // The reported prefix is not linearizable, but the one without its last response is.
                 let known = |until: Nanos| -> Vec<Operation> {
                     let called = history.iter().filter(|operation| operation.call <= until);
@@ -256,23 +260,23 @@ proptest! {
 /// Checks 100,000 operations of 32 clients on many keys and on few, and 20,000 on one key.
 #[test]
 fn large_histories() {
-    for (keys, unanswered) in [(1000, 50), (16, 50), (1, 2000)] {
+    for (keys, timeout_one_in) in [(1000, 50), (16, 50), (1, 2000)] {
         let operations = if keys == 1 { 20_000 } else { 100_000 };
         let shape = Shape {
             operations,
             clients: 32,
             keys,
-            unanswered,
-            riddles: false,
+            timeout_one_in,
+            expects_unseen_revisions: false,
         };
-        let history = history(&mut Chance(7), &shape, None);
-        let begun = std::time::Instant::now();
+        let history = history(&mut Rng(7), &shape, None);
+        let started = std::time::Instant::now();
         let counts = check(&history).unwrap_or_else(|fault| panic!("{keys} keys: {fault}"));
         println!(
             "{keys} keys: {} operations, {} unanswered, {:?}",
             counts.operations,
             counts.unanswered,
-            begun.elapsed()
+            started.elapsed()
         );
         assert_eq!(counts.operations, operations);
         // A stale read at the end must be detected. With one key that takes half a minute, because the search must rule
@@ -291,12 +295,12 @@ fn large_histories() {
                 .zip(o.action.written())
                 .map(|(revision, value)| (o.key, seen(value.0, revision)))
         });
-        let (key, old) = old.expect("somebody wrote");
+        let (key, old) = old.expect("the history has a write");
         stale.push(Operation {
             key,
             ..get(99, end + 1, end + 2, old)
         });
         assert_eq!(violation(&stale).until, end + 2);
-        println!("  with a stale read: {:?}", begun.elapsed());
+        println!("  with a stale read: {:?}", started.elapsed());
     }
 }

@@ -2,5 +2,5 @@
 
 mod generate;
 mod linearizable;
-mod others;
-mod store;
+mod register_histories;
+mod timeline_histories;

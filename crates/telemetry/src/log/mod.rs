@@ -103,7 +103,7 @@ impl Logger {
         self.log_at(Location::caller(), Level::Warn, message, fields);
     }
 
-    fn log_at(&self, place: &Location<'_>, level: Level, message: &str, fields: &[Field<'_>]) {
+    fn log_at(&self, caller: &Location<'_>, level: Level, message: &str, fields: &[Field<'_>]) {
         if !self.is_on(level) {
             return;
         }
@@ -119,8 +119,8 @@ impl Logger {
             time: now,
             offset_seconds: world::os::local_offset_seconds(seconds),
             logger: self.name,
-            file: place.file(),
-            line: place.line(),
+            file: caller.file(),
+            line: caller.line(),
             message,
             fields,
         };
@@ -166,13 +166,13 @@ pub fn is_on(level: Level) -> bool {
     level as u8 >= LEVEL.load(Ordering::Relaxed)
 }
 
-fn emit(place: &Location<'_>, level: Level, message: &str, fields: &[Field<'_>]) {
+fn emit(caller: &Location<'_>, level: Level, message: &str, fields: &[Field<'_>]) {
     if !is_on(level) {
         return;
     }
     match &*CURRENT.load() {
-        Some(logger) => logger.log_at(place, level, message, fields),
-        None => Logger::preliminary().log_at(place, level, message, fields),
+        Some(logger) => logger.log_at(caller, level, message, fields),
+        None => Logger::preliminary().log_at(caller, level, message, fields),
     }
 }
 
@@ -239,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_what_is_on() {
+    fn only_enabled_levels_are_written() {
         let (sinks, written) = Sinks::memory();
         let logger = Logger::new(Level::Info, Format::Json, sinks);
         logger.debug("not written", &[]);
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_lines_are_sampled() {
+    fn sampling_keeps_the_first_hundred_per_level() {
         let (sinks, written) = Sinks::memory();
         let logger = Logger::new(Level::Debug, Format::Console, sinks);
         for _ in 0..100 {

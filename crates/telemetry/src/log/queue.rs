@@ -52,13 +52,13 @@ impl Queue {
 
     pub fn push(&self, level: Level, line: &[u8]) {
         let mut state = self.0.state.lock();
-        let is_last = level > Level::Error;
-        if state.bytes >= if is_last { QUEUE_BYTES / 16 } else { QUEUE_BYTES } {
+        let is_fatal = level > Level::Error;
+        if state.bytes >= if is_fatal { QUEUE_BYTES / 16 } else { QUEUE_BYTES } {
             // A slow output would not reach a fatal line in time, so that line displaces the backlog.
-            let dropped = if is_last { state.lines.len() as u64 } else { 1 };
+            let dropped = if is_fatal { state.lines.len() as u64 } else { 1 };
             state.dropped += dropped;
             DROPPED.fetch_add(dropped, Ordering::Relaxed);
-            if !is_last {
+            if !is_fatal {
                 return;
             }
             let freed: usize = state.lines.drain(..).map(|(_, line)| line.len()).sum();

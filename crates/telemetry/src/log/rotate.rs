@@ -41,8 +41,8 @@ impl Rotation {
     /// # Errors
     /// The text is not a JSON object, or a value has the wrong type.
     pub fn parse(json: &str) -> serde_json::Result<Rotation> {
-        let given: serde_json::Map<String, serde_json::Value> = serde_json::from_str(json)?;
-        let lower = given.into_iter().map(|(name, value)| (name.to_lowercase(), value)).collect();
+        let fields: serde_json::Map<String, serde_json::Value> = serde_json::from_str(json)?;
+        let lower = fields.into_iter().map(|(name, value)| (name.to_lowercase(), value)).collect();
         serde_json::from_value(serde_json::Value::Object(lower))
     }
 
@@ -52,8 +52,8 @@ impl Rotation {
     /// As [`Rotation::parse`], or a field is unknown.
     pub fn parse_strict(json: &str) -> serde_json::Result<Rotation> {
         const NAMES: &[&str] = &["maxsize", "maxage", "maxbackups", "localtime", "compress"];
-        let given: serde_json::Map<String, serde_json::Value> = serde_json::from_str(json)?;
-        match given.keys().find(|name| !NAMES.contains(&&*name.to_lowercase())) {
+        let fields: serde_json::Map<String, serde_json::Value> = serde_json::from_str(json)?;
+        match fields.keys().find(|name| !NAMES.contains(&&*name.to_lowercase())) {
             Some(name) => Err(serde::de::Error::unknown_field(name, NAMES)),
             None => Rotation::parse(json),
         }
@@ -69,11 +69,11 @@ impl Rotation {
         // Names differ by milliseconds, and one batch of lines can fill several files.
         while ["", ".gz"]
             .iter()
-            .any(|end| with_suffix(&stamped(path, now, self.localtime), end).exists())
+            .any(|end| with_suffix(&backup_path(path, now, self.localtime), end).exists())
         {
             now += Duration::from_millis(1);
         }
-        let (full, old) = (std::fs::metadata(path)?, stamped(path, now, self.localtime));
+        let (full, old) = (std::fs::metadata(path)?, backup_path(path, now, self.localtime));
         match std::fs::rename(path, &old) {
             // The file is a mount point and cannot be renamed, so copy and truncate it.
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
@@ -88,7 +88,7 @@ impl Rotation {
         // Best effort: the next rotation retries whatever fails now.
         let _ = std::thread::Builder::new()
             .name("log-rotation".to_owned())
-            .spawn(move || tidy(&path, self, now));
+            .spawn(move || clean_up(&path, self, now));
         Ok(())
     }
 
@@ -138,16 +138,17 @@ pub(super) fn append_to(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).open(path)
 }
 
-fn create_like(path: &Path, model: &std::fs::Metadata) -> io::Result<File> {
+fn create_like(path: &Path, template: &std::fs::Metadata) -> io::Result<File> {
     let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
     // Only root can set the owner, and only a member of a group can set that group. Some file systems have no modes.
-    let _ = fchown(&file, Some(model.uid()), Some(model.gid())).or_else(|_| fchown(&file, None, Some(model.gid())));
-    let _ = file.set_permissions(model.permissions());
+    let _ = fchown(&file, Some(template.uid()), Some(template.gid()))
+        .or_else(|_| fchown(&file, None, Some(template.gid())));
+    let _ = file.set_permissions(template.permissions());
     Ok(file)
 }
 
 /// The parts of a rotated file's name before and after the timestamp.
-fn around(path: &Path) -> (String, String) {
+fn name_parts(path: &Path) -> (String, String) {
     let text = |part: Option<&OsStr>| part.map_or_else(String::new, |part| part.to_string_lossy().into_owned());
     let extension = path
         .extension()
@@ -163,14 +164,14 @@ fn stamp(now: SystemTime, local: bool) -> String {
     text.replace(':', "-")
 }
 
-fn stamped(path: &Path, now: SystemTime, local: bool) -> PathBuf {
-    let (before, behind) = around(path);
-    path.with_file_name(format!("{before}{}{behind}", stamp(now, local)))
+fn backup_path(path: &Path, now: SystemTime, local: bool) -> PathBuf {
+    let (prefix, extension) = name_parts(path);
+    path.with_file_name(format!("{prefix}{}{extension}", stamp(now, local)))
 }
 
 /// The rotated files of `path` with their timestamps, newest first.
 fn old_files(path: &Path) -> Vec<(String, PathBuf)> {
-    let (before, behind) = around(path);
+    let (prefix, extension) = name_parts(path);
     let directory = path
         .parent()
         .filter(|parent| !parent.as_os_str().is_empty())
@@ -182,8 +183,8 @@ fn old_files(path: &Path) -> Vec<(String, PathBuf)> {
             let stamp = name
                 .strip_suffix(".gz")
                 .unwrap_or(&name)
-                .strip_prefix(&before)?
-                .strip_suffix(&behind)?;
+                .strip_prefix(&prefix)?
+                .strip_suffix(&extension)?;
             (stamp.len() == STAMP_LEN && stamp.as_bytes()[10] == b'T').then(|| (stamp.to_owned(), entry.path()))
         })
         .collect();
@@ -192,11 +193,11 @@ fn old_files(path: &Path) -> Vec<(String, PathBuf)> {
 }
 
 /// Deletes rotated files beyond `maxbackups` or `maxage`, and compresses the rest if `compress` is set.
-fn tidy(path: &Path, rotation: Rotation, now: SystemTime) {
+fn clean_up(path: &Path, rotation: Rotation, now: SystemTime) {
     // Two threads that compress the same file can delete both the file and its archive.
     static ONE_AT_A_TIME: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
-    let _turn = ONE_AT_A_TIME.lock();
-    let most = if rotation.maxbackups == 0 {
+    let _guard = ONE_AT_A_TIME.lock();
+    let max_backups = if rotation.maxbackups == 0 {
         usize::MAX
     } else {
         rotation.maxbackups
@@ -206,12 +207,12 @@ fn tidy(path: &Path, rotation: Rotation, now: SystemTime) {
         .checked_sub(age)
         .filter(|_| rotation.maxage > 0)
         .map(|oldest| stamp(oldest, rotation.localtime));
-    for (place, (stamp, file)) in old_files(path).into_iter().enumerate() {
+    for (index, (stamp, file)) in old_files(path).into_iter().enumerate() {
         let expired = oldest.as_ref().is_some_and(|oldest| stamp < *oldest);
-        let _ = if place >= most || expired {
+        let _ = if index >= max_backups || expired {
             std::fs::remove_file(&file)
         } else if rotation.compress && file.extension() != Some(OsStr::new("gz")) {
-            pack(&file)
+            compress(&file)
         } else {
             Ok(())
         };
@@ -224,13 +225,13 @@ fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-fn pack(file: &Path) -> io::Result<()> {
-    let packed = with_suffix(file, ".gz");
-    let archive = create_like(&packed, &std::fs::metadata(file)?)?;
+fn compress(file: &Path) -> io::Result<()> {
+    let gz_path = with_suffix(file, ".gz");
+    let archive = create_like(&gz_path, &std::fs::metadata(file)?)?;
     let mut writer = GzEncoder::new(archive, Compression::default());
     let copied = io::copy(&mut File::open(file)?, &mut writer).and_then(|_| writer.finish()?.sync_all());
     // After a failure, delete the partial archive and keep the original.
-    std::fs::remove_file(if copied.is_ok() { file } else { &packed })?;
+    std::fs::remove_file(if copied.is_ok() { file } else { &gz_path })?;
     copied
 }
 
@@ -241,16 +242,16 @@ mod tests {
 
     #[test]
     fn a_missing_directory_is_created() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("var/etcd/x.log");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("var/etcd/x.log");
         RotatingFile::open(&path, Rotation::default()).unwrap();
         assert_eq!(path.metadata().unwrap().mode() & 0o777, 0o600);
     }
 
     #[test]
     fn the_next_file_has_the_mode_of_the_full_one() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("x.log");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x.log");
         std::fs::write(&path, "full").unwrap();
         std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o664)).unwrap();
         Rotation::default().rotate(&path).unwrap();
@@ -259,9 +260,9 @@ mod tests {
     }
 
     #[test]
-    fn a_full_file_makes_place() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("x.log");
+    fn a_full_file_is_rotated() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x.log");
         let mut file = RotatingFile::open(&path, Rotation::default()).unwrap();
         assert_eq!(file.max_bytes, 100 << 20);
         file.max_bytes = 10;
@@ -279,30 +280,30 @@ mod tests {
     }
 
     #[test]
-    fn old_files_are_packed_and_deleted() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("x.log");
+    fn old_files_are_compressed_and_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x.log");
         let now = SystemTime::now();
         let hours = |count: u64| now - Duration::from_secs(3600 * count);
         for age in [1, 2, 3, 30] {
-            std::fs::write(stamped(&path, hours(age), false), format!("{age}")).unwrap();
+            std::fs::write(backup_path(&path, hours(age), false), format!("{age}")).unwrap();
         }
-        std::fs::write(folder.path().join("x-other.log"), "not ours").unwrap();
+        std::fs::write(dir.path().join("x-other.log"), "not ours").unwrap();
         let rotation = Rotation {
             maxage: 1,
             compress: true,
             ..Rotation::default()
         };
-        tidy(&path, rotation, now);
+        clean_up(&path, rotation, now);
         assert_eq!(old_files(&path).len(), 3, "one was older than a day");
-        tidy(&path, Rotation { maxbackups: 2, ..rotation }, now);
-        let left = old_files(&path);
-        assert_eq!(left.len(), 2);
+        clean_up(&path, Rotation { maxbackups: 2, ..rotation }, now);
+        let remaining = old_files(&path);
+        assert_eq!(remaining.len(), 2);
         let mut text = String::new();
-        flate2::read::GzDecoder::new(File::open(&left[0].1).unwrap())
+        flate2::read::GzDecoder::new(File::open(&remaining[0].1).unwrap())
             .read_to_string(&mut text)
             .unwrap();
         assert_eq!(text, "1");
-        assert!(folder.path().join("x-other.log").exists());
+        assert!(dir.path().join("x-other.log").exists());
     }
 }

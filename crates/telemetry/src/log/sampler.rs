@@ -71,18 +71,18 @@ mod tests {
     fn the_first_hundred_then_every_hundredth() {
         let sampler = Sampler::default();
         let start = UNIX_EPOCH + Duration::from_secs(10);
-        let count = |from: u64, many: u64| {
-            (from..from + many)
+        let count = |from: u64, lines: u64| {
+            (from..from + lines)
                 .filter(|i| sampler.admits(Level::Info, "m", start + Duration::from_nanos(*i)))
                 .count()
         };
         assert_eq!(count(0, 100), 100);
         assert_eq!(count(100, 250), 2);
         assert!(sampler.admits(Level::Info, "other", start), "another message has its own count");
-        assert!(sampler.admits(Level::Warn, "m", start), "and so has another level");
+        assert!(sampler.admits(Level::Warn, "m", start), "another level has its own count");
         assert!(
             sampler.admits(Level::Info, "m", start + Duration::from_secs(1)),
-            "the next second begins anew"
+            "the count restarts in the next second"
         );
     }
 }

@@ -20,10 +20,10 @@ pub struct OpenError(String);
 
 /// A logger's outputs.
 pub struct Sinks {
-    places: Vec<Place>,
+    sinks: Vec<Sink>,
 }
 
-enum Place {
+enum Sink {
     Stderr,
     Queued(Queue),
     Memory(Memory),
@@ -64,9 +64,7 @@ impl Memory {
 impl Sinks {
     /// Only stderr.
     pub fn stderr() -> Sinks {
-        Sinks {
-            places: vec![Place::Stderr],
-        }
+        Sinks { sinks: vec![Sink::Stderr] }
     }
 
     /// Only memory, for tests.
@@ -74,7 +72,7 @@ impl Sinks {
         let memory = Memory::default();
         (
             Sinks {
-                places: vec![Place::Memory(memory.clone())],
+                sinks: vec![Sink::Memory(memory.clone())],
             },
             memory,
         )
@@ -86,21 +84,21 @@ impl Sinks {
     /// # Errors
     /// Lists every output that cannot be opened.
     pub fn open<'a>(outputs: impl Iterator<Item = &'a str>, rotation: Option<Rotation>) -> Result<Sinks, OpenError> {
-        let mut places = Vec::new();
+        let mut sinks = Vec::new();
         let mut errors = Vec::new();
         for output in outputs {
             match output {
-                "default" | "stderr" => places.push(Place::Stderr),
+                "default" | "stderr" => sinks.push(Sink::Stderr),
                 // Discards all lines, even if other outputs are listed.
-                "/dev/null" => return Ok(Sinks { places: Vec::new() }),
+                "/dev/null" => return Ok(Sinks { sinks: Vec::new() }),
                 _ => match open_output(output, rotation) {
-                    Ok(queue) => places.push(Place::Queued(queue)),
+                    Ok(queue) => sinks.push(Sink::Queued(queue)),
                     Err(error) => errors.push(format!("open sink {}: {error}", quote(output))),
                 },
             }
         }
         if errors.is_empty() {
-            Ok(Sinks { places })
+            Ok(Sinks { sinks })
         } else {
             Err(OpenError(errors.join("; ")))
         }
@@ -108,11 +106,11 @@ impl Sinks {
 
     /// Queues a line for every output.
     pub(super) fn write(&self, level: Level, line: &[u8]) {
-        for place in &self.places {
-            match place {
-                Place::Stderr => write_stderr(level, line),
-                Place::Queued(queue) => queue.push(level, line),
-                Place::Memory(memory) => memory.0.lock().extend_from_slice(line),
+        for sink in &self.sinks {
+            match sink {
+                Sink::Stderr => write_stderr(level, line),
+                Sink::Queued(queue) => queue.push(level, line),
+                Sink::Memory(memory) => memory.0.lock().extend_from_slice(line),
             }
         }
     }
@@ -140,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refuses_as_zap() {
+    fn open_errors_match_zap() {
         let error = |outputs: &[&str]| {
             Sinks::open(outputs.iter().copied(), None)
                 .err()

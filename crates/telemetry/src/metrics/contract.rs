@@ -38,7 +38,7 @@ fn sorted(list: &str) -> Vec<String> {
 }
 
 #[test]
-fn list_is_the_contract() {
+fn metrics_match_the_contract() {
     let contract: BTreeMap<String, BTreeMap<String, String>> = ["metrics.tsv", "metrics-runtime.tsv"]
         .iter()
         .flat_map(|name| table(name))
@@ -48,7 +48,7 @@ fn list_is_the_contract() {
     for metric in all().iter().filter(|metric| !metric.name.starts_with("quorate_")) {
         let row = contract
             .get(metric.name)
-            .unwrap_or_else(|| panic!("{} is none of etcd's", metric.name));
+            .unwrap_or_else(|| panic!("{} is not an etcd metric", metric.name));
         assert_eq!(row["type"], kind(metric), "{}", metric.name);
         let sample = &metric.samples[0];
         let labels: Vec<String> = sample.labels.iter().map(|(name, _)| (*name).to_owned()).collect();
@@ -65,7 +65,7 @@ fn list_is_the_contract() {
 }
 
 #[test]
-fn what_go_shows_at_start_is_there() {
+fn etcd_startup_metrics_are_exported() {
     let at_start: Vec<&str> = Vec::from_iter(Metrics::new(false).collect().iter().map(|m| m.name));
     let listed: Vec<&str> = Vec::from_iter(all().iter().map(|m| m.name));
     for name in ["metrics.tsv", "metrics-runtime.tsv"] {
@@ -75,14 +75,14 @@ fn what_go_shows_at_start_is_there() {
                 continue;
             }
             // `service` sets the metrics with labels at startup.
-            let shown = if row["labels"].is_empty() { &at_start } else { &listed };
-            assert!(shown.contains(&metric), "{metric} is missing");
+            let exported = if row["labels"].is_empty() { &at_start } else { &listed };
+            assert!(exported.contains(&metric), "{metric} is missing");
         }
     }
 }
 
 #[test]
-fn what_is_not_listed_is_known() {
+fn only_idle_metrics_are_omitted() {
     let listed = all();
     for row in table("metrics.tsv") {
         let name = row["name"].as_str();
@@ -93,11 +93,11 @@ fn what_is_not_listed_is_known() {
 #[test]
 fn late_methods_appear_with_their_first_call() {
     let metrics = Metrics::new(false);
-    let shown = || String::from_utf8(text::render(&metrics.collect(), text::Format::Text)).unwrap();
-    assert!(!shown().contains("v3lockpb"));
+    let exported = || String::from_utf8(text::render(&metrics.collect(), text::Format::Text)).unwrap();
+    assert!(!exported().contains("v3lockpb"));
     let lock = METHODS.iter().position(|entry| entry.name == "Lock").unwrap();
     metrics.grpc.at(lock).started();
-    assert!(shown().contains(
+    assert!(exported().contains(
         "grpc_server_started_total{grpc_method=\"Lock\",grpc_service=\"v3lockpb.Lock\",grpc_type=\"unary\"} 1\n"
     ));
 }

@@ -10,7 +10,7 @@ use super::sample::{Metric, Read, Sample, Type};
 use super::value::{Counter, Histogram};
 
 /// Prometheus' default bounds, in seconds.
-static HANDLING: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+static HANDLING_BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 const CODES: [(Code, &str); 17] = [
     (Code::Ok, "OK"),
@@ -39,7 +39,7 @@ pub struct Method {
     name: &'static str,
     shape: Shape,
     /// Some methods appear in a scrape only after their first call.
-    shown: AtomicBool,
+    is_exported: AtomicBool,
     started: Counter,
     received: Counter,
     sent: Counter,
@@ -51,8 +51,8 @@ impl Method {
     /// Counts the start of a call.
     pub fn started(&self) {
         self.started.inc();
-        if !self.shown.load(Relaxed) {
-            self.shown.store(true, Relaxed);
+        if !self.is_exported.load(Relaxed) {
+            self.is_exported.store(true, Relaxed);
         }
     }
 
@@ -107,8 +107,8 @@ impl Grpc {
     }
 
     /// The counters of the method at `index` in [`METHODS`].
-    pub fn at(&self, number: usize) -> &Method {
-        &self.methods[number]
+    pub fn at(&self, index: usize) -> &Method {
+        &self.methods[index]
     }
 
     pub(super) fn touch(&self) {
@@ -116,10 +116,10 @@ impl Grpc {
     }
 
     pub(super) fn metrics(&self) -> Vec<Metric> {
-        let shown = || self.methods.iter().filter(|m| m.shown.load(Relaxed));
-        let each = |get: fn(&Method) -> &Counter| shown().map(|m| m.sample(get(m))).collect::<Vec<_>>();
+        let exported = || self.methods.iter().filter(|m| m.is_exported.load(Relaxed));
+        let each = |get: fn(&Method) -> &Counter| exported().map(|m| m.sample(get(m))).collect::<Vec<_>>();
         let mut handled = Vec::new();
-        for method in shown() {
+        for method in exported() {
             for ((_, code), counter) in CODES.iter().zip(&method.handled) {
                 let mut sample = method.sample(counter);
                 sample.labels.push(("grpc_code", (*code).to_owned()));
@@ -150,7 +150,7 @@ impl Grpc {
             ),
         ];
         if self.extensive {
-            let samples = shown().filter_map(|m| m.handling.as_ref().map(|h| m.sample(h))).collect();
+            let samples = exported().filter_map(|m| m.handling.as_ref().map(|h| m.sample(h))).collect();
             let help = "Histogram of response latency (seconds) of gRPC that had been application-level handled by \
                         the server.";
             all.push(Metric::new("grpc_server_handling_seconds", help, Type::Histogram, samples));
@@ -164,11 +164,11 @@ fn method(entry: &Entry, extensive: bool) -> Method {
         service: entry.service,
         name: entry.name,
         shape: entry.shape,
-        shown: AtomicBool::new(entry.counted_from_start()),
+        is_exported: AtomicBool::new(entry.counted_from_start()),
         started: Counter::default(),
         received: Counter::default(),
         sent: Counter::default(),
         handled: Default::default(),
-        handling: extensive.then(|| Histogram::new(&HANDLING)),
+        handling: extensive.then(|| Histogram::new(&HANDLING_BUCKETS)),
     }
 }

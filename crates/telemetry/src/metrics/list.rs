@@ -8,8 +8,8 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use tokio::runtime::Handle;
 
+use super::cached::{BySuccess, Clients, RequestType, Requests};
 use super::grpc::Grpc;
-use super::kept::{BySuccess, Clients, RequestType, Requests};
 use super::process;
 use super::sample::{Collect, Metric};
 use super::value::{Counter, Family, Gauge, Histogram};

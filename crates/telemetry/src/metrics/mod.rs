@@ -3,9 +3,9 @@
 //! Values are relaxed atomics, so an observation costs a few nanoseconds and takes no lock. Names, labels and buckets
 //! are etcd's, which a test checks. This module reads no clock: callers measure their own durations.
 
+mod cached;
 mod grpc;
 mod idle;
-mod kept;
 mod list;
 mod process;
 mod sample;
@@ -15,9 +15,10 @@ mod value;
 #[cfg(test)]
 mod contract;
 
+pub use crate::deprecated::metrics::*;
+pub use cached::{CachedSeries, RequestType};
 pub use grpc::{Grpc, Method};
 pub use idle::{IDLE, is_idle};
-pub use kept::{Kept, RequestType};
 pub use list::Metrics;
 pub use process::RUNTIME_VERSION;
 pub use sample::{Metric, Sample, Type, Value};

@@ -137,8 +137,8 @@ impl Process {
 }
 
 /// The number after `prefix` on the first line that starts with it, or 0.
-fn number_after(text: &str, head: &str) -> f64 {
-    let line = text.lines().find_map(|l| l.strip_prefix(head));
+fn number_after(text: &str, prefix: &str) -> f64 {
+    let line = text.lines().find_map(|l| l.strip_prefix(prefix));
     line.and_then(|l| l.split_whitespace().next())
         .and_then(|n| n.parse().ok())
         .unwrap_or(0.0)
@@ -155,13 +155,13 @@ fn limit(text: &str, name: &str) -> f64 {
 }
 
 /// A value from /proc/net/netstat's format: a line of names and a line of numbers, both starting with `prefix`.
-fn column(text: &str, head: &str, name: &str) -> f64 {
-    let mut lines = text.lines().filter(|l| l.starts_with(head));
+fn column(text: &str, prefix: &str, name: &str) -> f64 {
+    let mut lines = text.lines().filter(|l| l.starts_with(prefix));
     let (Some(names), Some(values)) = (lines.next(), lines.next()) else {
         return 0.0;
     };
-    let place = names.split_whitespace().position(|n| n == name);
-    place
+    let index = names.split_whitespace().position(|n| n == name);
+    index
         .and_then(|p| values.split_whitespace().nth(p))
         .and_then(|v| v.parse().ok())
         .unwrap_or(0.0)
@@ -172,7 +172,7 @@ pub(super) fn collect(metrics: &Metrics, out: &mut Vec<Metric>) {
     if let Some(process) = &process {
         metrics.os_fd_used.set(process.open_files as i64);
         metrics.os_fd_limit.set(process.max_files as i64);
-        kernel(process, out);
+        collect_process_metrics(process, out);
     }
     let process = process.unwrap_or_default();
     for (name, kind, help) in GO {
@@ -224,7 +224,7 @@ fn go_value(name: &str, process: &Process) -> f64 {
 }
 
 #[rustfmt::skip]
-fn kernel(process: &Process, out: &mut Vec<Metric>) {
+fn collect_process_metrics(process: &Process, out: &mut Vec<Metric>) {
     let mut add = |name, kind, value, help| out.push(Metric::number(name, help, kind, value));
     add("process_cpu_seconds_total", Type::Counter, process.cpu_seconds, "Total user and system CPU time spent in \
                                                                           seconds.");

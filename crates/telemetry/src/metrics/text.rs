@@ -137,15 +137,15 @@ fn protobuf(metric: &Metric) -> Vec<u8> {
     };
     put_varint(3, number, &mut family);
     for sample in &metric.samples {
-        let mut one = Vec::new();
+        let mut message = Vec::new();
         for (name, value) in &sample.labels {
             let mut pair = Vec::new();
             put_bytes(1, name.as_bytes(), &mut pair);
             put_bytes(2, value.as_bytes(), &mut pair);
-            put_bytes(1, &pair, &mut one);
+            put_bytes(1, &pair, &mut message);
         }
-        put_bytes(field, &protobuf_value(&sample.value), &mut one);
-        put_bytes(4, &one, &mut family);
+        put_bytes(field, &protobuf_value(&sample.value), &mut message);
+        put_bytes(4, &message, &mut family);
     }
     family
 }
@@ -169,10 +169,10 @@ fn protobuf_value(value: &Value) -> Vec<u8> {
             put_varint(1, *count, &mut out);
             put_double(2, *sum, &mut out);
             for (quantile, value) in quantiles {
-                let mut one = Vec::new();
-                put_double(1, *quantile, &mut one);
-                put_double(2, *value, &mut one);
-                put_bytes(3, &one, &mut out);
+                let mut message = Vec::new();
+                put_double(1, *quantile, &mut message);
+                put_double(2, *value, &mut message);
+                put_bytes(3, &message, &mut out);
             }
         }
     }
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn floats_as_go() {
+    fn floats_are_formatted_as_in_go() {
         let pairs = [
             (0.0, "0"),
             (1.0, "1"),
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn as_client_golang() {
+    fn text_format_matches_client_golang() {
         let metrics = Metrics::new(false);
         metrics.mvcc_put_total.add(3);
         metrics.server_range_duration_seconds.with(&["true"]).observe(0.00015);
@@ -233,7 +233,7 @@ mod tests {
         }
         assert!(
             !all.contains("etcd_server_client_requests_total"),
-            "without a value it is not shown"
+            "a metric without samples is omitted"
         );
         let names: Vec<&str> = all.lines().filter_map(|l| l.strip_prefix("# TYPE ")).collect();
         assert!(names.is_sorted(), "{names:?}");
@@ -241,7 +241,7 @@ mod tests {
 
     /// Compares the length, and the bytes before and after the help text.
     #[test]
-    fn as_protobuf() {
+    fn protobuf_format_encodes_a_counter() {
         let metrics = Metrics::new(false);
         metrics.mvcc_put_total.add(3);
         let one: Vec<Metric> = metrics.collect().into_iter().filter(|m| m.name == "etcd_mvcc_put_total").collect();

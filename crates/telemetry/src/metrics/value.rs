@@ -55,7 +55,10 @@ impl Histogram {
     /// # Panics
     /// If the bounds are not strictly increasing.
     pub fn new(bounds: &'static [f64]) -> Histogram {
-        assert!(bounds.windows(2).all(|w| w[0] < w[1]), "histogram bounds must grow");
+        assert!(
+            bounds.windows(2).all(|w| w[0] < w[1]),
+            "histogram bounds must be strictly increasing"
+        );
         Histogram {
             bounds,
             counts: (0..=bounds.len()).map(|_| AtomicU64::new(0)).collect(),
@@ -134,9 +137,9 @@ impl<T> Family<T> {
     pub fn with(&self, labels: &[&str]) -> Arc<T> {
         assert_eq!(labels.len(), self.labels.len(), "a value for each of {:?}", self.labels);
         // A short linear search avoids allocating the key and taking the write lock.
-        const SEARCHED: usize = 64;
+        const MAX_LINEAR_SEARCH: usize = 64;
         let known = |have: &&Vec<String>| have.iter().zip(labels).all(|(a, b)| a == b);
-        if let Some((_, value)) = self.values.read().iter().take(SEARCHED).find(|(have, _)| known(have)) {
+        if let Some((_, value)) = self.values.read().iter().take(MAX_LINEAR_SEARCH).find(|(have, _)| known(have)) {
             return value.clone();
         }
         let key = labels.iter().map(|l| (*l).to_owned()).collect();
@@ -169,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bound_is_in_its_bucket() {
+    fn bucket_bounds_are_inclusive() {
         let histogram = Histogram::new(&[1.0, 2.0, 4.0]);
         for value in [0.5, 1.0, 1.5, 2.0, 4.0, 4.1] {
             histogram.observe(value);

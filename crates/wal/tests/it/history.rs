@@ -17,7 +17,7 @@ const METADATA: &[u8] = b"node and cluster";
 
 /// A record in the model.
 #[derive(Clone, Debug)]
-pub enum Wrote {
+pub enum WrittenRecord {
     Entry(Entry),
     State(HardState),
     Snapshot(walpb::Snapshot),
@@ -30,7 +30,7 @@ pub enum Step {
     /// `rewind` uncommitted entries. A hard state follows if `state` is set or the term changes.
     Append {
         entries: u8,
-        back: u8,
+        rewind: u8,
         size: u16,
         zeros: bool,
         state: bool,
@@ -57,7 +57,7 @@ pub struct Content {
 pub struct Model {
     pub options: Options,
     pub created: bool,
-    pub records: Vec<Wrote>,
+    pub records: Vec<WrittenRecord>,
     pub synced: usize,
 }
 
@@ -66,7 +66,7 @@ impl Model {
         Model {
             options: Options { segment_bytes },
             created: false,
-            records: vec![Wrote::Snapshot(walpb::Snapshot {
+            records: vec![WrittenRecord::Snapshot(walpb::Snapshot {
                 index: Some(0),
                 term: Some(0),
                 conf_state: None,
@@ -81,16 +81,16 @@ impl Model {
         let mut content = Content::default();
         for record in &self.records[..count] {
             match record {
-                Wrote::Entry(entry) => {
+                WrittenRecord::Entry(entry) => {
                     log.truncate(entry.index() as usize - 1);
                     log.push(entry.clone());
                 }
-                Wrote::State(state) => content.hard_state = *state,
-                Wrote::Snapshot(_) => {}
+                WrittenRecord::State(state) => content.hard_state = *state,
+                WrittenRecord::Snapshot(_) => {}
             }
         }
         for record in &self.records[..count] {
-            if let Wrote::Snapshot(snapshot) = record
+            if let WrittenRecord::Snapshot(snapshot) = record
                 && snapshot.index() <= content.hard_state.commit()
             {
                 content.start = snapshot.clone();
@@ -100,20 +100,20 @@ impl Model {
         content
     }
 
-    fn now(&self) -> Content {
+    fn current(&self) -> Content {
         self.content(self.records.len())
     }
 
     fn commit(&self) -> u64 {
-        self.now().hard_state.commit()
+        self.current().hard_state.commit()
     }
 
     fn last_index(&self) -> u64 {
-        let now = self.now();
-        now.start.index() + now.entries.len() as u64
+        let current = self.current();
+        current.start.index() + current.entries.len() as u64
     }
 
-    fn all_synced(&mut self) {
+    fn mark_synced(&mut self) {
         self.synced = self.records.len();
     }
 }
@@ -124,7 +124,7 @@ pub fn steps(rng: &mut SplitMix, count: usize) -> Vec<Step> {
     let step = |_| match below(20) {
         0..=9 => Step::Append {
             entries: below(4) as u8,
-            back: below(8).saturating_sub(5) as u8,
+            rewind: below(8).saturating_sub(5) as u8,
             size: [0, 7, 100, 600, 1500][below(5) as usize],
             zeros: below(6) == 0,
             state: below(2) == 0,
@@ -142,8 +142,8 @@ pub fn steps(rng: &mut SplitMix, count: usize) -> Vec<Step> {
 pub struct Run {
     pub disk: SimDisk,
     pub model: Model,
-    pub log: Option<Wal>,
-    data: u64,
+    pub wal: Option<Wal>,
+    payload_counter: u64,
 }
 
 impl Run {
@@ -151,8 +151,8 @@ impl Run {
         Run {
             disk: disk.clone(),
             model,
-            log: None,
-            data: 0,
+            wal: None,
+            payload_counter: 0,
         }
     }
 
@@ -160,16 +160,16 @@ impl Run {
     pub fn start(&mut self) -> Result<(), WalError> {
         let disk = self.disk.dyn_disk();
         if self.model.created {
-            self.log = Some(self.reopen()?.wal);
+            self.wal = Some(self.reopen()?.wal);
             return Ok(());
         }
         let parent = Path::new("/member");
         if disk.create_dir_all(parent, 0o700).is_err() || disk.sync_dir(Path::new("/")).is_err() {
             return Err(WalError::Poisoned { dir: parent.to_owned() });
         }
-        self.log = Some(Wal::create_with(&disk, Path::new(DIR), METADATA, self.model.options)?);
+        self.wal = Some(Wal::create_with(&disk, Path::new(DIR), METADATA, self.model.options)?);
         self.model.created = true;
-        self.model.all_synced();
+        self.model.mark_synced();
         Ok(())
     }
 
@@ -186,23 +186,23 @@ impl Run {
             Step::Sync => self.sync(),
             Step::Snapshot => self.snapshot(),
             Step::Purge { keep } => {
-                let index = self.model.now().start.index();
-                self.log.as_mut().unwrap().release_locks_to(index);
+                let index = self.model.current().start.index();
+                self.wal.as_mut().unwrap().release_locks_to(index);
                 wal::purge(&self.disk.dyn_disk(), Path::new(DIR), usize::from(*keep)).map(|_| ())
             }
             Step::Prepare => {
-                let log = self.log.as_mut().unwrap();
+                let log = self.wal.as_mut().unwrap();
                 if let Some(job) = log.segment_to_prepare() {
                     log.prepared(job.run(&self.disk.dyn_disk()));
                 }
                 Ok(())
             }
             Step::Reopen => {
-                self.log = None;
+                self.wal = None;
                 let opened = self.reopen()?;
-                assert_eq!(content_of(&opened, &self.model), self.model.now());
-                self.model.all_synced();
-                self.log = Some(opened.wal);
+                assert_eq!(content_of(&opened, &self.model), self.model.current());
+                self.model.mark_synced();
+                self.wal = Some(opened.wal);
                 Ok(())
             }
         }
@@ -211,7 +211,7 @@ impl Run {
     fn append(&mut self, step: &Step) -> Result<(), WalError> {
         let Step::Append {
             entries: count,
-            back,
+            rewind,
             size,
             zeros,
             state,
@@ -219,15 +219,15 @@ impl Run {
         else {
             unreachable!()
         };
-        let (last, before) = (self.model.last_index(), self.model.now().hard_state);
+        let (last, before) = (self.model.last_index(), self.model.current().hard_state);
         // Raft overwrites only uncommitted entries, and only in a new term.
-        let from = last.saturating_sub(u64::from(*back)).max(self.model.commit()) + 1;
+        let from = last.saturating_sub(u64::from(*rewind)).max(self.model.commit()) + 1;
         let term = before.term().max(1) + u64::from(from <= last);
         let mut entries = Vec::new();
         for index in from..from + u64::from(*count) {
-            self.data += 1;
-            let fill = if *zeros { 0 } else { self.data as u8 | 1 };
-            let mut data = self.data.to_le_bytes().to_vec();
+            self.payload_counter += 1;
+            let fill = if *zeros { 0 } else { self.payload_counter as u8 | 1 };
+            let mut data = self.payload_counter.to_le_bytes().to_vec();
             data.resize(data.len() + usize::from(*size), fill);
             entries.push(Entry {
                 r#type: Some(0),
@@ -242,42 +242,42 @@ impl Run {
             vote: Some(7),
             commit: Some(end.saturating_sub(1).max(before.commit())),
         });
-        self.model.records.extend(entries.iter().cloned().map(Wrote::Entry));
-        self.model.records.extend(state.map(Wrote::State));
-        self.log.as_mut().unwrap().append(&WalBatch {
+        self.model.records.extend(entries.iter().cloned().map(WrittenRecord::Entry));
+        self.model.records.extend(state.map(WrittenRecord::State));
+        self.wal.as_mut().unwrap().append(&WalBatch {
             entries: &entries,
             hard_state: state.as_ref(),
         })
     }
 
     fn sync(&mut self) -> Result<(), WalError> {
-        let log = self.log.as_mut().unwrap();
+        let log = self.wal.as_mut().unwrap();
         log.sync()?;
         assert!(!log.needs_sync());
-        self.model.all_synced();
+        self.model.mark_synced();
         Ok(())
     }
 
     /// A disk snapshot at the commit index, whose entries are synced first.
     fn snapshot(&mut self) -> Result<(), WalError> {
         self.sync()?;
-        let now = self.model.now();
-        let index = now.hard_state.commit();
-        if index <= now.start.index() {
+        let current = self.model.current();
+        let index = current.hard_state.commit();
+        if index <= current.start.index() {
             return Ok(());
         }
         let snapshot = walpb::Snapshot {
             index: Some(index),
-            term: now.entries[(index - now.start.index()) as usize - 1].term,
+            term: current.entries[(index - current.start.index()) as usize - 1].term,
             conf_state: Some(ConfState {
                 voters: vec![1, 2, 3],
                 auto_leave: Some(false),
                 ..ConfState::default()
             }),
         };
-        self.model.records.push(Wrote::Snapshot(snapshot.clone()));
-        self.log.as_mut().unwrap().save_snapshot(&snapshot)?;
-        self.model.all_synced();
+        self.model.records.push(WrittenRecord::Snapshot(snapshot.clone()));
+        self.wal.as_mut().unwrap().save_snapshot(&snapshot)?;
+        self.model.mark_synced();
         Ok(())
     }
 }
@@ -300,10 +300,10 @@ fn content_of(opened: &Opened, model: &Model) -> Content {
 /// continues from that prefix.
 pub fn recover(disk: &SimDisk, before: &Model) -> Run {
     let mut run = Run::new(disk, before.clone());
-    run.data = 1 << 32;
+    run.payload_counter = 1 << 32;
     let dyn_disk = disk.dyn_disk();
     if !wal::exists(&dyn_disk, Path::new(DIR)).unwrap() {
-        assert!(!before.created, "the log is gone");
+        assert!(!before.created, "the WAL is missing");
         run.model = Model::new(before.options.segment_bytes);
         return run;
     }
@@ -316,17 +316,17 @@ pub fn recover(disk: &SimDisk, before: &Model) -> Run {
         entries: opened.entries.clone(),
         hard_state: opened.hard_state,
     };
-    let fits = |count: &usize| {
+    let matches_prefix = |count: &usize| {
         let mut content = before.content(*count);
         if content.start.conf_state.is_none() {
             content.start = start.clone(); // The initial snapshot may have absent or zero fields.
         }
         content == found
     };
-    let kept = (before.synced..=before.records.len()).rev().find(fits);
+    let kept = (before.synced..=before.records.len()).rev().find(matches_prefix);
     let Some(kept) = kept else {
         panic!(
-            "what was found is no prefix: of {} records {} synced; found start {:?}, {} entries to {:?}, {:?}",
+            "the recovered WAL is not a valid prefix: of {} records {} synced; found start {:?}, {} entries to {:?}, {:?}",
             before.records.len(),
             before.synced,
             found.start,
@@ -337,7 +337,7 @@ pub fn recover(disk: &SimDisk, before: &Model) -> Run {
     };
     run.model.records.truncate(kept.max(1));
     run.model.created = true;
-    run.model.all_synced();
-    run.log = Some(opened.wal);
+    run.model.mark_synced();
+    run.wal = Some(opened.wal);
     run
 }

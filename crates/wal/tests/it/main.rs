@@ -1,11 +1,11 @@
 //! The integration tests, in one binary so that they are compiled and linked once.
 
 mod common;
-mod damage;
-mod go_dirs;
-mod go_logs;
+mod corruption;
+mod etcd_dirs;
+mod etcd_records;
 mod history;
 mod overwritten;
-mod power_cut;
+mod power_loss;
 mod real_disk;
 mod tail;

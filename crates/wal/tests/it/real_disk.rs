@@ -37,7 +37,7 @@ fn append(log: &mut Wal, index: u64) {
 }
 
 #[test]
-fn a_log_lives_on_a_real_disk() {
+fn create_append_purge_and_reopen() {
     let temp = tempfile::tempdir().unwrap();
     let disk: DynDisk = Arc::new(OsDisk::default());
     // Users often pass --wal-dir with a trailing slash.
@@ -58,8 +58,8 @@ fn a_log_lives_on_a_real_disk() {
     }
     let names = wal::segments(&disk, &dir).unwrap();
     assert_eq!(names.len(), 4, "{names:?}");
-    for (place, mode) in [(dir.clone(), 0o700), (dir.join(names[0].to_string()), 0o600)] {
-        assert_eq!(std::fs::metadata(place).unwrap().permissions().mode() & 0o777, mode);
+    for (path, mode) in [(dir.clone(), 0o700), (dir.join(names[0].to_string()), 0o600)] {
+        assert_eq!(std::fs::metadata(path).unwrap().permissions().mode() & 0o777, mode);
     }
     assert_eq!(std::fs::metadata(dir.join(names[3].to_string())).unwrap().len(), 200_000);
 
@@ -83,7 +83,7 @@ fn a_log_lives_on_a_real_disk() {
 }
 
 #[test]
-fn jobs_may_go_to_other_threads() {
+fn wal_and_prepare_jobs_are_send() {
     fn is_send<T: Send + 'static>() {}
     is_send::<Wal>();
     is_send::<PrepareJob>();
@@ -92,20 +92,20 @@ fn jobs_may_go_to_other_threads() {
 
 /// On a slow disk, the WAL can fill several segments before a `PrepareJob` returns.
 #[test]
-fn a_segment_may_be_in_the_making_for_long() {
+fn segments_rotate_while_preallocation_is_pending() {
     let temp = tempfile::tempdir().unwrap();
     let disk: DynDisk = Arc::new(OsDisk::default());
     let dir = temp.path().join("wal");
     let mut log = Wal::create_with(&disk, &dir, b"metadata", OPTIONS).unwrap();
-    let (mut index, mut made) = (0, None);
+    let (mut index, mut prepared) = (0, None);
     while wal::segments(&disk, &dir).unwrap().len() < 5 {
         index += 1;
         append(&mut log, index);
         if let Some(job) = log.segment_to_prepare() {
-            made = Some(job.run(&disk));
+            prepared = Some(job.run(&disk));
         }
     }
-    log.prepared(made.expect("a segment was asked for"));
+    log.prepared(prepared.expect("a job was issued"));
     while wal::segments(&disk, &dir).unwrap().len() < 7 {
         index += 1;
         append(&mut log, index);
@@ -116,7 +116,7 @@ fn a_segment_may_be_in_the_making_for_long() {
 }
 
 #[test]
-fn only_small_syncs_have_the_next_segment_filled_with_zeros() {
+fn next_segment_is_zero_filled_only_for_small_syncs() {
     use std::os::unix::fs::MetadataExt;
     for (entries_per_sync, is_filled) in [(1, true), (10, false)] {
         let temp = tempfile::tempdir().unwrap();

@@ -54,13 +54,13 @@ fn entry(term: u64, index: u64) -> Entry {
 }
 
 /// Term and index of each entry read.
-pub fn read(tail: &mut Tail, applied: (u64, u64), most: usize) -> Vec<(u64, u64)> {
-    let entries = tail.read(applied, most).unwrap();
+pub fn read(tail: &mut Tail, applied: (u64, u64), max_bytes: usize) -> Vec<(u64, u64)> {
+    let entries = tail.read(applied, max_bytes).unwrap();
     entries.iter().map(|entry| (entry.term.unwrap(), entry.index.unwrap())).collect()
 }
 
 #[test]
-fn gives_what_is_committed_and_nothing_twice() {
+fn returns_each_committed_entry_once() {
     let mut log = Log::new();
     let mut tail = log.tail(1);
     assert!(read(&mut tail, (0, 0), 1 << 20).is_empty());
@@ -72,7 +72,7 @@ fn gives_what_is_committed_and_nothing_twice() {
 }
 
 #[test]
-fn what_raft_replaced_never_comes_out() {
+fn never_returns_overwritten_entries() {
     let mut log = Log::new();
     log.append(1, 1..=8, 4);
     let mut early = log.tail(1);
@@ -91,7 +91,7 @@ fn what_raft_replaced_never_comes_out() {
 }
 
 #[test]
-fn goes_through_segments_until_they_are_deleted() {
+fn reads_across_segments_until_they_are_purged() {
     let mut log = Log::new();
     let mut tail = log.tail(1);
     let mut seen = 0;

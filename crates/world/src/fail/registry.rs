@@ -27,7 +27,7 @@ impl std::fmt::Display for Error {
             Error::NoSuchPoint => f.write_str("failpoint: failpoint does not exist"),
             Error::NotArmed => f.write_str("failpoint: failpoint is disabled"),
             Error::BadTerms => f.write_str("failpoint: could not parse terms"),
-            Error::BadList(piece) => write!(f, "bad failpoint {piece:?}"),
+            Error::BadList(item) => write!(f, "bad failpoint {item:?}"),
         }
     }
 }
@@ -48,13 +48,13 @@ struct Registry {
     points: RwLock<BTreeMap<String, Option<Mutex<Terms>>>>,
     /// The number of armed failpoints. While it is 0, `point` costs one atomic load.
     armed: AtomicUsize,
-    chance: Mutex<SplitMix>,
+    rng: Mutex<SplitMix>,
 }
 
 static REGISTRY: LazyLock<Registry> = LazyLock::new(|| Registry {
     points: RwLock::new(NAMES.iter().map(|name| ((*name).to_owned(), None)).collect()),
     armed: AtomicUsize::new(0),
-    chance: Mutex::new(SplitMix::from_os()),
+    rng: Mutex::new(SplitMix::from_os()),
 });
 
 /// Evaluates a failpoint. If a `return` term fires, returns its value as text, which is empty for a bare `return`.
@@ -69,8 +69,8 @@ pub fn point(name: &'static str) -> Option<String> {
     let action = {
         let points = registry.points.read();
         let terms = points.get(name)?.as_ref()?;
-        let mut chance = || (registry.chance.lock().next_u64() >> 11) as f64 / (1u64 << 53) as f64;
-        terms.lock().next(&mut chance)?
+        let mut random = || (registry.rng.lock().next_u64() >> 11) as f64 / (1u64 << 53) as f64;
+        terms.lock().next(&mut random)?
     };
     // Runs without the lock, so that a sleep blocks neither other threads nor the removal of its own terms.
     match action {
@@ -175,10 +175,10 @@ pub fn list() -> Vec<Point> {
 /// [`Error::BadList`]; nothing has been armed then.
 pub fn arm_list(list: &str) -> Result<(), Error> {
     let mut pairs = Vec::new();
-    for piece in list.split(';').filter(|piece| !piece.is_empty()) {
-        match piece.split_once('=') {
+    for item in list.split(';').filter(|item| !item.is_empty()) {
+        match item.split_once('=') {
             Some((name, terms)) if !terms.contains('=') => pairs.push((name, terms)),
-            _ => return Err(Error::BadList(piece.to_owned())),
+            _ => return Err(Error::BadList(item.to_owned())),
         }
     }
     for (name, terms) in pairs {
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_armed_whole_or_not_at_all() {
+    fn malformed_list_arms_nothing() {
         register("testListA");
         register("testListB");
         assert_eq!(arm_list("testListA=return;oops"), Err(Error::BadList("oops".to_owned())));
@@ -243,19 +243,19 @@ mod tests {
     }
 
     #[test]
-    fn the_names_are_those_of_etcd_that_are_passed() {
+    fn names_match_etcd_failpoints_used_in_sources() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap();
         let mut sources = String::new();
         read_sources(&root.join("crates"), &mut sources);
         let contract = std::fs::read_to_string(root.join("tests/data/contract/failpoints.tsv")).unwrap();
         let names = contract.lines().skip(1).filter_map(|line| line.split('\t').next());
-        let passed: Vec<&str> = names.filter(|name| sources.contains(&format!("\"{name}\""))).collect();
-        assert_eq!(passed, NAMES);
+        let used: Vec<&str> = names.filter(|name| sources.contains(&format!("\"{name}\""))).collect();
+        assert_eq!(used, NAMES);
     }
 
     /// Appends all Rust sources except the failpoint modules.
-    fn read_sources(folder: &Path, text: &mut String) {
-        for entry in folder.read_dir().unwrap() {
+    fn read_sources(dir: &Path, text: &mut String) {
+        for entry in dir.read_dir().unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() && !path.ends_with("fail") {
                 read_sources(&path, text);

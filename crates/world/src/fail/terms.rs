@@ -18,7 +18,7 @@ pub(super) enum Action {
 #[derive(Debug)]
 enum Prefix {
     Times(u64),
-    Chance(f64),
+    Probability(f64),
 }
 
 #[derive(Debug)]
@@ -73,15 +73,15 @@ impl Terms {
     }
 
     /// Returns the action of the term that fires, if any. `random` returns numbers in 0..1.
-    pub(super) fn next(&mut self, chance: &mut dyn FnMut() -> f64) -> Option<Action> {
+    pub(super) fn next(&mut self, random: &mut dyn FnMut() -> f64) -> Option<Action> {
         for term in &mut self.chain {
             let allowed = term.prefixes.iter_mut().all(|prefix| match prefix {
                 Prefix::Times(0) => false,
-                Prefix::Times(left) => {
-                    *left -= 1;
+                Prefix::Times(remaining) => {
+                    *remaining -= 1;
                     true
                 }
-                Prefix::Chance(share) => chance() <= *share,
+                Prefix::Probability(probability) => random() <= *probability,
             });
             if allowed {
                 self.fired += 1;
@@ -104,7 +104,7 @@ fn parse_term(text: &str) -> Option<(Term, &str)> {
         } else {
             // gofail requires a decimal point, but there is no reason to reject an integer.
             rest = after.strip_prefix('%')?;
-            prefixes.push(Prefix::Chance(number.parse::<f64>().ok()? / 100.0));
+            prefixes.push(Prefix::Probability(number.parse::<f64>().ok()? / 100.0));
         }
     }
     let name = ["off", "return", "sleep", "panic", "print"]
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn terms_are_read() {
+    fn parses_terms() {
         let ms = |n| Some(Action::Sleep(Duration::from_millis(n)));
         assert_eq!(first("off"), Some(Action::Off));
         assert_eq!(first("print"), Some(Action::Print));
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_run_out() {
+    fn counted_terms_stop_firing() {
         let mut terms = Terms::parse("2*print->1*off").unwrap();
         let fired: Vec<_> = (0..4).map(|_| terms.next(&mut || 0.0)).collect();
         assert_eq!(fired, [Some(Action::Print), Some(Action::Print), Some(Action::Off), None]);

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use super::dirs::{Dir, DirChange, Node};
 use super::file::{FileNode, FileOp};
-use super::names::{Dir, NameChange, Node};
 use super::{SECTOR, SimDisk, State};
 use crate::Rng;
 use crate::os::SplitMix;
@@ -55,16 +55,16 @@ impl SimDisk {
     pub fn crash(&self, seed: u64) -> SimDisk {
         let mut rng = SplitMix(seed);
         let total = self.unsynced().len() as u64;
-        let style = rng.next_u64() % 8;
+        let strategy = rng.next_u64() % 8;
         let prefix = rng.next_u64() % (total + 1);
-        let mut asked = 0;
+        let mut seen = 0;
         self.crash_with(&mut |unsynced| {
-            asked += 1;
-            match style {
+            seen += 1;
+            match strategy {
                 0 => Fate::Lost,
                 1 => Fate::Kept,
-                2 | 3 if asked <= prefix => Fate::Kept,
-                2 | 3 if asked == prefix + 1 => tear(unsynced, &mut rng),
+                2 | 3 if seen <= prefix => Fate::Kept,
+                2 | 3 if seen == prefix + 1 => tear(unsynced, &mut rng),
                 2 | 3 => Fate::Lost,
                 4 if coin(&mut rng) => Fate::Lost,
                 4 => Fate::Kept,
@@ -85,29 +85,29 @@ impl SimDisk {
     #[must_use]
     pub fn crash_with(&self, choose: &mut dyn FnMut(&Unsynced) -> Fate) -> SimDisk {
         let state = self.state.lock();
-        let mut cut = Cut {
+        let mut builder = CrashImageBuilder {
             choose,
             renames: HashMap::new(),
             files: HashMap::new(),
             used: 0,
         };
-        let root = cut.dir(&state.root, Path::new("/"));
+        let root = builder.dir(&state.root, Path::new("/"));
         let after = State {
             root,
             page_size: state.page_size,
-            life: 0,
+            incarnation: 0,
             next_id: state.next_id,
             calls: 0,
             reads: 0,
             faults: BTreeMap::new(),
             read_faults: BTreeMap::new(),
             off: false,
-            used: cut.used,
+            used: builder.used,
             capacity: None,
         };
         SimDisk {
             state: Arc::new(Mutex::new(after)),
-            life: 0,
+            incarnation: 0,
         }
     }
 
@@ -147,7 +147,7 @@ fn tear(unsynced: &Unsynced, rng: &mut SplitMix) -> Fate {
 }
 
 /// Builds the copy of the disk that a power loss leaves.
-struct Cut<'c> {
+struct CrashImageBuilder<'c> {
     choose: &'c mut dyn FnMut(&Unsynced) -> Fate,
     /// The fate of each rename, so that both halves of one between directories agree.
     renames: HashMap<u64, bool>,
@@ -156,8 +156,8 @@ struct Cut<'c> {
     used: u64,
 }
 
-impl Cut<'_> {
-    fn ask(&mut self, path: &Path, change: Change) -> Fate {
+impl CrashImageBuilder<'_> {
+    fn fate_of(&mut self, path: &Path, change: Change) -> Fate {
         (self.choose)(&Unsynced {
             path: path.to_owned(),
             change,
@@ -168,11 +168,11 @@ impl Cut<'_> {
         let (mut names, pending) = dir.history();
         for op in pending {
             let kept = match &op.change {
-                NameChange::Link(name, _) => self.ask(path, Change::Create { name: name.clone() }) == Fate::Kept,
-                NameChange::Unlink(name) => self.ask(path, Change::Remove { name: name.clone() }) == Fate::Kept,
-                NameChange::Rename(from, to, _) => self.rename(op.id, path, Some(from), Some(to)),
-                NameChange::RenameAway(from, _) => self.rename(op.id, path, Some(from), None),
-                NameChange::RenameHere(to, _, _) => self.rename(op.id, path, None, Some(to)),
+                DirChange::Link(name, _) => self.fate_of(path, Change::Create { name: name.clone() }) == Fate::Kept,
+                DirChange::Unlink(name) => self.fate_of(path, Change::Remove { name: name.clone() }) == Fate::Kept,
+                DirChange::Rename(from, to, _) => self.rename(op.id, path, Some(from), Some(to)),
+                DirChange::RenameOut(from, _) => self.rename(op.id, path, Some(from), None),
+                DirChange::RenameIn(to, _, _) => self.rename(op.id, path, None, Some(to)),
             };
             if kept {
                 op.change.apply(&mut names);
@@ -197,7 +197,7 @@ impl Cut<'_> {
             from: from.cloned(),
             to: to.cloned(),
         };
-        let kept = self.ask(path, change) == Fate::Kept;
+        let kept = self.fate_of(path, change) == Fate::Kept;
         self.renames.insert(id, kept);
         kept
     }
@@ -217,7 +217,7 @@ impl Cut<'_> {
                 FileOp::Grow { to, .. } => (Change::Grow { to: *to }, 0),
                 FileOp::SetLen { to, .. } => (Change::SetLen { to: *to }, 0),
             };
-            match self.ask(&path, change) {
+            match self.fate_of(&path, change) {
                 Fate::Lost => {}
                 Fate::Kept => copy.redo(&op, &mut |_| true),
                 Fate::Sectors(flags) if matches!(op, FileOp::Write { .. }) => copy.redo(&op, &mut |sector| {

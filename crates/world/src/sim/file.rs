@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use super::region::{RESERVED, Region};
-use super::{SECTOR, SimDisk, Verdict};
+use super::{Outcome, SECTOR, SimDisk};
 use crate::{DiskFile, Map};
 
 /// The bytes of a recorded change. All-zero data, as in preallocated WAL segments, is stored as only a length.
@@ -54,7 +54,7 @@ pub(super) enum FileOp {
         from: u64,
         to: u64,
         /// The truncated bytes.
-        cut: Content,
+        truncated: Content,
     },
 }
 
@@ -70,10 +70,10 @@ struct FileState {
     path: PathBuf,
     mode: u32,
     /// All bytes from this offset on are zero.
-    high: u64,
+    high_water_mark: u64,
     unsynced: Vec<FileOp>,
     /// A sync failed, so later ones have no effect until `settle`.
-    broken: bool,
+    sync_failed: bool,
     /// Counts modifications and failed syncs.
     changes: u64,
     ofd: Option<u64>,
@@ -89,9 +89,9 @@ impl FileNode {
             state: Mutex::new(FileState {
                 path,
                 mode,
-                high: 0,
+                high_water_mark: 0,
                 unsynced: Vec::new(),
-                broken: false,
+                sync_failed: false,
                 changes: 0,
                 ofd: None,
                 flocks: BTreeMap::new(),
@@ -109,7 +109,7 @@ impl FileNode {
 
     /// The length without the trailing pages that are known to be zero.
     pub(super) fn used(&self) -> u64 {
-        self.state.lock().high.next_multiple_of(4096).min(self.len())
+        self.state.lock().high_water_mark.next_multiple_of(4096).min(self.len())
     }
 
     pub(super) fn content(&self, len: u64) -> Vec<u8> {
@@ -125,13 +125,13 @@ impl FileNode {
         Ok(())
     }
 
-    pub(super) fn rot(&self, offset: u64, mask: u8) {
-        assert!(offset < self.len(), "damage beyond the end of the file");
+    pub(super) fn flip_bits(&self, offset: u64, mask: u8) {
+        assert!(offset < self.len(), "offset beyond the end of the file");
         let mut state = self.state.lock();
         let mut byte = [0];
         self.bytes.read(offset, &mut byte);
         self.bytes.write(offset, &[byte[0] ^ mask]);
-        state.high = state.high.max(offset + 1);
+        state.high_water_mark = state.high_water_mark.max(offset + 1);
     }
 
     pub(super) fn release_all_locks(&self) {
@@ -150,11 +150,11 @@ impl FileNode {
         let state = self.state.lock();
         let copy = FileNode::new(self.id, state.path.clone(), state.mode)?;
         copy.len.store(self.len(), Ordering::Release);
-        let used = state.high.min(self.len());
+        let used = state.high_water_mark.min(self.len());
         copy.bytes.copy(&self.bytes, used);
         {
             let mut copied = copy.state.lock();
-            (copied.high, copied.changes) = (used, state.changes);
+            (copied.high_water_mark, copied.changes) = (used, state.changes);
             copy.undo(&mut copied, &state.unsynced);
         }
         Ok(copy)
@@ -166,9 +166,9 @@ impl FileNode {
             match op {
                 FileOp::Write { offset, old, .. } => self.put(state, offset / SECTOR * SECTOR, old),
                 FileOp::Grow { from, .. } => self.resize(state, *from),
-                FileOp::SetLen { from, to, cut } => {
+                FileOp::SetLen { from, to, truncated } => {
                     self.resize(state, *from);
-                    self.put(state, *to, cut);
+                    self.put(state, *to, truncated);
                 }
             }
         }
@@ -206,26 +206,26 @@ impl FileNode {
     fn put(&self, state: &mut FileState, offset: u64, content: &Content) {
         let end = offset + content.len();
         match content {
-            Content::Zeros(_) if offset >= state.high => {}
-            Content::Zeros(_) => self.bytes.zero(offset, end.min(state.high) - offset),
+            Content::Zeros(_) if offset >= state.high_water_mark => {}
+            Content::Zeros(_) => self.bytes.zero(offset, end.min(state.high_water_mark) - offset),
             Content::Bytes(bytes) => {
                 self.bytes.write(offset, bytes);
-                state.high = state.high.max(end);
+                state.high_water_mark = state.high_water_mark.max(end);
             }
         }
         self.len.fetch_max(end, Ordering::AcqRel);
     }
 
     fn resize(&self, state: &mut FileState, len: u64) {
-        if len < state.high {
-            self.bytes.zero(len, state.high - len);
-            state.high = len;
+        if len < state.high_water_mark {
+            self.bytes.zero(len, state.high_water_mark - len);
+            state.high_water_mark = len;
         }
         self.len.store(len, Ordering::Release);
     }
 
     fn peek(&self, state: &FileState, from: u64, to: u64) -> Content {
-        if from >= state.high {
+        if from >= state.high_water_mark {
             return Content::Zeros(to.saturating_sub(from));
         }
         let mut bytes = vec![0; (to - from) as usize];
@@ -269,21 +269,21 @@ impl FileNode {
         let mut state = self.state.lock();
         state.changes += 1;
         let from = self.len();
-        let cut = self.peek(&state, to.min(from), from);
+        let truncated = self.peek(&state, to.min(from), from);
         self.resize(&mut state, to);
-        state.unsynced.push(FileOp::SetLen { from, to, cut });
+        state.unsynced.push(FileOp::SetLen { from, to, truncated });
     }
 
     fn sync(&self) {
         let mut state = self.state.lock();
-        if !state.broken {
+        if !state.sync_failed {
             state.unsynced.clear();
         }
     }
 
     fn fail_sync(&self) {
         let mut state = self.state.lock();
-        state.broken = true;
+        state.sync_failed = true;
         state.changes += 1;
     }
 
@@ -291,7 +291,7 @@ impl FileNode {
     fn settle(&self) {
         let mut state = self.state.lock();
         let unsynced = std::mem::take(&mut state.unsynced);
-        if std::mem::take(&mut state.broken) {
+        if std::mem::take(&mut state.sync_failed) {
             self.undo(&mut state, &unsynced);
         }
     }
@@ -317,7 +317,7 @@ impl SimFile {
 
 impl DiskFile for SimFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        let mut state = self.disk.look()?;
+        let mut state = self.disk.lock_state()?;
         state.reads += 1;
         let read = state.reads;
         if let Some(errno) = state.read_faults.remove(&read) {
@@ -335,7 +335,7 @@ impl DiskFile for SimFile {
         self.must_be_writable()?;
         let end = offset.checked_add(buf.len() as u64).ok_or(io::ErrorKind::FileTooLarge)?;
         self.node.check_end(end)?;
-        let (mut state, verdict) = self.disk.change()?;
+        let (mut state, outcome) = self.disk.begin_mutation()?;
         let len = self.node.len();
         let mut room = buf.len();
         if let Some(capacity) = state.capacity {
@@ -344,7 +344,7 @@ impl DiskFile for SimFile {
                 room = usize::try_from(allowed.saturating_sub(offset)).unwrap_or(usize::MAX);
             }
         }
-        if let Verdict::Fail(_) = verdict {
+        if let Outcome::Fail(_) = outcome {
             room = room.min(buf.len() / 2);
         }
         // On Linux, a short write ends at a page boundary, never inside a sector.
@@ -356,7 +356,7 @@ impl DiskFile for SimFile {
         };
         self.node.write(&buf[..part], offset);
         state.used += self.node.len() - len;
-        verdict.error()?;
+        outcome.into_result()?;
         if part < buf.len() {
             return Err(io::Error::from_raw_os_error(super::ENOSPC));
         }
@@ -364,17 +364,17 @@ impl DiskFile for SimFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        let _state = self.disk.look()?;
+        let _state = self.disk.lock_state()?;
         Ok(self.node.len())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.must_be_writable()?;
         self.node.check_end(len)?;
-        let (mut state, verdict) = self.disk.change()?;
+        let (mut state, outcome) = self.disk.begin_mutation()?;
         let from = self.node.len();
-        if let Verdict::Fail(_) = verdict {
-            return verdict.error();
+        if let Outcome::Fail(_) = outcome {
+            return outcome.into_result();
         }
         if state
             .capacity
@@ -384,41 +384,41 @@ impl DiskFile for SimFile {
         }
         self.node.set_len(len);
         state.used = (state.used + len).saturating_sub(from);
-        verdict.error()
+        outcome.into_result()
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let (_state, verdict) = self.disk.change()?;
-        match verdict {
-            Verdict::Go => self.node.sync(),
-            Verdict::Fail(_) => self.node.fail_sync(),
-            Verdict::Cut => {}
+        let (_state, outcome) = self.disk.begin_mutation()?;
+        match outcome {
+            Outcome::Proceed => self.node.sync(),
+            Outcome::Fail(_) => self.node.fail_sync(),
+            Outcome::Crash => {}
         }
-        verdict.error()
+        outcome.into_result()
     }
 
     fn settle(&self) -> io::Result<()> {
-        let (mut state, verdict) = self.disk.change()?;
-        match verdict {
-            Verdict::Go => {
+        let (mut state, outcome) = self.disk.begin_mutation()?;
+        match outcome {
+            Outcome::Proceed => {
                 let before = self.node.len();
                 self.node.settle();
                 state.used = (state.used + self.node.len()).saturating_sub(before);
             }
-            Verdict::Fail(_) => self.node.fail_sync(),
-            Verdict::Cut => {}
+            Outcome::Fail(_) => self.node.fail_sync(),
+            Outcome::Crash => {}
         }
-        verdict.error()
+        outcome.into_result()
     }
 
     fn stamp(&self) -> io::Result<Option<String>> {
-        let _state = self.disk.look()?;
+        let _state = self.disk.lock_state()?;
         Ok(Some(format!("{} {}", self.node.id, self.node.state.lock().changes)))
     }
 
     fn try_lock_ofd(&self) -> io::Result<bool> {
         self.must_be_writable()?;
-        let _state = self.disk.look()?;
+        let _state = self.disk.lock_state()?;
         let mut file = self.node.state.lock();
         match file.ofd {
             Some(holder) if holder != self.id => Ok(false),
@@ -430,7 +430,7 @@ impl DiskFile for SimFile {
     }
 
     fn try_flock(&self, exclusive: bool) -> io::Result<bool> {
-        let _state = self.disk.look()?;
+        let _state = self.disk.lock_state()?;
         let mut file = self.node.state.lock();
         let conflict = file.flocks.iter().any(|(id, theirs)| *id != self.id && (exclusive || *theirs));
         if !conflict {
@@ -441,7 +441,7 @@ impl DiskFile for SimFile {
 
     fn map(&self, len: usize) -> io::Result<Arc<dyn Map>> {
         assert!(len > 0, "an empty map");
-        let _state = self.disk.look()?;
+        let _state = self.disk.lock_state()?;
         Ok(Arc::new(SimMap {
             node: self.node.clone(),
             len,

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ten_thousand_files_have_room() {
+    fn address_space_fits_ten_thousand_files() {
         let regions: io::Result<Vec<Region>> = (0..10_000).map(|_| Region::new()).collect();
         assert!(regions.is_ok());
     }

@@ -13,7 +13,7 @@ fn file(disk: &SimDisk, path: &str, content: &[u8]) -> Box<dyn DiskFile> {
 }
 
 #[test]
-fn a_file_and_its_name_need_two_syncs() {
+fn content_and_directory_entry_need_separate_syncs() {
     let disk = SimDisk::new();
     let a = file(&disk, "/a", b"hello");
     assert!(!disk.crash_losing_all().exists(p("/a")).unwrap());
@@ -29,7 +29,7 @@ fn a_file_and_its_name_need_two_syncs() {
 }
 
 #[test]
-fn every_subset_of_unsynced_changes_can_be_had() {
+fn any_subset_of_unsynced_changes_can_survive() {
     let disk = SimDisk::new();
     let a = file(&disk, "/a", &[1; 1024]);
     a.sync_data().unwrap();
@@ -72,7 +72,7 @@ fn writes_are_torn_at_sectors() {
 }
 
 #[test]
-fn a_sector_holds_what_was_written_to_it_up_to_some_moment() {
+fn kept_sector_includes_earlier_writes() {
     let disk = SimDisk::new();
     let a = file(&disk, "/a", &[0; 1024]);
     a.sync_data().unwrap();
@@ -92,7 +92,7 @@ fn a_sector_holds_what_was_written_to_it_up_to_some_moment() {
 }
 
 #[test]
-fn the_power_goes_at_the_chosen_call() {
+fn power_cut_happens_at_scheduled_call() {
     let run = |disk: &SimDisk| -> io::Result<()> {
         let a = disk.open(p("/a"), OpenMode::CreateNew(0o600))?;
         a.write_at(b"one", 0)?;
@@ -100,9 +100,9 @@ fn the_power_goes_at_the_chosen_call() {
         disk.sync_dir(p("/"))?;
         disk.rename(p("/a"), p("/b"))
     };
-    let whole = SimDisk::new();
-    run(&whole).unwrap();
-    assert_eq!(whole.calls(), 5);
+    let fault_free = SimDisk::new();
+    run(&fault_free).unwrap();
+    assert_eq!(fault_free.calls(), 5);
     for call in 1..=5 {
         let disk = SimDisk::new();
         disk.fault_at(call, Fault::PowerCut);
@@ -117,7 +117,7 @@ fn the_power_goes_at_the_chosen_call() {
 }
 
 #[test]
-fn a_failed_sync_is_never_made_good() {
+fn retry_of_failed_sync_makes_nothing_durable() {
     let disk = SimDisk::new();
     let a = file(&disk, "/a", b"x");
     disk.sync_dir(p("/")).unwrap();
@@ -128,7 +128,7 @@ fn a_failed_sync_is_never_made_good() {
 }
 
 #[test]
-fn what_a_failed_sync_lost_shows_until_the_file_is_settled() {
+fn data_lost_by_failed_sync_is_readable_until_settle() {
     let disk = SimDisk::new();
     let a = file(&disk, "/a", b"old");
     a.sync_data().unwrap();
@@ -151,7 +151,7 @@ fn what_a_failed_sync_lost_shows_until_the_file_is_settled() {
 }
 
 #[test]
-fn a_folder_that_could_not_be_synced_takes_no_sync_before_a_restart() {
+fn failed_dir_sync_keeps_failing_until_restart() {
     let disk = SimDisk::new();
     file(&disk, "/a", b"x");
     disk.fault_at(disk.calls() + 1, Fault::Errno(EIO));
@@ -172,9 +172,9 @@ fn locks_belong_to_the_handle() {
     assert!(!b.try_flock(true).unwrap());
     drop(a);
     assert!(b.try_lock_ofd().unwrap() && b.try_flock(true).unwrap());
-    let reborn = disk.kill();
+    let restarted = disk.kill();
     assert!(b.len().is_err());
-    assert!(reborn.open(p("/a"), OpenMode::ReadWrite).unwrap().try_lock_ofd().unwrap());
+    assert!(restarted.open(p("/a"), OpenMode::ReadWrite).unwrap().try_lock_ofd().unwrap());
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn a_killed_process_leaves_its_last_change_unsynced() {
 
 /// Copies a range of a map.
 #[allow(unsafe_code)] // copied at once, by the only thread that writes
-fn shown(map: &dyn crate::Map, offset: usize, len: usize) -> Vec<u8> {
+fn read_map(map: &dyn crate::Map, offset: usize, len: usize) -> Vec<u8> {
     // SAFETY: nothing writes before the copy is made, and the simulated disk panics beyond the file's end.
     unsafe { map.slice(offset, len) }.to_vec()
 }
@@ -201,12 +201,12 @@ fn a_map_shows_later_writes_and_growth() {
     let disk = SimDisk::new();
     let a = file(&disk, "/a", &[1; 10]);
     let map = a.map(1 << 20).unwrap();
-    assert_eq!(shown(&*map, 0, 10), [1; 10]);
+    assert_eq!(read_map(&*map, 0, 10), [1; 10]);
     a.write_at(&[2; 5000], 5).unwrap();
-    assert_eq!(shown(&*map, 4, 3), [1, 2, 2]);
+    assert_eq!(read_map(&*map, 4, 3), [1, 2, 2]);
     a.set_len(3).unwrap();
     a.set_len(10).unwrap();
-    assert_eq!(shown(&*map, 0, 10), [1, 1, 1, 0, 0, 0, 0, 0, 0, 0]);
+    assert_eq!(read_map(&*map, 0, 10), [1, 1, 1, 0, 0, 0, 0, 0, 0, 0]);
 }
 
 #[test]
@@ -215,11 +215,11 @@ fn a_map_shows_later_writes_and_growth() {
 fn touching_a_map_beyond_the_file_is_caught() {
     let disk = SimDisk::new();
     let map = file(&disk, "/a", &[1; 10]).map(1 << 20).unwrap();
-    shown(&*map, 4096, 1);
+    read_map(&*map, 4096, 1);
 }
 
 #[test]
-fn space_runs_out() {
+fn full_disk_fails_with_enospc() {
     let disk = SimDisk::new();
     disk.set_free_bytes(Some(1100));
     let a = file(&disk, "/a", &[1; 600]);
@@ -233,7 +233,7 @@ fn space_runs_out() {
 }
 
 #[test]
-fn folders_come_and_go() {
+fn directory_rename_is_atomic_and_needs_sync() {
     let disk = SimDisk::new();
     disk.create_dir_all(p("/x/y"), 0o700).unwrap();
     file(&disk, "/x/y/f", b"1").sync_data().unwrap();
@@ -271,6 +271,6 @@ fn the_same_seed_gives_the_same_disk() {
         different.insert(one);
     }
     assert!(different.len() > 20);
-    disk.rot(p("/d/a"), 5000, 1);
+    disk.flip_bits(p("/d/a"), 5000, 1);
     assert!(disk.crash(1).read_file(p("/d/a")).unwrap().len() >= 4096);
 }

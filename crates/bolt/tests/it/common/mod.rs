@@ -50,7 +50,7 @@ fn read_bucket(bucket: &Bucket<'_>) -> Model {
             assert_eq!(bucket.get(key).unwrap(), Some(value));
             Entry::Value(value.to_vec())
         };
-        assert!(model.entries.insert(key.to_vec(), entry).is_none(), "a key twice");
+        assert!(model.entries.insert(key.to_vec(), entry).is_none(), "a duplicate key");
         element = cursor.next().unwrap();
     }
     model
@@ -120,31 +120,31 @@ pub fn apply(tx: &mut WriteTx<'_>, model: &mut Model, op: &Op) {
         }
         Op::Create(path) => {
             let result = tx.create_bucket(&names(path));
-            let (name, above) = path.split_last().expect("a path");
-            match (result, model.at(above)) {
+            let (name, parent) = path.split_last().expect("a path");
+            match (result, model.at(parent)) {
                 (Err(TxError::BucketNotFound), None) => {}
-                (Err(TxError::BucketExists), Some(above)) => {
-                    assert!(matches!(above.entries.get(name), Some(Entry::Bucket(_))))
+                (Err(TxError::BucketExists), Some(parent)) => {
+                    assert!(matches!(parent.entries.get(name), Some(Entry::Bucket(_))))
                 }
-                (Err(TxError::IncompatibleValue), Some(above)) => {
-                    assert!(matches!(above.entries.get(name), Some(Entry::Value(_))))
+                (Err(TxError::IncompatibleValue), Some(parent)) => {
+                    assert!(matches!(parent.entries.get(name), Some(Entry::Value(_))))
                 }
-                (Ok(_), Some(above)) => {
-                    assert!(above.entries.insert(name.clone(), Entry::Bucket(Model::default())).is_none());
+                (Ok(_), Some(parent)) => {
+                    assert!(parent.entries.insert(name.clone(), Entry::Bucket(Model::default())).is_none());
                 }
                 (result, _) => panic!("{result:?}"),
             }
         }
         Op::Drop(path) => {
             let result = tx.delete_bucket(&names(path));
-            let (name, above) = path.split_last().expect("a path");
-            match (result, model.at(above)) {
+            let (name, parent) = path.split_last().expect("a path");
+            match (result, model.at(parent)) {
                 (Err(TxError::BucketNotFound), None) => {}
-                (Err(TxError::BucketNotFound), Some(above)) => assert!(!above.entries.contains_key(name)),
-                (Err(TxError::IncompatibleValue), Some(above)) => {
-                    assert!(matches!(above.entries.get(name), Some(Entry::Value(_))))
+                (Err(TxError::BucketNotFound), Some(parent)) => assert!(!parent.entries.contains_key(name)),
+                (Err(TxError::IncompatibleValue), Some(parent)) => {
+                    assert!(matches!(parent.entries.get(name), Some(Entry::Value(_))))
                 }
-                (Ok(()), Some(above)) => assert!(matches!(above.entries.remove(name), Some(Entry::Bucket(_)))),
+                (Ok(()), Some(parent)) => assert!(matches!(parent.entries.remove(name), Some(Entry::Bucket(_)))),
                 (result, _) => panic!("{result:?}"),
             }
         }
@@ -174,7 +174,7 @@ pub fn apply(tx: &mut WriteTx<'_>, model: &mut Model, op: &Op) {
 }
 
 /// Asserts that the consistency check passes, and that the content equals the model.
-pub fn assert_same(db: &Db, model: &Model) {
+pub fn assert_matches_model(db: &Db, model: &Model) {
     let tx = db.begin_read();
     let report = tx.check();
     assert!(report.is_clean(), "{:?}", report.faults);
@@ -189,5 +189,5 @@ pub fn reclaim_all(db: &Db, max_pages: usize) {
             return;
         }
     }
-    panic!("reclaim comes to no end: {} bytes with {} free", db.size(), db.free_bytes());
+    panic!("reclaim does not finish: {} bytes with {} free", db.size(), db.free_bytes());
 }

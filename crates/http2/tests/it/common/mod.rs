@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http2::{
-    Again, Body, BoxFuture, CallEvent, Code, Config, Connection, Context, Encoded, HttpHandler, MessageReceiver,
-    MessageSender, MethodId, Reply, Route, Service, Status,
+    Body, BoxFuture, CallEvent, Code, Config, Connection, Context, Encoded, HttpHandler, MessageReceiver,
+    MessageSender, MethodId, Regenerator, Reply, Route, Service, Status,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Notify;
@@ -21,8 +21,8 @@ pub const FAIL: MethodId = 2;
 pub const HANG: MethodId = 3;
 pub const SIZE: MethodId = 4;
 pub const METADATA: MethodId = 5;
-pub const BEGUN: MethodId = 6;
-pub const GONE: MethodId = 7;
+pub const PARTIAL: MethodId = 6;
+pub const UNPROCESSED: MethodId = 7;
 pub const BIDI: MethodId = 10;
 pub const MANY: MethodId = 11;
 pub const COUNT: MethodId = 12;
@@ -35,8 +35,8 @@ const METHODS: [(&str, Route); 12] = [
     ("Hang", Route::Unary(HANG)),
     ("Size", Route::Unary(SIZE)),
     ("Metadata", Route::Unary(METADATA)),
-    ("Begun", Route::Unary(BEGUN)),
-    ("Gone", Route::Unary(GONE)),
+    ("Begun", Route::Unary(PARTIAL)),
+    ("Gone", Route::Unary(UNPROCESSED)),
     ("Bidi", Route::Stream(BIDI)),
     ("Many", Route::Stream(MANY)),
     ("Count", Route::Stream(COUNT)),
@@ -45,7 +45,7 @@ const METHODS: [(&str, Route); 12] = [
 
 /// The service `test.Toy`.
 #[derive(Default)]
-pub struct Toy {
+pub struct TestService {
     pub started: AtomicU64,
     pub handled: AtomicU64,
     pub last_code: AtomicI64,
@@ -53,7 +53,7 @@ pub struct Toy {
     pub sent_bytes: AtomicU64,
     /// The number of running `Hang` and streaming handlers.
     pub hanging: Arc<AtomicI64>,
-    pub go_on: Arc<Notify>,
+    pub resume: Arc<Notify>,
 }
 
 /// Increments a counter until it is dropped.
@@ -77,13 +77,13 @@ pub fn pattern(len: usize) -> Vec<u8> {
     (0..len).map(|at| (at % 251) as u8).collect()
 }
 
-pub fn number(message: &[u8], at: usize) -> usize {
+pub fn read_u32(message: &[u8], at: usize) -> usize {
     message
         .get(at..at + 4)
         .map_or(0, |bytes| u32::from_be_bytes(bytes.try_into().unwrap()) as usize)
 }
 
-impl Service for Toy {
+impl Service for TestService {
     fn route(&self, service: &str, method: &str) -> Route {
         if service != "test.Toy" {
             return Route::UnknownService;
@@ -100,8 +100,8 @@ impl Service for Toy {
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 Ok(Encoded::copy_from(&message))
             }),
-            FAIL => Reply::Ready(Err(Status::new(Code(number(&message, 0) as u8), "it failed: 100% ☠"))),
-            GONE => Reply::Ready(Err(Status {
+            FAIL => Reply::Ready(Err(Status::new(Code(read_u32(&message, 0) as u8), "it failed: 100% ☠"))),
+            UNPROCESSED => Reply::Ready(Err(Status {
                 unprocessed: true,
                 ..Status::new(Code::UNAVAILABLE, "stopped")
             })),
@@ -112,11 +112,11 @@ impl Service for Toy {
                     std::future::pending().await
                 })
             }
-            SIZE => Reply::Ready(Ok(Encoded::from(vec![7; number(&message, 0)]))),
-            BEGUN => {
-                let (len, begun) = (number(&message, 0), number(&message, 4));
-                let again = Again::new(move || Box::pin(async move { Ok(Encoded::from(pattern(len))) }));
-                Reply::Ready(Ok(Encoded::from(pattern(begun)).begins(len - begun, len, again)))
+            SIZE => Reply::Ready(Ok(Encoded::from(vec![7; read_u32(&message, 0)]))),
+            PARTIAL => {
+                let (len, prefix_len) = (read_u32(&message, 0), read_u32(&message, 4));
+                let regenerator = Regenerator::new(move || Box::pin(async move { Ok(Encoded::from(pattern(len))) }));
+                Reply::Ready(Ok(Encoded::from(pattern(prefix_len)).partial(len - prefix_len, len, regenerator)))
             }
             METADATA => {
                 let text: Vec<String> = cx
@@ -138,25 +138,25 @@ impl Service for Toy {
         method: MethodId,
         _cx: Context,
         mut requests: MessageReceiver,
-        answers: MessageSender,
+        responses: MessageSender,
     ) -> BoxFuture<Result<(), Status>> {
         let guard = Guard::new(&self.hanging);
-        let go_on = self.go_on.clone();
+        let resume = self.resume.clone();
         Box::pin(async move {
             let _guard = guard;
-            let gone = |_| Status::canceled();
+            let canceled = |_| Status::canceled();
             match method {
                 BIDI => {
                     while let Some(message) = requests.message().await? {
-                        answers.send(Encoded::from(message)).await.map_err(gone)?;
+                        responses.send(Encoded::from(message)).await.map_err(canceled)?;
                     }
                 }
                 MANY => {
                     let request = requests.message().await?.unwrap_or_default();
-                    let (count, size) = (number(&request, 0), number(&request, 4));
+                    let (count, size) = (read_u32(&request, 0), read_u32(&request, 4));
                     let message = Bytes::from(vec![9; size]);
                     for _ in 0..count {
-                        answers.send(Encoded::from(message.clone())).await.map_err(gone)?;
+                        responses.send(Encoded::from(message.clone())).await.map_err(canceled)?;
                     }
                 }
                 COUNT => {
@@ -165,11 +165,11 @@ impl Service for Toy {
                         count += 1;
                         bytes += message.len() as u32;
                     }
-                    let answer = [count.to_be_bytes(), bytes.to_be_bytes()].concat();
-                    answers.send(Encoded::copy_from(&answer)).await.map_err(gone)?;
+                    let response = [count.to_be_bytes(), bytes.to_be_bytes()].concat();
+                    responses.send(Encoded::copy_from(&response)).await.map_err(canceled)?;
                 }
                 _ => {
-                    go_on.notified().await;
+                    resume.notified().await;
                     while requests.message().await?.is_some() {}
                 }
             }
@@ -191,9 +191,9 @@ impl Service for Toy {
 }
 
 /// Serves `/echo` (the request body), `/text` (the method and URI) and `/fields` (the request headers).
-pub struct Pages;
+pub struct TestEndpoints;
 
-impl HttpHandler for Pages {
+impl HttpHandler for TestEndpoints {
     fn call(&self, _connection: &Connection, request: http::Request<Body>) -> BoxFuture<http::Response<Body>> {
         Box::pin(async move {
             let (parts, body) = request.into_parts();
@@ -211,17 +211,17 @@ impl HttpHandler for Pages {
 }
 
 /// Serves one connection in a new task.
-pub fn serve<IO>(io: IO, config: Config, toy: &Arc<Toy>) -> tokio::task::JoinHandle<()>
+pub fn serve<IO>(io: IO, config: Config, service: &Arc<TestService>) -> tokio::task::JoinHandle<()>
 where
     IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    serve_until(io, config, toy, std::future::pending())
+    serve_until(io, config, service, std::future::pending())
 }
 
 pub fn serve_until<IO>(
     io: IO,
     config: Config,
-    toy: &Arc<Toy>,
+    service: &Arc<TestService>,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> tokio::task::JoinHandle<()>
 where
@@ -232,8 +232,8 @@ where
         io,
         Arc::new(config),
         connection,
-        toy.clone(),
-        Arc::new(Pages),
+        service.clone(),
+        Arc::new(TestEndpoints),
         shutdown,
     ))
 }
@@ -250,7 +250,7 @@ pub fn framed(message: &[u8]) -> Vec<u8> {
 pub fn unframed(mut bytes: &[u8]) -> Vec<Vec<u8>> {
     let mut messages = Vec::new();
     while !bytes.is_empty() {
-        let len = number(bytes, 1);
+        let len = read_u32(bytes, 1);
         messages.push(bytes[5..5 + len].to_vec());
         bytes = &bytes[5 + len..];
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http2::Config;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
-use super::{PREFACE, Toy, frame, serve};
+use super::{PREFACE, TestService, frame, serve};
 
 pub const DATA: u8 = 0;
 pub const HEADERS: u8 = 1;
@@ -74,19 +74,19 @@ impl Frame {
 /// Sends arbitrary frames, valid or not.
 pub struct Peer {
     pub io: DuplexStream,
-    pub toy: Arc<Toy>,
+    pub service: Arc<TestService>,
 }
 
 impl Peer {
-    pub fn silent(config: Config) -> Peer {
-        let toy = Arc::new(Toy::default());
+    pub fn without_preface(config: Config) -> Peer {
+        let service = Arc::new(TestService::default());
         let (ours, theirs) = tokio::io::duplex(1 << 20);
-        serve(ours, config, &toy);
-        Peer { io: theirs, toy }
+        serve(ours, config, &service);
+        Peer { io: theirs, service }
     }
 
     pub async fn new(config: Config) -> Peer {
-        let mut peer = Peer::silent(config);
+        let mut peer = Peer::without_preface(config);
         peer.send(PREFACE).await;
         peer.send(&frame(SETTINGS, 0, 0, &[])).await;
         peer
@@ -146,9 +146,9 @@ impl Peer {
     pub async fn expect_alive(&mut self) {
         self.send(&frame(PING, 0, 0, b"areuther")).await;
         loop {
-            let answer = self.find(PING).await;
-            if answer.payload == b"areuther" {
-                return assert_eq!(answer.flags, 1);
+            let ack = self.find(PING).await;
+            if ack.payload == b"areuther" {
+                return assert_eq!(ack.flags, 1);
             }
         }
     }

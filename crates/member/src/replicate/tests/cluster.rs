@@ -5,25 +5,25 @@ use raft::Storage;
 
 use super::*;
 
+mod departure;
 mod failover;
 mod lagging;
 mod overload;
-mod parting;
 
-struct Machines {
-    list: Vec<Replicator>,
+struct TestCluster {
+    members: Vec<Replicator>,
     /// The requests that each member has applied.
     applied: Vec<Vec<Bytes>>,
     reads: Vec<Vec<(RaftIndex, u64)>>,
     refused: Vec<Vec<u64>>,
     /// Partitioned members, which neither send nor receive.
-    cut: Vec<bool>,
+    partitioned: Vec<bool>,
     /// Members whose WAL never acknowledges a sync.
     stalled: Vec<bool>,
     /// Members whose applier reports nothing.
     not_applying: Vec<bool>,
     stopped: Vec<Option<String>>,
-    turned_away: Vec<Vec<u64>>,
+    refused_reads: Vec<Vec<u64>>,
     /// Messages of this type to this member are lost.
     lost: Option<(usize, MessageType)>,
     sent: Vec<MessageType>,
@@ -50,22 +50,22 @@ fn new_member(id: u64, count: u64) -> Start {
     }
 }
 
-impl Machines {
-    fn new(count: u64) -> Machines {
-        let list: Vec<_> = (1..=count)
+impl TestCluster {
+    fn new(count: u64) -> TestCluster {
+        let members: Vec<_> = (1..=count)
             .map(|id| Replicator::new(new_member(id, count), Arc::default()).unwrap())
             .collect();
-        let count = list.len();
-        Machines {
-            list,
+        let count = members.len();
+        TestCluster {
+            members,
             applied: vec![Vec::new(); count],
             reads: vec![Vec::new(); count],
             refused: vec![Vec::new(); count],
-            cut: vec![false; count],
+            partitioned: vec![false; count],
             stalled: vec![false; count],
             not_applying: vec![false; count],
             stopped: vec![None; count],
-            turned_away: vec![Vec::new(); count],
+            refused_reads: vec![Vec::new(); count],
             lost: None,
             sent: Vec::new(),
             wals: vec![Vec::new(); count],
@@ -79,16 +79,16 @@ impl Machines {
 
     /// The state from which this member would restart now.
     fn disk(&self, at: usize) -> Start {
-        let node = &self.list[at].node;
+        let node = &self.members[at].node;
         Start {
             hard_state: node.basic_status().hard_state,
             entries: node.storage().entries(1, node.last_index() + 1, u64::MAX).unwrap(),
-            ..new_member(at as u64 + 1, self.list.len() as u64)
+            ..new_member(at as u64 + 1, self.members.len() as u64)
         }
     }
 
     fn restart(&mut self, at: usize, disk: Start) {
-        self.list[at] = Replicator::new(disk, Arc::default()).unwrap();
+        self.members[at] = Replicator::new(disk, Arc::default()).unwrap();
         self.applied[at].clear();
     }
 
@@ -101,7 +101,7 @@ impl Machines {
     fn step_at_once(&mut self, inputs: impl Into<VecDeque<(usize, Input)>>) {
         let mut inputs = inputs.into();
         while let Some((at, input)) = inputs.pop_front() {
-            for effect in step(&mut self.list[at], input) {
+            for effect in step(&mut self.members[at], input) {
                 self.carry_out(at, effect, &mut inputs);
             }
         }
@@ -141,7 +141,7 @@ impl Machines {
                     if self.lost == Some((to, message.r#type())) {
                         continue;
                     }
-                    if !self.cut[at] && !self.cut[to] {
+                    if !self.partitioned[at] && !self.partitioned[to] {
                         inputs.push_back((to, Input::FromPeer(Box::new(message))));
                     } else if message.r#type() == MessageType::MsgProp {
                         inputs.push_back((at, Input::Unsent(Box::new(message))));
@@ -152,8 +152,10 @@ impl Machines {
                 self.reads[at].extend(contexts.into_iter().map(|context| (index, context.0)))
             }
             Effect::Refuse(id, _) => self.refused[at].push(id.0),
-            Effect::RefuseReads(contexts) => self.turned_away[at].extend(contexts.into_iter().map(|context| context.0)),
-            Effect::WakeAfter(delay) => self.wakes[at] = Some(self.list[at].now + delay),
+            Effect::RefuseReads(contexts) => {
+                self.refused_reads[at].extend(contexts.into_iter().map(|context| context.0))
+            }
+            Effect::WakeAfter(delay) => self.wakes[at] = Some(self.members[at].now + delay),
             Effect::Elected(election) => self.elections.push(election),
             Effect::ReadWal(read) => self.wal_reads.push(read),
             Effect::SendSnapshot(_) => self.snapshots_sent += 1,
@@ -164,7 +166,7 @@ impl Machines {
     }
 
     fn tick(&mut self) {
-        for at in 0..self.list.len() {
+        for at in 0..self.members.len() {
             self.step(at, Input::Tick);
         }
     }
@@ -173,12 +175,12 @@ impl Machines {
     fn elect(&mut self) -> usize {
         for _ in 0..200 {
             self.tick();
-            let leaders: Vec<u64> = (0..self.list.len())
-                .filter(|at| !self.cut[*at])
-                .map(|at| self.list[at].progress.leader())
+            let leaders: Vec<u64> = (0..self.members.len())
+                .filter(|at| !self.partitioned[*at])
+                .map(|at| self.members[at].progress.leader())
                 .collect();
             if leaders[0] != 0
-                && !self.cut[leaders[0] as usize - 1]
+                && !self.partitioned[leaders[0] as usize - 1]
                 && leaders.iter().all(|leader| *leader == leaders[0])
             {
                 return leaders[0] as usize - 1;
@@ -206,153 +208,153 @@ fn removal(at: usize) -> Input {
 
 #[test]
 fn proposals_of_every_member_are_applied_everywhere_in_one_order() {
-    let mut machines = Machines::new(3);
-    machines.elect();
+    let mut cluster = TestCluster::new(3);
+    cluster.elect();
     for at in 0..3 {
-        machines.step(at, propose(at as u64 * 10..at as u64 * 10 + 3));
+        cluster.step(at, propose(at as u64 * 10..at as u64 * 10 + 3));
     }
-    machines.tick();
-    machines.tick();
-    assert_eq!(machines.applied[0].len(), 9);
-    assert_eq!(machines.applied[0], machines.applied[1]);
-    assert_eq!(machines.applied[0], machines.applied[2]);
+    cluster.tick();
+    cluster.tick();
+    assert_eq!(cluster.applied[0].len(), 9);
+    assert_eq!(cluster.applied[0], cluster.applied[1]);
+    assert_eq!(cluster.applied[0], cluster.applied[2]);
 }
 
 #[test]
-fn a_commit_index_alone_is_not_answered() {
-    let mut machines = Machines::new(3);
-    let leader = machines.elect();
-    machines.sent.clear();
-    machines.step(leader, propose(0..1));
-    assert!(machines.applied.iter().all(|applied| applied.len() == 1));
-    let count = |kind| machines.sent.iter().filter(|sent| **sent == kind).count();
+fn a_commit_only_append_gets_no_response() {
+    let mut cluster = TestCluster::new(3);
+    let leader = cluster.elect();
+    cluster.sent.clear();
+    cluster.step(leader, propose(0..1));
+    assert!(cluster.applied.iter().all(|applied| applied.len() == 1));
+    let count = |kind| cluster.sent.iter().filter(|sent| **sent == kind).count();
     assert_eq!((count(MessageType::MsgApp), count(MessageType::MsgAppResp)), (4, 2));
 }
 
 #[test]
-fn answers_that_were_lost_are_given_again_behind_a_heartbeat() {
-    let mut machines = Machines::new(3);
-    let leader = machines.elect();
-    machines.lost = Some((leader, MessageType::MsgAppResp));
-    machines.step(leader, propose(0..1));
-    assert!(machines.applied[leader].is_empty());
-    machines.lost = None;
-    machines.tick();
-    let status = machines.list[leader].status();
+fn lost_append_responses_are_repeated_after_a_heartbeat() {
+    let mut cluster = TestCluster::new(3);
+    let leader = cluster.elect();
+    cluster.lost = Some((leader, MessageType::MsgAppResp));
+    cluster.step(leader, propose(0..1));
+    assert!(cluster.applied[leader].is_empty());
+    cluster.lost = None;
+    cluster.tick();
+    let status = cluster.members[leader].status();
     assert!(status.peers.iter().all(|peer| peer.matched == status.last.0));
-    assert!(machines.applied.iter().all(|applied| applied.len() == 1));
+    assert!(cluster.applied.iter().all(|applied| applied.len() == 1));
 }
 
 #[test]
-fn a_follower_reads_what_was_committed_before_it_asked() {
-    let mut machines = Machines::new(3);
-    let leader = machines.elect();
+fn a_follower_read_sees_all_earlier_commits() {
+    let mut cluster = TestCluster::new(3);
+    let leader = cluster.elect();
     let follower = (leader + 1) % 3;
-    machines.step(leader, propose(0..5));
-    let committed = machines.list[leader].progress.committed();
-    machines.step(follower, Input::Read(ReadContext(7)));
-    assert_eq!(machines.reads[follower], [(committed, 7)]);
-    assert!(!machines.list[leader].progress.reads_are_local(), "not alone");
+    cluster.step(leader, propose(0..5));
+    let committed = cluster.members[leader].progress.committed();
+    cluster.step(follower, Input::Read(ReadContext(7)));
+    assert_eq!(cluster.reads[follower], [(committed, 7)]);
+    assert!(!cluster.members[leader].progress.reads_are_local(), "not alone");
 }
 
 #[test]
 fn a_follower_that_completes_the_quorum_reads_without_heartbeats() {
     for (members, has_heartbeats) in [(2, false), (3, false), (4, true), (5, true)] {
-        let mut machines = Machines::new(members);
-        let follower = (machines.elect() + 1) % members as usize;
-        machines.sent.clear();
-        machines.step(follower, Input::Read(ReadContext(7)));
-        assert_eq!(machines.reads[follower].len(), 1);
-        assert_eq!(machines.sent.contains(&MessageType::MsgHeartbeat), has_heartbeats, "{members}");
+        let mut cluster = TestCluster::new(members);
+        let follower = (cluster.elect() + 1) % members as usize;
+        cluster.sent.clear();
+        cluster.step(follower, Input::Read(ReadContext(7)));
+        assert_eq!(cluster.reads[follower].len(), 1);
+        assert_eq!(cluster.sent.contains(&MessageType::MsgHeartbeat), has_heartbeats, "{members}");
     }
 }
 
 #[test]
 fn a_follower_in_a_later_term_ignores_the_read_index_of_a_deposed_leader() {
-    let mut machines = Machines::new(3);
-    let old = machines.elect();
+    let mut cluster = TestCluster::new(3);
+    let old = cluster.elect();
     let follower = (old + 1) % 3;
     let only_message = |effects: Vec<Effect>| match &effects[..] {
         [Effect::Send(messages)] if messages.len() == 1 => Input::FromPeer(Box::new(messages[0].clone())),
         other => panic!("{other:?}"),
     };
-    let request = only_message(step(&mut machines.list[follower], Input::Read(ReadContext(7))));
-    let response = only_message(step(&mut machines.list[old], request));
-    machines.cut[old] = true;
+    let request = only_message(step(&mut cluster.members[follower], Input::Read(ReadContext(7))));
+    let response = only_message(step(&mut cluster.members[old], request));
+    cluster.partitioned[old] = true;
     let later = Message {
         r#type: Some(MessageType::MsgAppResp as i32),
         from: Some((old as u64 + 2) % 3 + 1),
         to: Some(follower as u64 + 1),
-        term: Some(machines.list[old].term() + 1),
+        term: Some(cluster.members[old].term() + 1),
         ..Message::default()
     };
-    machines.step(follower, Input::FromPeer(Box::new(later)));
-    machines.step(follower, response);
-    assert!(machines.reads[follower].is_empty());
+    cluster.step(follower, Input::FromPeer(Box::new(later)));
+    cluster.step(follower, response);
+    assert!(cluster.reads[follower].is_empty());
 }
 
 /// Rolls back two of three disks, so that the third member has entries that the others have lost. The new leader then
 /// commits `new_writes` proposals.
-fn put_two_back(after: u64) -> (Machines, usize) {
-    let mut machines = Machines::new(3);
-    machines.elect();
-    machines.step(0, propose(0..3));
-    machines.tick();
-    let disks = [machines.disk(0), machines.disk(1)];
-    machines.step(0, propose(10..20));
-    machines.tick();
-    machines.tick();
-    assert_eq!(machines.applied[2].len(), 13);
-    machines.cut[2] = true;
+fn roll_back_two_disks(new_writes: u64) -> (TestCluster, usize) {
+    let mut cluster = TestCluster::new(3);
+    cluster.elect();
+    cluster.step(0, propose(0..3));
+    cluster.tick();
+    let disks = [cluster.disk(0), cluster.disk(1)];
+    cluster.step(0, propose(10..20));
+    cluster.tick();
+    cluster.tick();
+    assert_eq!(cluster.applied[2].len(), 13);
+    cluster.partitioned[2] = true;
     for (at, disk) in disks.into_iter().enumerate() {
-        machines.restart(at, disk);
+        cluster.restart(at, disk);
     }
-    let leader = machines.elect();
-    machines.step(leader, propose(100..100 + after));
-    (machines, leader)
+    let leader = cluster.elect();
+    cluster.step(leader, propose(100..100 + new_writes));
+    (cluster, leader)
 }
 
 #[test]
-fn who_has_what_the_others_lost_stops_with_advice() {
+fn a_member_with_entries_that_the_others_lost_exits_with_advice() {
     // The new history is shorter than the lost one, or longer.
-    for after in [1, 50] {
-        let (mut machines, leader) = put_two_back(after);
-        machines.cut[2] = false;
+    for new_writes in [1, 50] {
+        let (mut cluster, leader) = roll_back_two_disks(new_writes);
+        cluster.partitioned[2] = false;
         for _ in 0..30 {
-            machines.tick();
+            cluster.tick();
         }
-        let reason = machines.stopped[2].as_ref().expect("it can't go on");
+        let reason = cluster.stopped[2].as_ref().expect("it must exit");
         assert!(
             reason.contains("conflict with committed entry") && reason.contains("Delete nothing"),
             "{reason}"
         );
-        assert_eq!(machines.applied[2].len(), 13, "nothing of the other history");
-        assert!(machines.stopped[leader].is_none());
+        assert_eq!(cluster.applied[2].len(), 13, "nothing of the other history");
+        assert!(cluster.stopped[leader].is_none());
     }
 }
 
 /// A read index response can overtake the leader's entries, because they use different connections.
 #[test]
-fn a_lost_history_is_never_read() {
-    for after in [1, 50] {
-        let (mut machines, _) = put_two_back(after);
-        machines.cut[2] = false;
-        machines.lost = Some((2, MessageType::MsgApp));
+fn a_diverged_member_serves_no_linearizable_read() {
+    for new_writes in [1, 50] {
+        let (mut cluster, _) = roll_back_two_disks(new_writes);
+        cluster.partitioned[2] = false;
+        cluster.lost = Some((2, MessageType::MsgApp));
         for context in 0..60 {
-            machines.step(2, Input::Read(ReadContext(context)));
-            machines.tick();
+            cluster.step(2, Input::Read(ReadContext(context)));
+            cluster.tick();
         }
-        assert_ne!(machines.list[2].progress.leader(), 0, "it follows the new leader");
-        assert!(machines.stopped[2].is_none() && machines.reads[2].is_empty());
+        assert_ne!(cluster.members[2].progress.leader(), 0, "it follows the new leader");
+        assert!(cluster.stopped[2].is_none() && cluster.reads[2].is_empty());
     }
 }
 
 #[test]
-fn a_term_has_one_leader() {
-    let mut machines = Machines::new(3);
-    let leader = machines.elect();
+fn a_second_leader_of_a_term_is_rejected() {
+    let mut cluster = TestCluster::new(3);
+    let leader = cluster.elect();
     let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    let term = machines.list[leader].term();
+    let term = cluster.members[leader].term();
     let claim = |to: usize| {
         let heartbeat = Message {
             r#type: Some(MessageType::MsgHeartbeat as i32),
@@ -366,18 +368,18 @@ fn a_term_has_one_leader() {
     for to in [follower, leader] {
         let input = claim(to);
         let refused = |text| [Effect::BadMessage(MemberId(other as u64 + 1), text)];
-        let effects = step(&mut machines.list[to], input.clone());
-        assert!(matches!(effects[..], [Effect::BadMessage(_, Some(_))]), "not answered: {effects:?}");
-        assert_eq!(step(&mut machines.list[to], input), refused(None), "told once");
-        assert_eq!(machines.list[to].progress.leader(), leader as u64 + 1);
+        let effects = step(&mut cluster.members[to], input.clone());
+        assert!(matches!(effects[..], [Effect::BadMessage(_, Some(_))]), "no response: {effects:?}");
+        assert_eq!(step(&mut cluster.members[to], input), refused(None), "logged once");
+        assert_eq!(cluster.members[to].progress.leader(), leader as u64 + 1);
     }
 }
 
 /// Two members each believed that the other led, and the one that forwarded the proposal has been elected.
 #[test]
-fn a_proposal_that_comes_back_is_taken() {
-    let mut machines = Machines::new(3);
-    let leader = machines.elect();
+fn a_proposal_forwarded_back_to_its_sender_is_accepted() {
+    let mut cluster = TestCluster::new(3);
+    let leader = cluster.elect();
     let proposal = Message {
         r#type: Some(MessageType::MsgProp as i32),
         from: Some(leader as u64 + 1),
@@ -387,22 +389,24 @@ fn a_proposal_that_comes_back_is_taken() {
         }],
         ..Message::default()
     };
-    machines.step(leader, Input::FromPeer(Box::new(proposal)));
-    assert_eq!(machines.applied[leader], [Bytes::from("p1")]);
+    cluster.step(leader, Input::FromPeer(Box::new(proposal)));
+    assert_eq!(cluster.applied[leader], [Bytes::from("p1")]);
 }
 
 /// One member is restarted with `--force-new-cluster`, while the rest of the old cluster still has a leader.
 #[test]
-fn a_forced_cluster_and_its_old_members_do_not_become_one() {
-    let mut machines = Machines::new(3);
-    machines.elect();
-    machines.step(0, propose(0..3));
-    machines.tick();
-    let mut forced = machines.disk(2);
+fn a_forced_cluster_does_not_merge_with_its_old_members() {
+    let mut cluster = TestCluster::new(3);
+    cluster.elect();
+    cluster.step(0, propose(0..3));
+    cluster.tick();
+    let mut forced = cluster.disk(2);
     // As bootstrap writes it: the removals of the others, committed.
     let (last, term) = (forced.entries.len() as u64, forced.hard_state.term());
-    for (index, gone) in (last + 1..).zip([0, 1]) {
-        let Input::Propose(removal) = removal(gone) else { unreachable!() };
+    for (index, removed) in (last + 1..).zip([0, 1]) {
+        let Input::Propose(removal) = removal(removed) else {
+            unreachable!()
+        };
         forced.entries.push(raftpb::Entry {
             r#type: Some(raftpb::EntryType::EntryConfChange as i32),
             term: Some(term),
@@ -411,172 +415,172 @@ fn a_forced_cluster_and_its_old_members_do_not_become_one() {
         });
     }
     forced.hard_state.commit = Some(last + 2);
-    machines.cut[2] = true;
-    machines.restart(2, forced);
+    cluster.partitioned[2] = true;
+    cluster.restart(2, forced);
     for _ in 0..40 {
-        machines.tick();
+        cluster.tick();
     }
-    assert!(machines.list[2].progress.reads_are_local(), "alone");
-    let old = machines.elect();
-    machines.step(old, propose(7..9));
-    machines.cut[2] = false;
+    assert!(cluster.members[2].progress.reads_are_local(), "alone");
+    let old = cluster.elect();
+    cluster.step(old, propose(7..9));
+    cluster.partitioned[2] = false;
     for context in 0..40 {
-        machines.step(2, Input::Read(ReadContext(context)));
-        machines.tick();
-        let follows = machines.list[2].progress.leader() != 3;
-        assert!(!follows || !machines.list[2].progress.reads_are_local());
+        cluster.step(2, Input::Read(ReadContext(context)));
+        cluster.tick();
+        let follows = cluster.members[2].progress.leader() != 3;
+        assert!(!follows || !cluster.members[2].progress.reads_are_local());
     }
-    let own = &machines.applied[2];
+    let own = &cluster.applied[2];
     assert!(!own.contains(&Bytes::from("p7")), "nothing of the other history: {own:?}");
 }
 
 #[test]
-fn what_a_follower_could_not_send_to_a_dead_leader_goes_to_the_next_one_once() {
-    let mut machines = Machines::new(3);
-    let old = machines.elect();
+fn unsent_proposals_reach_the_next_leader_once() {
+    let mut cluster = TestCluster::new(3);
+    let old = cluster.elect();
     let follower = (old + 1) % 3;
-    machines.cut[old] = true;
-    machines.step(follower, propose(7..9));
-    machines.tick();
-    let new = machines.elect();
-    machines.tick();
-    assert_eq!(machines.applied[new], [Bytes::from("p7"), Bytes::from("p8")]);
-    assert!(machines.refused.iter().all(Vec::is_empty));
+    cluster.partitioned[old] = true;
+    cluster.step(follower, propose(7..9));
+    cluster.tick();
+    let new = cluster.elect();
+    cluster.tick();
+    assert_eq!(cluster.applied[new], [Bytes::from("p7"), Bytes::from("p8")]);
+    assert!(cluster.refused.iter().all(Vec::is_empty));
 }
 
 #[test]
-fn what_comes_to_a_leader_that_hands_over_goes_to_the_next_one() {
-    let mut machines = Machines::new(3);
-    let old = machines.elect();
+fn a_proposal_during_a_leadership_transfer_is_not_lost() {
+    let mut cluster = TestCluster::new(3);
+    let old = cluster.elect();
     let (follower, next) = ((old + 1) % 3, (old + 2) % 3);
     // The transferee is partitioned, so the transfer is still pending when the proposal arrives.
-    machines.cut[next] = true;
-    machines.step(old, Input::TransferLeader(MemberId(next as u64 + 1)));
-    machines.step(follower, propose(7..8));
-    assert!(machines.applied[old].is_empty());
-    machines.cut[next] = false;
-    machines.elect();
+    cluster.partitioned[next] = true;
+    cluster.step(old, Input::TransferLeader(MemberId(next as u64 + 1)));
+    cluster.step(follower, propose(7..8));
+    assert!(cluster.applied[old].is_empty());
+    cluster.partitioned[next] = false;
+    cluster.elect();
     for _ in 0..20 {
-        machines.tick();
+        cluster.tick();
     }
-    assert_eq!(machines.applied[follower], [Bytes::from("p7")]);
+    assert_eq!(cluster.applied[follower], [Bytes::from("p7")]);
 }
 
 /// The next leader may have renewed the lease that the old one found expired.
 #[test]
-fn what_a_leader_decided_is_not_for_the_next_one() {
-    let mut machines = Machines::new(3);
-    let old = machines.elect();
+fn leader_only_proposals_are_neither_deferred_nor_forwarded() {
+    let mut cluster = TestCluster::new(3);
+    let old = cluster.elect();
     let next = (old + 1) % 3;
-    machines.cut[next] = true;
-    machines.step(old, Input::TransferLeader(MemberId(next as u64 + 1)));
+    cluster.partitioned[next] = true;
+    cluster.step(old, Input::TransferLeader(MemberId(next as u64 + 1)));
     let Input::Propose(mut proposals) = propose(7..9) else {
         unreachable!()
     };
     proposals[0].of_leader = true;
-    machines.step(old, Input::Propose(proposals.clone()));
-    machines.cut = vec![false; 3];
-    let new = machines.elect();
-    machines.step((new + 1) % 3, Input::Propose(proposals));
+    cluster.step(old, Input::Propose(proposals.clone()));
+    cluster.partitioned = vec![false; 3];
+    let new = cluster.elect();
+    cluster.step((new + 1) % 3, Input::Propose(proposals));
     for _ in 0..20 {
-        machines.tick();
+        cluster.tick();
     }
-    assert_eq!(machines.applied[new], [Bytes::from("p8"), Bytes::from("p8")]);
+    assert_eq!(cluster.applied[new], [Bytes::from("p8"), Bytes::from("p8")]);
 }
 
 #[test]
-fn a_deposed_leader_answers_no_read_and_its_proposals_move() {
-    let mut machines = Machines::new(3);
-    let old = machines.elect();
-    machines.cut[old] = true;
-    machines.step(old, Input::Read(ReadContext(1)));
-    machines.step(old, propose(100..101));
-    let new = machines.elect();
+fn a_deposed_leader_retries_its_reads_and_loses_uncommitted_entries() {
+    let mut cluster = TestCluster::new(3);
+    let old = cluster.elect();
+    cluster.partitioned[old] = true;
+    cluster.step(old, Input::Read(ReadContext(1)));
+    cluster.step(old, propose(100..101));
+    let new = cluster.elect();
     assert_ne!(old, new);
-    machines.step(new, propose(0..1));
-    assert!(machines.reads[old].is_empty() && machines.applied[old].is_empty());
-    machines.cut[old] = false;
+    cluster.step(new, propose(0..1));
+    assert!(cluster.reads[old].is_empty() && cluster.applied[old].is_empty());
+    cluster.partitioned[old] = false;
     for _ in 0..30 {
-        machines.tick();
+        cluster.tick();
     }
-    let committed = machines.list[new].progress.committed();
-    assert_eq!(machines.reads[old], [(committed, 1)], "asked again, of the new leader");
-    assert_eq!(machines.applied[old], machines.applied[new]);
+    let committed = cluster.members[new].progress.committed();
+    assert_eq!(cluster.reads[old], [(committed, 1)], "retried with the new leader");
+    assert_eq!(cluster.applied[old], cluster.applied[new]);
     assert!(
-        !machines.applied[old].contains(&Bytes::from("p100")),
-        "what the old leader alone had is gone"
+        !cluster.applied[old].contains(&Bytes::from("p100")),
+        "the old leader's uncommitted entry is overwritten"
     );
 }
 
 #[test]
 fn proposals_and_reads_wait_while_there_is_no_leader() {
-    let mut machines = Machines::new(3);
-    machines.step(1, propose(5..6));
-    machines.step(1, Input::Read(ReadContext(9)));
-    assert!(machines.applied[1].is_empty());
-    machines.elect();
+    let mut cluster = TestCluster::new(3);
+    cluster.step(1, propose(5..6));
+    cluster.step(1, Input::Read(ReadContext(9)));
+    assert!(cluster.applied[1].is_empty());
+    cluster.elect();
     for _ in 0..10 {
-        machines.tick();
+        cluster.tick();
     }
-    assert_eq!(machines.applied[0], [Bytes::from("p5")]);
-    assert_eq!(machines.reads[1].len(), 1);
-    assert!(machines.refused[1].is_empty());
+    assert_eq!(cluster.applied[0], [Bytes::from("p5")]);
+    assert_eq!(cluster.reads[1].len(), 1);
+    assert!(cluster.refused[1].is_empty());
 }
 
 #[test]
-fn proposals_do_not_outlive_their_clients_patience() {
-    let mut machines = Machines::new(3);
-    machines.cut = vec![true; 3];
-    machines.step(1, propose(5..6));
-    while machines.refused[1].is_empty() {
-        machines.tick();
+fn deferred_proposals_expire_with_the_request_timeout() {
+    let mut cluster = TestCluster::new(3);
+    cluster.partitioned = vec![true; 3];
+    cluster.step(1, propose(5..6));
+    while cluster.refused[1].is_empty() {
+        cluster.tick();
     }
-    machines.cut = vec![false; 3];
-    machines.elect();
+    cluster.partitioned = vec![false; 3];
+    cluster.elect();
     for _ in 0..10 {
-        machines.tick();
+        cluster.tick();
     }
-    assert!(machines.applied[0].is_empty());
+    assert!(cluster.applied[0].is_empty());
 }
 
 #[test]
-fn leadership_is_handed_over_on_request() {
-    let mut machines = Machines::new(3);
-    let old = machines.elect();
+fn leadership_is_transferred_on_request() {
+    let mut cluster = TestCluster::new(3);
+    let old = cluster.elect();
     let new = (old + 2) % 3;
-    machines.step(old, Input::TransferLeader(MemberId(new as u64 + 1)));
-    assert_eq!(machines.list[old].progress.leader(), new as u64 + 1);
-    machines.step(old, propose(1..2));
-    machines.tick();
-    assert_eq!(machines.applied[old], [Bytes::from("p1")]);
+    cluster.step(old, Input::TransferLeader(MemberId(new as u64 + 1)));
+    assert_eq!(cluster.members[old].progress.leader(), new as u64 + 1);
+    cluster.step(old, propose(1..2));
+    cluster.tick();
+    assert_eq!(cluster.applied[old], [Bytes::from("p1")]);
 }
 
 #[test]
-fn a_leader_whose_log_stalls_gives_leadership_away() {
-    let mut machines = Machines::new(3);
-    let old = machines.elect();
-    machines.stalled[old] = true;
-    machines.step(old, propose(1..2));
+fn a_leader_whose_wal_stalls_transfers_leadership() {
+    let mut cluster = TestCluster::new(3);
+    let old = cluster.elect();
+    cluster.stalled[old] = true;
+    cluster.step(old, propose(1..2));
     for _ in 0..25 {
-        machines.tick();
+        cluster.tick();
     }
-    assert_ne!(machines.list[old].progress.leader(), old as u64 + 1);
+    assert_ne!(cluster.members[old].progress.leader(), old as u64 + 1);
     let others: Vec<_> = (0..3).filter(|at| *at != old).collect();
     for at in others {
-        assert_eq!(machines.applied[at], [Bytes::from("p1")], "two of three have it");
+        assert_eq!(cluster.applied[at], [Bytes::from("p1")], "two of three have it");
     }
 }
 
 #[test]
-fn a_member_that_lost_its_log_stops_with_advice() {
-    let mut machines = Machines::new(3);
-    let leader = machines.elect();
-    machines.step(leader, propose(0..5));
-    machines.tick();
+fn a_member_that_lost_its_wal_exits_with_advice() {
+    let mut cluster = TestCluster::new(3);
+    let leader = cluster.elect();
+    cluster.step(leader, propose(0..5));
+    cluster.tick();
     let lost = (leader + 1) % 3;
-    machines.list[lost] = Machines::new(3).list.remove(lost);
-    machines.tick();
-    let reason = machines.stopped[lost].as_ref().unwrap();
+    cluster.members[lost] = TestCluster::new(3).members.remove(lost);
+    cluster.tick();
+    let reason = cluster.stopped[lost].as_ref().unwrap();
     assert!(reason.contains("etcdctl member remove"), "{reason}");
-    assert!(machines.stopped.iter().filter(|stopped| stopped.is_some()).count() == 1);
+    assert!(cluster.stopped.iter().filter(|stopped| stopped.is_some()).count() == 1);
 }

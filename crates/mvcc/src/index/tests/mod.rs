@@ -181,7 +181,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn behaves_as_the_model(acts in proptest::collection::vec(act(), 1..120)) {
+    fn index_matches_the_model(acts in proptest::collection::vec(act(), 1..120)) {
         let (index, mut model) = (KeyIndex::new(), Model::default());
         let (mut main, mut compacted) = (1, 0);
         for act in acts {
@@ -196,7 +196,7 @@ proptest! {
                             model.keys.entry(key.clone()).or_default().put(revision);
                             let now = model.keys[&key].get(main).unwrap();
                             prop_assert_eq!(entered,
-                                Entered { created: now.created, version: now.version, previous: before });
+                                PutOutcome { created: now.created, version: now.version, previous: before });
                         } else {
                             let deleted = model.keys.get_mut(&key).is_some_and(|m| m.tombstone(revision));
                             prop_assert_eq!(index.tombstone(&key, revision).is_ok(), deleted);
@@ -256,14 +256,14 @@ fn restored(model: &Model) -> KeyIndex {
     for (key, history) in &model.keys {
         for (i, generation) in history.generations.iter().enumerate() {
             for (j, revision) in generation.revisions.iter().enumerate() {
-                let closing = j + 1 == generation.revisions.len() && i + 1 < history.generations.len();
+                let is_tombstone = j + 1 == generation.revisions.len() && i + 1 < history.generations.len();
                 let version = generation.version - (generation.revisions.len() - j - 1) as i64;
                 let put = Stored::Put {
                     created: generation.created,
                     version,
                     leased: leased(*revision),
                 };
-                entries.insert(*revision, (key.clone(), if closing { Stored::Tombstone } else { put }));
+                entries.insert(*revision, (key.clone(), if is_tombstone { Stored::Tombstone } else { put }));
             }
         }
     }
@@ -273,20 +273,20 @@ fn restored(model: &Model) -> KeyIndex {
 }
 
 /// A linear congruential generator.
-fn noise(state: &mut u64) -> u64 {
+fn next_random(state: &mut u64) -> u64 {
     *state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
     *state >> 33
 }
 
 #[test]
-fn a_tree_of_several_levels_stays_in_order() {
+fn multi_level_tree_keeps_its_invariants() {
     let (index, mut seed, mut main) = (KeyIndex::new(), 7, 1);
     let name = |n: u64| format!("/registry/pods/ns-{:02}/pod-{n:06}", n % 37).into_bytes();
     let mut live = BTreeMap::new();
     for _ in 0..30_000 {
         main += 1;
-        let key = name(noise(&mut seed) % 12_000);
-        if noise(&mut seed).is_multiple_of(3) {
+        let key = name(next_random(&mut seed) % 12_000);
+        if next_random(&mut seed).is_multiple_of(3) {
             assert_eq!(index.tombstone(&key, Revision::new(main, 0)).is_ok(), live.remove(&key).is_some());
         } else {
             index.put(&key, Revision::new(main, 0), false);
@@ -338,7 +338,7 @@ fn a_tree_of_several_levels_stays_in_order() {
 }
 
 #[test]
-fn ascending_keys_fill_the_leaves() {
+fn counts_are_correct_after_ascending_inserts() {
     let index = KeyIndex::new();
     for n in 0..20_000 {
         index.put(format!("key-{n:08}").as_bytes(), Revision::new(n + 2, 0), false);
@@ -351,7 +351,7 @@ fn ascending_keys_fill_the_leaves() {
 }
 
 #[test]
-fn ends_of_ranges() {
+fn range_ends_follow_etcd_conventions() {
     let index = KeyIndex::new();
     for (n, key) in [&b"\0"[..], b"a", b"a\0", b"b", b"\xff", b"\xff\xff"].into_iter().enumerate() {
         index.put(key, Revision::new(n as i64 + 2, 0), false);
@@ -375,7 +375,7 @@ fn ends_of_ranges() {
 }
 
 #[test]
-fn what_a_restart_may_find() {
+fn restore_accepts_edge_case_records() {
     let index = KeyIndex::new();
     let put = |created, version| Stored::Put {
         created,
@@ -404,7 +404,7 @@ fn what_a_restart_may_find() {
     let entered = index.put(b"kept", Revision::new(10, 0), false);
     assert_eq!(
         entered,
-        Entered {
+        PutOutcome {
             created: 6,
             version: 5_000_000_001,
             previous: Some(Revision::new(9, 2))

@@ -3,10 +3,10 @@
 use api::Revision;
 
 use super::super::versions::Versions;
-use super::super::{Entered, NoSuchKey};
+use super::super::{NoSuchKey, PutOutcome};
 
 #[test]
-fn the_usual_key_takes_forty_bytes() {
+fn versions_take_48_bytes() {
     assert_eq!(size_of::<Versions>(), 48);
 }
 
@@ -25,7 +25,7 @@ fn example() -> Versions {
 }
 
 #[test]
-fn lives_and_gaps() {
+fn key_is_absent_between_generations() {
     let versions = example();
     let at = |at| versions.get(at).map(|k| (k.modified.main, k.created, k.version));
     assert_eq!(
@@ -36,8 +36,8 @@ fn lives_and_gaps() {
 }
 
 #[test]
-fn compaction_of_the_example() {
-    for (at, keeps, hash_keeps, left) in [
+fn compaction_matches_etcds_example() {
+    for (at, keeps, hash_keeps, survives) in [
         (1, Some(1), Some(1), true),
         (2, Some(2), Some(2), true),
         (3, Some(3), None, true),
@@ -48,33 +48,33 @@ fn compaction_of_the_example() {
         let mut versions = example();
         assert_eq!(versions.keep(at).map(|r| r.main), hash_keeps, "keep at {at}");
         let mut kept = Vec::new();
-        assert_eq!(versions.compact(at, &mut |r| kept.push(r.main)), left, "compact at {at}");
+        assert_eq!(versions.compact(at, &mut |r| kept.push(r.main)), survives, "compact at {at}");
         assert_eq!(kept, Vec::from_iter(keeps));
     }
 }
 
 #[test]
-fn far_revisions_leave_the_inline_form_and_come_back() {
+fn distant_revisions_are_boxed_until_compacted() {
     let mut versions = Versions::first(Revision::new(1, 7), true);
     let far = 1 << 40;
-    let entered = versions.put(Revision::new(far, 3), false);
+    let outcome = versions.put(Revision::new(far, 3), false);
     assert_eq!(
-        entered,
-        Entered {
+        outcome,
+        PutOutcome {
             created: 1,
             version: 2,
             previous: Some(Revision::new(1, 7))
         }
     );
-    assert!(matches!(versions, Versions::Many { .. }));
+    assert!(matches!(versions, Versions::Boxed { .. }));
     let first = versions.get(5).unwrap();
     assert_eq!((first.modified, first.leased), (Revision::new(1, 7), true));
     versions.tombstone(Revision::new(far + 1, 0)).unwrap();
     assert_eq!(versions.tombstone(Revision::new(far + 2, 0)), Err(NoSuchKey));
-    let entered = versions.put(Revision::new(far + 2, 1), false);
+    let outcome = versions.put(Revision::new(far + 2, 1), false);
     assert_eq!(
-        entered,
-        Entered {
+        outcome,
+        PutOutcome {
             created: far + 2,
             version: 1,
             previous: None
@@ -86,7 +86,7 @@ fn far_revisions_leave_the_inline_form_and_come_back() {
 }
 
 #[test]
-fn deleted_and_put_again_in_one_transaction() {
+fn compaction_keeps_a_put_after_a_delete_in_one_txn() {
     let mut versions = Versions::first(rev(2), false);
     versions.tombstone(rev(4)).unwrap();
     versions.put(Revision::new(4, 1), false);

@@ -12,7 +12,7 @@ impl Tree {
             depth: usize,
             depths: &mut Vec<usize>,
         ) -> usize {
-            assert_eq!(child.live, child.node.counted());
+            assert_eq!(child.live, child.node.count_live());
             match &child.node {
                 Node::Leaf(leaf) => {
                     depths.push(depth);
@@ -38,6 +38,6 @@ impl Tree {
         }
         let mut depths = Vec::new();
         assert_eq!(walk(&self.root, None, None, 0, &mut depths), self.len);
-        assert!(depths.windows(2).all(|pair| pair[0] == pair[1]), "uneven");
+        assert!(depths.windows(2).all(|pair| pair[0] == pair[1]), "leaves are at different depths");
     }
 }

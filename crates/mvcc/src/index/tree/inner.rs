@@ -1,6 +1,6 @@
 //! The inner nodes of the B+tree: child lookup, splits and merges.
 
-use super::{Act, Child, Inner, MERGED, Mend, Node, WIDTH};
+use super::{Child, Fixup, Inner, MAX_MERGED_WIDTH, MAX_WIDTH, Node, UpdateFn};
 
 impl Inner {
     /// The index of the child whose key range contains `key`.
@@ -15,15 +15,15 @@ impl Inner {
         child > self.separators.search(end).unwrap_or_else(|at| at)
     }
 
-    pub fn change<T>(&mut self, key: &[u8], act: &mut Act<'_, T>) -> Mend<T> {
+    pub fn modify<T>(&mut self, key: &[u8], update: &mut UpdateFn<'_, T>) -> Fixup<T> {
         let at = self.child_of(key);
-        let mut mend = self.children[at].change(key, act);
-        if let Some((separator, right)) = mend.split.take() {
+        let mut fixup = self.children[at].modify(key, update);
+        if let Some((separator, right)) = fixup.split.take() {
             self.separators.insert(at, &separator);
             self.children.insert(at + 1, right);
-            mend.split = (self.children.len() > WIDTH).then(|| self.split(at + 1));
+            fixup.split = (self.children.len() > MAX_WIDTH).then(|| self.split(at + 1));
         }
-        mend
+        fixup
     }
 
     fn split(&mut self, inserted: usize) -> (Vec<u8>, Child) {
@@ -43,7 +43,7 @@ impl Inner {
     }
 
     /// Removes empty children and merges small neighbors, after `first..end` were compacted.
-    pub fn tidy(&mut self, first: usize, end: usize) {
+    pub fn rebalance(&mut self, first: usize, end: usize) {
         for at in (first..end).rev() {
             if self.children[at].node.width() == 0 {
                 self.children.remove(at);
@@ -61,7 +61,7 @@ impl Inner {
 
     /// Merges child `at + 1` into child `at`, if their combined width allows it.
     fn merge(&mut self, at: usize) {
-        if self.children[at].node.width() + self.children[at + 1].node.width() > MERGED {
+        if self.children[at].node.width() + self.children[at + 1].node.width() > MAX_MERGED_WIDTH {
             return;
         }
         let right = self.children.remove(at + 1);
@@ -70,16 +70,16 @@ impl Inner {
         self.children[at].live += right.live;
         match (&mut self.children[at].node, right.node) {
             (Node::Leaf(left), Node::Leaf(mut right)) => {
-                let (len, more) = (left.keys.len(), right.keys.len());
+                let (len, right_len) = (left.keys.len(), right.keys.len());
                 left.keys.append(&right.keys);
-                left.versions[len..len + more].swap_with_slice(&mut right.versions[..more]);
+                left.versions[len..len + right_len].swap_with_slice(&mut right.versions[..right_len]);
             }
             (Node::Inner(left), Node::Inner(right)) => {
                 left.separators.insert(left.separators.len(), &separator);
                 left.separators.append(&right.separators);
                 left.children.extend(right.children);
             }
-            _ => unreachable!("neighbours have the same height"),
+            _ => unreachable!("siblings have the same height"),
         }
     }
 }

@@ -1,9 +1,9 @@
 //! The harness of the watch tests: a small store that keeps its revisions in a map, and a client.
 
-mod growth;
-mod late;
+mod delivery;
 mod model;
-mod rules;
+mod scaling;
+mod semantics;
 mod threads;
 
 use std::collections::BTreeMap;
@@ -47,7 +47,7 @@ impl Store {
         }
     }
 
-    fn now(&self, key: &[u8]) -> Option<&KeyValue> {
+    fn current(&self, key: &[u8]) -> Option<&KeyValue> {
         self.keys.get(key)?.values().next_back()?.as_ref()
     }
 
@@ -57,7 +57,7 @@ impl Store {
         let mut events = Vec::new();
         for (key, value) in changes {
             let key = Bytes::copy_from_slice(key);
-            let before = self.now(&key).cloned();
+            let before = self.current(&key).cloned();
             let kv = match value {
                 None if before.is_none() => continue,
                 None => KeyValue {
@@ -98,13 +98,13 @@ impl Store {
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> i64 {
         let revision = self.write(&[(key, Some(value))]);
-        self.hub.pump();
+        self.hub.dispatch();
         revision
     }
 
     fn delete(&mut self, key: &[u8]) -> i64 {
         let revision = self.write(&[(key, None)]);
-        self.hub.pump();
+        self.hub.dispatch();
         revision
     }
 
@@ -193,25 +193,25 @@ impl Client {
 
     /// One poll, as decoded from the wire.
     fn poll(&self, store: &dyn History) -> (Vec<WatchResponse>, Polled) {
-        let mut answers = Vec::new();
-        let polled = self.stream.poll(store, &header(), &mut answers).unwrap();
-        let decode = |answer: &WatchAnswer| {
+        let mut responses = Vec::new();
+        let polled = self.stream.poll(store, &header(), &mut responses).unwrap();
+        let decode = |raw: &RawWatchResponse| {
             let mut bytes = Vec::new();
-            answer.encode(&header(), &mut bytes);
-            assert_eq!(bytes.len(), answer.encoded_len(&header()));
+            raw.encode(&header(), &mut bytes);
+            assert_eq!(bytes.len(), raw.encoded_len(&header()));
             let response = WatchResponse::decode(bytes.as_slice()).unwrap();
             // Canonical: encoding it again gives the same bytes.
             assert_eq!(response.encode_to_vec(), bytes);
             assert_eq!(
                 response.header,
                 Some(ResponseHeader {
-                    revision: answer.revision,
+                    revision: raw.revision,
                     ..header()
                 })
             );
             response
         };
-        (answers.iter().map(decode).collect(), polled)
+        (responses.iter().map(decode).collect(), polled)
     }
 
     /// Polls until the stream is idle.
@@ -222,8 +222,8 @@ impl Client {
     fn receive_from(&self, store: &dyn History) -> Vec<WatchResponse> {
         let mut all = Vec::new();
         loop {
-            let (answers, polled) = self.poll(store);
-            all.extend(answers);
+            let (responses, polled) = self.poll(store);
+            all.extend(responses);
             if polled == Polled::Idle {
                 return all;
             }
@@ -245,7 +245,7 @@ fn watch(key: &'static [u8], range_end: &'static [u8]) -> WatchCreateRequest {
 }
 
 /// Formats a put as `k=v@rev` and a delete as `k-@rev`, with the previous value in parentheses.
-fn short(events: &[EventPb]) -> Vec<String> {
+fn format_events(events: &[EventPb]) -> Vec<String> {
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     let one = |event: &EventPb| {
         let kv = event.kv.as_ref().unwrap();
@@ -261,17 +261,17 @@ fn short(events: &[EventPb]) -> Vec<String> {
 }
 
 /// Formats each response as its watch ID, flags, events and revision.
-fn shorts(answers: &[WatchResponse]) -> Vec<String> {
-    let one = |answer: &WatchResponse| {
-        let mut parts = vec![answer.watch_id.to_string()];
-        parts.extend(answer.created.then(|| "created".to_owned()));
-        parts.extend(answer.canceled.then(|| "canceled".to_owned()));
-        parts.extend((answer.compact_revision != 0).then(|| format!("compacted {}", answer.compact_revision)));
-        parts.extend((!answer.cancel_reason.is_empty()).then(|| answer.cancel_reason.clone()));
-        parts.extend(answer.fragment.then(|| "fragment".to_owned()));
-        parts.extend(short(&answer.events));
-        parts.push(format!("rev {}", answer.header.as_ref().unwrap().revision));
+fn summarize(responses: &[WatchResponse]) -> Vec<String> {
+    let one = |response: &WatchResponse| {
+        let mut parts = vec![response.watch_id.to_string()];
+        parts.extend(response.created.then(|| "created".to_owned()));
+        parts.extend(response.canceled.then(|| "canceled".to_owned()));
+        parts.extend((response.compact_revision != 0).then(|| format!("compacted {}", response.compact_revision)));
+        parts.extend((!response.cancel_reason.is_empty()).then(|| response.cancel_reason.clone()));
+        parts.extend(response.fragment.then(|| "fragment".to_owned()));
+        parts.extend(format_events(&response.events));
+        parts.push(format!("rev {}", response.header.as_ref().unwrap().revision));
         parts.join(" ")
     };
-    answers.iter().map(one).collect()
+    responses.iter().map(one).collect()
 }

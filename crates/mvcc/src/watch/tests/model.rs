@@ -5,7 +5,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::watch::intervals::{Intervals, Upper};
+use crate::watch::intervals::{IntervalTree, UpperBound};
 
 /// What one watcher should receive, and has received.
 struct Expectation {
@@ -33,8 +33,8 @@ impl Expectation {
     }
 
     /// All events that the watcher should receive.
-    fn due(&self, truth: &[EventPb]) -> Vec<EventPb> {
-        let due = truth.iter().filter(|event| {
+    fn due(&self, all_events: &[EventPb]) -> Vec<EventPb> {
+        let due = all_events.iter().filter(|event| {
             let kv = event.kv.as_ref().unwrap();
             kv.mod_revision >= self.next && self.wants(&kv.key, event.r#type == 1)
         });
@@ -47,7 +47,7 @@ enum Act {
     Write(Vec<(u8, bool)>),
     /// Many small writes, which fill the queues.
     Burst(u16),
-    Pump,
+    Dispatch,
     Compact(u8),
     Create {
         stream: u8,
@@ -68,7 +68,7 @@ fn act() -> impl Strategy<Value = Act> {
     prop_oneof![
         6 => proptest::collection::vec((0..6u8, any::<bool>()), 1..5).prop_map(Act::Write),
         1 => (1..700u16).prop_map(Act::Burst),
-        4 => Just(Act::Pump),
+        4 => Just(Act::Dispatch),
         1 => any::<u8>().prop_map(Act::Compact),
         4 => (any::<u8>(), 0..6u8, 0..8u8, any::<u8>(), 0..6u8, any::<bool>())
             .prop_map(|(stream, key, end, start, filter, fragment)| Act::Create { stream, key, end, start, filter,
@@ -87,7 +87,7 @@ struct World {
     store: Store,
     clients: Vec<Client>,
     watchers: Vec<Expectation>,
-    truth: Vec<EventPb>,
+    all_events: Vec<EventPb>,
 }
 
 fn key(n: u8) -> Vec<u8> {
@@ -102,7 +102,7 @@ impl World {
             store,
             clients,
             watchers: Vec::new(),
-            truth: Vec::new(),
+            all_events: Vec::new(),
         }
     }
 
@@ -124,7 +124,7 @@ impl World {
         for (at, (tombstone, kv)) in self.store.history.range(Revision::new(revision + 1, 0)..) {
             let mut kv = KeyValue::decode(kv.clone()).unwrap();
             kv.mod_revision = at.main;
-            self.truth.push(EventPb {
+            self.all_events.push(EventPb {
                 r#type: i32::from(*tombstone),
                 kv: Some(kv),
                 prev_kv: None,
@@ -138,7 +138,7 @@ impl World {
         match act {
             Act::Write(changes) => self.write(&changes),
             Act::Burst(count) => (0..count).for_each(|n| self.write(&[(n as u8 % 6, n % 7 != 0)])),
-            Act::Pump => self.store.hub.pump(),
+            Act::Dispatch => self.store.hub.dispatch(),
             Act::Compact(choice) => {
                 let low = self.store.compacted.max(0);
                 self.store
@@ -197,12 +197,12 @@ impl World {
                 }
             }
             Act::Poll(n) => {
-                let (answers, _) = self.clients[pick(n)].poll(&self.store);
-                self.take(pick(n), answers);
+                let (responses, _) = self.clients[pick(n)].poll(&self.store);
+                self.check_responses(pick(n), responses);
             }
             Act::Drain(n) => {
-                let answers = self.clients[pick(n)].receive(&self.store);
-                self.take(pick(n), answers);
+                let responses = self.clients[pick(n)].receive(&self.store);
+                self.check_responses(pick(n), responses);
             }
             Act::Progress(n) => self.clients[pick(n)].progress(),
             Act::Restore => {
@@ -211,13 +211,13 @@ impl World {
         }
     }
 
-    fn take(&mut self, stream: usize, answers: Vec<WatchResponse>) {
-        for answer in answers {
-            let revision = answer.header.as_ref().unwrap().revision;
-            if answer.watch_id == NO_WATCHER {
+    fn check_responses(&mut self, stream: usize, responses: Vec<WatchResponse>) {
+        for response in responses {
+            let revision = response.header.as_ref().unwrap().revision;
+            if response.watch_id == NO_WATCHER {
                 // A progress notification for the stream: all events up to its revision must have arrived.
                 for watcher in self.watchers.iter().filter(|w| w.stream == stream && w.created && !w.cancelled) {
-                    let due = watcher.due(&self.truth);
+                    let due = watcher.due(&self.all_events);
                     let due = due.iter().filter(|event| event.kv.as_ref().unwrap().mod_revision <= revision);
                     assert!(watcher.compacted || due.count() == watcher.seen.len(), "progress before events");
                 }
@@ -226,37 +226,37 @@ impl World {
             let watcher = self
                 .watchers
                 .iter_mut()
-                .find(|w| w.stream == stream && w.id == answer.watch_id)
+                .find(|w| w.stream == stream && w.id == response.watch_id)
                 .unwrap();
-            assert!(!watcher.compacted || answer.canceled, "events after a cancellation");
-            watcher.created |= answer.created;
-            watcher.compacted |= answer.compact_revision != 0;
-            for event in &answer.events {
+            assert!(!watcher.compacted || response.canceled, "events after a cancellation");
+            watcher.created |= response.created;
+            watcher.compacted |= response.compact_revision != 0;
+            for event in &response.events {
                 let modified = event.kv.as_ref().unwrap().mod_revision;
                 assert!(modified <= revision, "an event above the header's revision");
             }
-            if let (Some(last), Some(first)) = (watcher.seen.last(), answer.events.first()) {
+            if let (Some(last), Some(first)) = (watcher.seen.last(), response.events.first()) {
                 let same = last.kv.as_ref().unwrap().mod_revision == first.kv.as_ref().unwrap().mod_revision;
-                assert!(!same || watcher.request.fragment, "a transaction in two answers");
+                assert!(!same || watcher.request.fragment, "a transaction spans two responses");
             }
-            watcher.seen.extend(answer.events);
+            watcher.seen.extend(response.events);
         }
     }
 
     fn finish(mut self) {
-        self.store.hub.pump();
+        self.store.hub.dispatch();
         for stream in 0..STREAMS {
-            let answers = self.clients[stream].receive(&self.store);
-            self.take(stream, answers);
+            let responses = self.clients[stream].receive(&self.store);
+            self.check_responses(stream, responses);
         }
         for watcher in &self.watchers {
-            let due = watcher.due(&self.truth);
+            let due = watcher.due(&self.all_events);
             if watcher.cancelled || watcher.compacted {
-                assert!(due.starts_with(&watcher.seen), "cancelled watcher has seen something else");
+                assert!(due.starts_with(&watcher.seen), "cancelled watcher received unexpected events");
             } else {
                 assert_eq!(
-                    short(&watcher.seen),
-                    short(&due),
+                    format_events(&watcher.seen),
+                    format_events(&due),
                     "watcher {} of stream {}",
                     watcher.id,
                     watcher.stream
@@ -275,7 +275,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_event_once_and_in_order(acts in proptest::collection::vec(act(), 1..80)) {
+    fn events_arrive_exactly_once_and_in_order(acts in proptest::collection::vec(act(), 1..80)) {
         let mut world = World::new();
         for act in acts {
             world.act(act);
@@ -284,15 +284,15 @@ proptest! {
     }
 
     #[test]
-    fn ranges_found_by_a_key(
+    fn interval_tree_matches_a_linear_scan(
         changes in proptest::collection::vec((proptest::bool::weighted(0.7), 0..30u8, 0..32u8), 1..200),
         key in 0..32u8,
     ) {
-        let mut intervals = Intervals::default();
-        let mut model: Vec<(Bytes, Upper, u32)> = Vec::new();
+        let mut intervals = IntervalTree::default();
+        let mut model: Vec<(Bytes, UpperBound, u32)> = Vec::new();
         for (n, (add, from, end)) in changes.into_iter().enumerate() {
             let from = Bytes::from(vec![from]);
-            let until = if end > 30 { Upper::Unbounded } else { Upper::Before(vec![end].into()) };
+            let until = if end > 30 { UpperBound::Unbounded } else { UpperBound::Before(vec![end].into()) };
             let place = model.iter().position(|(f, u, _)| (f, u) == (&from, &until));
             prop_assert_eq!(intervals.get(&from, &until), place.map(|place| model[place].2));
             match (add, place) {
@@ -310,9 +310,9 @@ proptest! {
         let mut found = Vec::new();
         intervals.stab(&[key], &mut |value| found.push(value));
         found.sort_unstable();
-        let within = |until: &Upper| match until {
-            Upper::Before(end) => end.as_ref() > &[key][..],
-            Upper::Unbounded => true,
+        let within = |until: &UpperBound| match until {
+            UpperBound::Before(end) => end.as_ref() > &[key][..],
+            UpperBound::Unbounded => true,
         };
         let expected: Vec<_> = model.iter().filter(|(f, u, _)| f.as_ref() <= &[key][..] && within(u)).map(|(_, _,
             n)| *n).collect();

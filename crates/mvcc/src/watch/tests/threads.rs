@@ -27,7 +27,7 @@ impl History for RwLock<Store> {
 
 /// Watches from the first revision, and periodically adds watchers of new events, until all have seen the last
 /// revision.
-fn read(store: &RwLock<Store>, number: usize) {
+fn run_reader(store: &RwLock<Store>, number: usize) {
     let (sender, woken): (_, Receiver<()>) = channel();
     let wake = Arc::new(move || {
         let _ = sender.send(());
@@ -44,25 +44,25 @@ fn read(store: &RwLock<Store>, number: usize) {
     });
     let mut last: BTreeMap<i64, i64> = BTreeMap::new();
     loop {
-        let mut answers = Vec::new();
-        let polled = client.stream.poll(store, &header(), &mut answers).unwrap();
-        for answer in &answers {
-            if answer.created {
-                let from = if answer.watch_id == 0 { 0 } else { answer.revision };
-                last.insert(answer.watch_id, from);
+        let mut responses = Vec::new();
+        let polled = client.stream.poll(store, &header(), &mut responses).unwrap();
+        for response in &responses {
+            if response.created {
+                let from = if response.watch_id == 0 { 0 } else { response.revision };
+                last.insert(response.watch_id, from);
             }
-            for event in answer.events.iter() {
+            for event in response.events.iter() {
                 let revision = EventPb::decode(event.clone()).unwrap().kv.unwrap().mod_revision;
-                let seen = last.get_mut(&answer.watch_id).expect("events before the watcher is announced");
+                let seen = last.get_mut(&response.watch_id).expect("events before the watcher is announced");
                 // The first write has revision 2, and every revision writes.
                 let expected = (*seen + 1).max(2);
                 assert!(
                     revision == expected,
                     "watcher {} sees {revision}, expected {expected}",
-                    answer.watch_id
+                    response.watch_id
                 );
                 *seen = revision;
-                if revision % 1500 == 0 && answer.watch_id == 0 && last.len() < 6 {
+                if revision % 1500 == 0 && response.watch_id == 0 && last.len() < 6 {
                     client.create(watch(b"k", b"l"));
                 }
             }
@@ -75,27 +75,27 @@ fn read(store: &RwLock<Store>, number: usize) {
             std::thread::sleep(Duration::from_millis(3));
         }
         if polled == Polled::Idle {
-            woken.recv_timeout(Duration::from_secs(20)).expect("nobody wakes the stream");
+            woken.recv_timeout(Duration::from_secs(20)).expect("lost wakeup");
         }
     }
 }
 
 #[test]
-fn nobody_sleeps_through() {
+fn concurrent_streams_lose_no_wakeup_or_event() {
     let store = RwLock::new(Store::new(1 << 20));
     let hub = store.read().hub.clone();
     std::thread::scope(|scope| {
         for number in 0..READERS {
             let store = &store;
-            scope.spawn(move || read(store, number));
+            scope.spawn(move || run_reader(store, number));
         }
         for n in 0..WRITES {
             store.write().write(&[(format!("k{}", n % 7).as_bytes(), Some(b"v"))]);
             if n % 3 != 1 {
-                hub.pump();
+                hub.dispatch();
             }
         }
-        hub.pump();
+        hub.dispatch();
     });
     assert_eq!(store.read().revision, WRITES + 1);
     assert_eq!(

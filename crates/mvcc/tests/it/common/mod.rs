@@ -97,7 +97,7 @@ impl Member {
         self.writer.finish(RaftIndex(self.index), Term(2));
     }
 
-    pub fn run(&mut self, mut job: CompactJob) {
+    pub fn run_compaction(&mut self, mut job: CompactJob) {
         while job.step().unwrap() == Step::More {}
     }
 }

@@ -12,10 +12,10 @@ use common::Member;
 use generate::{LEASES, Op, make_txn, op};
 use mvcc::{CompactJob, Step, Store, StoreOptions, check};
 use proptest::prelude::*;
-use reference::{Open, Reference, Refused};
+use reference::{ApiError, Reference, ReferenceTxn};
 
 /// A member with the compactions that it has not run yet.
-struct Lagging {
+struct TestMember {
     member: Member,
     jobs: Vec<CompactJob>,
     /// The entries since the last commit, which are replayed after a crash.
@@ -23,15 +23,15 @@ struct Lagging {
     leases: Vec<i64>,
 }
 
-type Answer<T> = Result<T, Refused>;
+type ApiResult<T> = Result<T, ApiError>;
 
-fn refused<T>(answer: Result<T, mvcc::MvccError>) -> Answer<T> {
-    answer.map_err(|error| error.api().unwrap_or_else(|| panic!("{error}")))
+fn api_result<T>(result: Result<T, mvcc::MvccError>) -> ApiResult<T> {
+    result.map_err(|error| error.api().unwrap_or_else(|| panic!("{error}")))
 }
 
-impl Lagging {
-    fn new() -> Lagging {
-        let mut lagging = Lagging {
+impl TestMember {
+    fn new() -> TestMember {
+        let mut lagging = TestMember {
             member: Member::new(),
             jobs: Vec::new(),
             since_commit: Vec::new(),
@@ -60,10 +60,10 @@ impl Lagging {
         self.since_commit.clear();
     }
 
-    fn reopen(&mut self, cut: bool) {
+    fn reopen(&mut self, crash: bool) {
         let old = std::mem::replace(&mut self.member, Member::new());
         self.jobs.clear();
-        let disk = if cut { old.disk.kill() } else { old.disk.clone() };
+        let disk = if crash { old.disk.kill() } else { old.disk.clone() };
         let index = old.index;
         drop(old);
         self.member = Member::open(disk, small_slices());
@@ -80,10 +80,10 @@ impl Lagging {
     fn apply(&mut self, op: &Op) -> String {
         self.since_commit.push(op.clone());
         let member = &mut self.member;
-        let answer = match op {
-            Op::Put(r) => format!("{:?}", refused(member.writer.put(r, &mut member.lessor))),
-            Op::Delete(r) => format!("{:?}", refused(member.writer.delete_range(r, &mut member.lessor))),
-            Op::Txn(r) => format!("{:?}", refused(member.writer.txn(r, &mut member.lessor))),
+        let result = match op {
+            Op::Put(r) => format!("{:?}", api_result(member.writer.put(r, &mut member.lessor))),
+            Op::Delete(r) => format!("{:?}", api_result(member.writer.delete_range(r, &mut member.lessor))),
+            Op::Txn(r) => format!("{:?}", api_result(member.writer.txn(r, &mut member.lessor))),
             Op::Revoke(lease) => {
                 let keys = std::mem::take(member.lessor.leases.get_mut(lease).unwrap());
                 let keys: Vec<Bytes> = keys.into_iter().collect();
@@ -91,17 +91,17 @@ impl Lagging {
                 member.lessor.keys.retain(|_, l| l != lease);
                 String::new()
             }
-            Op::Compact(revision) => match refused(member.writer.compact(*revision)) {
+            Op::Compact(revision) => match api_result(member.writer.compact(*revision)) {
                 Ok(job) => {
                     self.jobs.push(job);
                     "Ok".into()
                 }
                 Err(error) => format!("{error:?}"),
             },
-            _ => unreachable!("not in the log"),
+            _ => unreachable!("not a Raft log operation"),
         };
         self.member.finish();
-        answer
+        result
     }
 }
 
@@ -113,57 +113,57 @@ fn small_slices() -> StoreOptions {
 }
 
 /// The two members and their reference.
-struct Play {
+struct Harness {
     reference: Reference,
     /// Commits and compacts immediately.
-    prompt: Lagging,
+    eager: TestMember,
     /// Commits and compacts only when the test case says so.
-    lagging: Lagging,
+    lagging: TestMember,
 }
 
-impl Play {
+impl Harness {
     /// Applies an operation on both members, and checks the results.
     fn apply(&mut self, op: &Op, want: &str) {
-        assert_eq!(self.prompt.apply(op), want, "{op:?}");
+        assert_eq!(self.eager.apply(op), want, "{op:?}");
         assert_eq!(self.lagging.apply(op), want, "{op:?}");
-        while self.prompt.step() {}
-        self.prompt.commit();
+        while self.eager.step() {}
+        self.eager.commit();
     }
 
     /// Applies a write to the reference, and then to both members.
-    fn write(&mut self, op: Op, reference: impl FnOnce(&mut Open, &[i64]) -> String) {
-        let mut open = self.reference.open();
-        let want = reference(&mut open, &self.lagging.leases);
-        let (now, changed) = (open.now, open.changed);
-        self.reference.close(now, changed);
+    fn write(&mut self, op: Op, reference: impl FnOnce(&mut ReferenceTxn, &[i64]) -> String) {
+        let mut txn_state = self.reference.begin();
+        let want = reference(&mut txn_state, &self.lagging.leases);
+        let (now, changed) = (txn_state.now, txn_state.changed);
+        self.reference.commit(now, changed);
         self.apply(&op, &want);
     }
 
     fn stores(&self) -> [&Store; 2] {
-        [&self.prompt.member.store, &self.lagging.member.store]
+        [&self.eager.member.store, &self.lagging.member.store]
     }
 
     fn step(&mut self, op: Op) {
         match op {
             Op::Put(ref r) => {
                 let r = r.clone();
-                self.write(op, |open, leases| {
-                    let want = match open.put_refused(&r, false, leases) {
+                self.write(op, |txn_state, leases| {
+                    let want = match txn_state.check_put(&r, false, leases) {
                         Some(error) => Err(error),
-                        None => Ok(open.put(&r)),
+                        None => Ok(txn_state.put(&r)),
                     };
                     format!("{want:?}")
                 });
             }
             Op::Delete(ref r) => {
                 let r = r.clone();
-                self.write(op, |open, _| format!("{:?}", Answer::Ok(open.delete(&r))));
+                self.write(op, |txn_state, _| format!("{:?}", ApiResult::Ok(txn_state.delete(&r))));
             }
             Op::Txn(r) => self.txn(r),
-            Op::Revoke(lease) => self.write(op, |open, _| {
-                let before = open.now.len();
-                open.now.retain(|_, kv| kv.lease != lease);
-                open.changed = open.now.len() != before;
+            Op::Revoke(lease) => self.write(op, |txn_state, _| {
+                let before = txn_state.now.len();
+                txn_state.now.retain(|_, kv| kv.lease != lease);
+                txn_state.changed = txn_state.now.len() != before;
                 String::new()
             }),
             Op::Compact(below) => {
@@ -173,9 +173,9 @@ impl Play {
                 self.apply(&Op::Compact(to), want);
             }
             Op::Range(r) => {
-                let want = self.reference.open().range(&r);
+                let want = self.reference.begin().range(&r);
                 for store in self.stores() {
-                    let got = refused(store.range(&r)).map(|answer| answer.into_message().unwrap());
+                    let got = api_result(store.range(&r)).map(|result| result.into_message().unwrap());
                     assert_eq!(got, want, "{r:?}");
                 }
             }
@@ -197,43 +197,43 @@ impl Play {
             return;
         }
         if Store::is_read_only(&r) {
-            let want = self.reference.open().txn(&r, &self.lagging.leases);
+            let want = self.reference.begin().txn(&r, &self.lagging.leases);
             for store in self.stores() {
-                assert_eq!(refused(store.txn(&r)), want, "{r:?}");
+                assert_eq!(api_result(store.txn(&r)), want, "{r:?}");
             }
             return;
         }
-        self.write(Op::Txn(r.clone()), |open, leases| {
-            let want = open.txn(&r, leases);
-            open.changed &= want.is_ok();
+        self.write(Op::Txn(r.clone()), |txn_state, leases| {
+            let want = txn_state.txn(&r, leases);
+            txn_state.changed &= want.is_ok();
             format!("{want:?}")
         });
     }
 
     fn hash(&self, at: i64) {
-        let [prompt, lagging] = self.stores();
+        let [eager, lagging] = self.stores();
         // A stored compaction hash has another compact revision, and the lagging member may not have computed it yet.
-        if prompt.compaction_hashes().iter().any(|h| h.revision == at) {
+        if eager.compaction_hashes().iter().any(|h| h.revision == at) {
             return;
         }
-        let (a, b) = (refused(prompt.hash_kv(at)), refused(lagging.hash_kv(at)));
+        let (a, b) = (api_result(eager.hash_kv(at)), api_result(lagging.hash_kv(at)));
         assert_eq!(a, b, "hash at {at}");
         assert_eq!(a.is_err(), at > 0 && at < self.reference.compacted);
     }
 }
 
 fn run(ops: Vec<Op>) {
-    let mut play = Play {
+    let mut harness = Harness {
         reference: Reference::new(),
-        prompt: Lagging::new(),
-        lagging: Lagging::new(),
+        eager: TestMember::new(),
+        lagging: TestMember::new(),
     };
     for op in ops {
-        play.step(op);
-        assert_eq!(play.lagging.member.store.revision(), play.reference.revision());
+        harness.step(op);
+        assert_eq!(harness.lagging.member.store.revision(), harness.reference.revision());
     }
-    while play.lagging.step() {}
-    let (a, b) = (&play.prompt.member, &play.lagging.member);
+    while harness.lagging.step() {}
+    let (a, b) = (&harness.eager.member, &harness.lagging.member);
     assert_eq!(a.store.hash_kv(0).unwrap(), b.store.hash_kv(0).unwrap());
     // Both members have finished all compactions, so their databases are equal too.
     assert_eq!(a.backend.view().hash().unwrap(), b.backend.view().hash().unwrap());
@@ -244,7 +244,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_store_is_its_reference(ops in prop::collection::vec(op(), 1..60)) {
+    fn store_matches_the_reference(ops in prop::collection::vec(op(), 1..60)) {
         run(ops);
     }
 }
@@ -252,7 +252,7 @@ proptest! {
 /// Request validation allows an unbounded delete followed by a put of the same key in one transaction. A compaction at
 /// exactly that revision must keep the put, not the tombstone before it.
 #[test]
-fn deleted_and_put_in_the_revision_compacted_to() {
+fn compaction_keeps_a_put_after_a_delete_in_one_txn() {
     let put = |key: &'static str| pb::PutRequest {
         key: key.into(),
         value: "v".into(),

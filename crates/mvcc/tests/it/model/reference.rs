@@ -19,13 +19,13 @@ pub struct Reference {
 }
 
 /// A transaction of the reference.
-pub struct Open<'r> {
+pub struct ReferenceTxn<'r> {
     reference: &'r Reference,
     pub now: Keys,
     pub changed: bool,
 }
 
-pub type Refused = api::Error;
+pub type ApiError = api::Error;
 
 impl Reference {
     pub fn new() -> Reference {
@@ -39,15 +39,15 @@ impl Reference {
         self.history.len() as i64 - 1
     }
 
-    pub fn open(&self) -> Open<'_> {
-        Open {
+    pub fn begin(&self) -> ReferenceTxn<'_> {
+        ReferenceTxn {
             reference: self,
             now: self.history.last().unwrap().clone(),
             changed: false,
         }
     }
 
-    pub fn close(&mut self, now: Keys, changed: bool) {
+    pub fn commit(&mut self, now: Keys, changed: bool) {
         if changed {
             self.history.push(now);
         }
@@ -62,25 +62,25 @@ fn inside(key: &Bytes, range_key: &Bytes, range_end: &Bytes) -> bool {
     }
 }
 
-fn only(revision: i64) -> Option<pb::ResponseHeader> {
+fn header(revision: i64) -> Option<pb::ResponseHeader> {
     Some(pb::ResponseHeader {
         revision,
         ..Default::default()
     })
 }
 
-impl Open<'_> {
+impl ReferenceTxn<'_> {
     pub fn revision(&self) -> i64 {
         self.reference.revision() + i64::from(self.changed)
     }
 
-    pub fn range(&self, r: &pb::RangeRequest) -> Result<pb::RangeResponse, Refused> {
+    pub fn range(&self, r: &pb::RangeRequest) -> Result<pb::RangeResponse, ApiError> {
         if r.revision > self.revision() {
-            return Err(Refused::FutureRev);
+            return Err(ApiError::FutureRev);
         }
         let at = if r.revision <= 0 { self.revision() } else { r.revision };
         if at < self.reference.compacted {
-            return Err(Refused::Compacted);
+            return Err(ApiError::Compacted);
         }
         let state = self
             .reference
@@ -129,7 +129,7 @@ impl Open<'_> {
             kv.value = Bytes::new();
         }
         Ok(pb::RangeResponse {
-            header: only(self.revision()),
+            header: header(self.revision()),
             kvs,
             more,
             count,
@@ -150,37 +150,37 @@ impl Open<'_> {
         self.now.insert(r.key.clone(), kv);
         self.changed = true;
         pb::PutResponse {
-            header: only(self.revision()),
+            header: header(self.revision()),
             prev_kv: before.filter(|_| r.prev_kv),
         }
     }
 
     pub fn delete(&mut self, r: &pb::DeleteRangeRequest) -> pb::DeleteRangeResponse {
-        let gone: Vec<KeyValue> = self
+        let deleted: Vec<KeyValue> = self
             .now
             .iter()
             .filter(|(k, _)| inside(k, &r.key, &r.range_end))
             .map(|(_, kv)| kv.clone())
             .collect();
         self.now.retain(|k, _| !inside(k, &r.key, &r.range_end));
-        self.changed |= !gone.is_empty();
+        self.changed |= !deleted.is_empty();
         pb::DeleteRangeResponse {
-            header: only(self.revision()),
-            deleted: gone.len() as i64,
-            prev_kvs: if r.prev_kv { gone } else { Vec::new() },
+            header: header(self.revision()),
+            deleted: deleted.len() as i64,
+            prev_kvs: if r.prev_kv { deleted } else { Vec::new() },
         }
     }
 
-    pub fn put_refused(&self, r: &pb::PutRequest, gone: bool, leases: &[i64]) -> Option<Refused> {
+    pub fn check_put(&self, r: &pb::PutRequest, deleted: bool, leases: &[i64]) -> Option<ApiError> {
         if r.lease != 0 && !leases.contains(&r.lease) {
-            return Some(Refused::LeaseNotFound);
+            return Some(ApiError::LeaseNotFound);
         }
-        let missing = gone || !self.now.contains_key(&r.key);
-        ((r.ignore_value || r.ignore_lease) && missing).then_some(Refused::KeyNotFound)
+        let missing = deleted || !self.now.contains_key(&r.key);
+        ((r.ignore_value || r.ignore_lease) && missing).then_some(ApiError::KeyNotFound)
     }
 
     fn holds(&self, c: &pb::Compare) -> bool {
-        let some: Vec<&KeyValue> = self
+        let matching: Vec<&KeyValue> = self
             .now
             .iter()
             .filter(|(k, _)| inside(k, &c.key, &c.range_end))
@@ -201,10 +201,10 @@ impl Open<'_> {
                 _ => order.is_ne(),
             }
         };
-        if some.is_empty() {
+        if matching.is_empty() {
             return c.target != 3 && one(&KeyValue::default());
         }
-        some.into_iter().all(one)
+        matching.into_iter().all(one)
     }
 
     /// The branches taken, nested ones in order of their ops.
@@ -218,39 +218,39 @@ impl Open<'_> {
         }
     }
 
-    fn refused(
+    fn check_txn(
         &self,
         t: &pb::TxnRequest,
         path: &mut &[bool],
-        gone: &mut Vec<Bytes>,
+        deleted: &mut Vec<Bytes>,
         leases: &[i64],
-    ) -> Option<Refused> {
+    ) -> Option<ApiError> {
         let (taken, rest) = path.split_first().unwrap();
         *path = rest;
         for op in if *taken { &t.success } else { &t.failure } {
-            let refused = match op.request.as_ref().unwrap() {
-                Request::RequestRange(r) if r.revision > self.revision() => Some(Refused::FutureRev),
+            let error = match op.request.as_ref().unwrap() {
+                Request::RequestRange(r) if r.revision > self.revision() => Some(ApiError::FutureRev),
                 Request::RequestRange(r) if r.revision != 0 && r.revision < self.reference.compacted => {
-                    Some(Refused::Compacted)
+                    Some(ApiError::Compacted)
                 }
                 Request::RequestRange(_) => None,
-                Request::RequestPut(r) => self.put_refused(r, gone.iter().any(|from| r.key >= *from), leases),
+                Request::RequestPut(r) => self.check_put(r, deleted.iter().any(|from| r.key >= *from), leases),
                 Request::RequestDeleteRange(r) => {
                     if r.range_end[..] == [0] {
-                        gone.push(r.key.clone());
+                        deleted.push(r.key.clone());
                     }
                     None
                 }
-                Request::RequestTxn(t) => t.enter(|t| self.refused(t, path, gone, leases)),
+                Request::RequestTxn(t) => t.enter(|t| self.check_txn(t, path, deleted, leases)),
             };
-            if refused.is_some() {
-                return refused;
+            if error.is_some() {
+                return error;
             }
         }
         None
     }
 
-    fn run(&mut self, t: &pb::TxnRequest, path: &mut &[bool]) -> Result<pb::TxnResponse, Refused> {
+    fn run(&mut self, t: &pb::TxnRequest, path: &mut &[bool]) -> Result<pb::TxnResponse, ApiError> {
         let (taken, rest) = path.split_first().unwrap();
         *path = rest;
         let mut responses = Vec::new();
@@ -260,27 +260,27 @@ impl Open<'_> {
                 Request::RequestPut(r) => Response::ResponsePut(self.put(r)),
                 Request::RequestDeleteRange(r) => Response::ResponseDeleteRange(self.delete(r)),
                 Request::RequestTxn(t) => {
-                    let mut answer = t.enter(|t| self.run(t, path))?;
-                    answer.header = only(0);
-                    Response::ResponseTxn(answer.into())
+                    let mut nested = t.enter(|t| self.run(t, path))?;
+                    nested.header = header(0);
+                    Response::ResponseTxn(nested.into())
                 }
             };
             responses.push(pb::ResponseOp { response: Some(response) });
         }
         Ok(pb::TxnResponse {
-            header: only(self.revision()),
+            header: header(self.revision()),
             succeeded: *taken,
             responses,
         })
     }
 
-    pub fn txn(&mut self, t: &pb::TxnRequest, leases: &[i64]) -> Result<pb::TxnResponse, Refused> {
+    pub fn txn(&mut self, t: &pb::TxnRequest, leases: &[i64]) -> Result<pb::TxnResponse, ApiError> {
         let mut path = Vec::new();
         self.path(t, &mut path);
         if !Store::is_read_only(t)
-            && let Some(refused) = self.refused(t, &mut &path[..], &mut Vec::new(), leases)
+            && let Some(error) = self.check_txn(t, &mut &path[..], &mut Vec::new(), leases)
         {
-            return Err(refused);
+            return Err(error);
         }
         self.run(t, &mut &path[..])
     }

@@ -59,13 +59,13 @@ impl Environment {
                 let [from, to] = ["from", "to"].map(|key| case.arg(key).expect("from= and to=").value::<u64>());
                 self.nodes[from as usize - 1].raw.transfer_leader(to);
             }
-            _ => return self.command_to_node(case, case.key::<NodeIndex>(0) - 1),
+            _ => return self.node_command(case, case.key::<NodeIndex>(0) - 1),
         }
         Ok(())
     }
 
     /// Runs a command whose first argument is a node ID.
-    fn command_to_node(&mut self, case: &Case, at: NodeIndex) -> Result<(), String> {
+    fn node_command(&mut self, case: &Case, at: NodeIndex) -> Result<(), String> {
         let node = &mut self.nodes[at];
         match case.command.as_str() {
             "campaign" => return node.raw.campaign().map_err(|error| error.to_string()),
@@ -105,7 +105,7 @@ impl Environment {
         Ok(())
     }
 
-    fn named(&self, case: &Case) -> Vec<NodeIndex> {
+    fn named_nodes(&self, case: &Case) -> Vec<NodeIndex> {
         case.keys::<NodeIndex>().into_iter().map(|id| id - 1).collect()
     }
 

@@ -14,7 +14,7 @@ pub struct Recipient {
 }
 
 impl Recipient {
-    fn takes(&self, message: &Message, kind: Option<MessageType>) -> bool {
+    fn selects(&self, message: &Message, kind: Option<MessageType>) -> bool {
         message.to() == self.id && !(self.drop && is_local(message)) && kind.is_none_or(|kind| message.r#type() == kind)
     }
 }
@@ -50,12 +50,12 @@ impl Environment {
 
     /// Delivers or drops the messages in flight to one node, and returns their number.
     fn deliver(&mut self, kind: Option<MessageType>, recipient: Recipient) -> usize {
-        let (taken, left) = std::mem::take(&mut self.messages)
+        let (selected, remaining) = std::mem::take(&mut self.messages)
             .into_iter()
-            .partition::<Vec<_>, _>(|message| recipient.takes(message, kind));
-        self.messages = left;
-        let count = taken.len();
-        for message in taken {
+            .partition::<Vec<_>, _>(|message| recipient.selects(message, kind));
+        self.messages = remaining;
+        let count = selected.len();
+        for message in selected {
             if recipient.drop {
                 self.output.write("dropped: ");
             }
@@ -64,8 +64,8 @@ impl Environment {
                 continue;
             }
             let at = recipient.id as usize - 1;
-            if let Err(refusal) = self.nodes[at].raw.step(message) {
-                self.output.line(refusal);
+            if let Err(error) = self.nodes[at].raw.step(message) {
+                self.output.line(error);
             }
         }
         count
@@ -78,7 +78,7 @@ impl Environment {
         if let Some(level) = case.arg("log-level") {
             self.output.set_level(&level.value::<String>())?;
         }
-        let mut named = self.named(case);
+        let mut named = self.named_nodes(case);
         if named.is_empty() {
             named = (0..self.nodes.len()).collect();
         }
@@ -102,7 +102,7 @@ impl Environment {
                     id: at as u64 + 1,
                     drop: false,
                 };
-                if self.messages.iter().any(|message| recipient.takes(message, None)) {
+                if self.messages.iter().any(|message| recipient.selects(message, None)) {
                     self.output.line(format_args!("> {} receiving messages", at + 1));
                     self.indented(|env| env.deliver(None, recipient));
                     done = false;

@@ -14,22 +14,22 @@ use crate::datadriven::Case;
 
 /// A node, and the queues of its append and apply threads.
 pub struct Node {
-    pub raw: RawNode<Stored>,
+    pub raw: RawNode<ScriptStorage>,
     pub config: Config,
     pub append_work: VecDeque<Message>,
     pub apply_work: VecDeque<Message>,
 }
 
 /// An in-memory storage whose snapshot is always the application's latest state.
-pub struct Stored {
+pub struct ScriptStorage {
     pub memory: MemoryStorage,
     /// The application's state after each entry applied.
     pub history: Vec<Snapshot>,
 }
 
-impl Stored {
+impl ScriptStorage {
     fn newest(&self) -> &Snapshot {
-        self.history.last().expect("begins with the snapshot that the node began with")
+        self.history.last().expect("history starts with the initial snapshot")
     }
 
     /// The work of the append thread.
@@ -42,18 +42,18 @@ impl Stored {
         if let Some(state) = state {
             self.memory.set_hard_state(state);
         }
-        let stored = match snapshot {
+        let result = match snapshot {
             Some(_) if !entries.is_empty() => {
                 return Err("can't apply snapshot and entries at the same time".to_owned());
             }
             Some(snapshot) => self.memory.apply_snapshot(snapshot),
             None => self.memory.append(entries),
         };
-        stored.map_err(|error| error.to_string())
+        result.map_err(|error| error.to_string())
     }
 }
 
-impl Storage for Stored {
+impl Storage for ScriptStorage {
     fn initial_state(&self) -> Result<(HardState, ConfState), StorageError> {
         self.memory.initial_state()
     }
@@ -119,7 +119,7 @@ fn decode<M: prost::Message + Default>(data: Bytes) -> Result<M, String> {
 impl Environment {
     /// `add-nodes <count> voters=(1,2,3) learners=(4,5) index=2 content=foo async-storage-writes=true`
     pub fn add_nodes(&mut self, case: &Case) -> Result<(), String> {
-        let mut config = self.plain_config();
+        let mut config = self.default_config();
         let mut members = ConfState::default();
         let mut index = 0;
         let mut content = Bytes::new();
@@ -151,11 +151,11 @@ impl Environment {
                 memory.apply_snapshot(snapshot.clone()).map_err(|error| error.to_string())?;
             }
             config.id = self.nodes.len() as u64 + 1;
-            let stored = Stored {
+            let storage = ScriptStorage {
                 memory,
                 history: vec![snapshot.clone()],
             };
-            let raw = RawNode::new(config.clone(), stored).map_err(|error| error.to_string())?;
+            let raw = RawNode::new(config.clone(), storage).map_err(|error| error.to_string())?;
             self.nodes.push(Node {
                 raw,
                 config: config.clone(),
@@ -174,15 +174,15 @@ impl Environment {
         node.config.applied = snapshot.metadata.as_ref().map_or(0, SnapshotMetadata::index);
         node.append_work.clear();
         node.apply_work.clear();
-        let stored = Stored {
+        let storage = ScriptStorage {
             memory,
             history: vec![snapshot],
         };
-        node.raw = RawNode::new(node.config.clone(), stored).map_err(|error| error.to_string())?;
+        node.raw = RawNode::new(node.config.clone(), storage).map_err(|error| error.to_string())?;
         Ok(())
     }
 
-    fn plain_config(&self) -> Config {
+    fn default_config(&self) -> Config {
         Config {
             election_ticks: 3,
             heartbeat_ticks: 1,

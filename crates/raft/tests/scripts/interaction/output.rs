@@ -39,7 +39,7 @@ const NAMES: [(&str, Threshold); 6] = [
 
 impl Output {
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().expect("nobody panics while holding it")
+        self.0.lock().expect("the lock is not poisoned")
     }
 
     pub fn write(&self, text: &str) {
@@ -97,7 +97,7 @@ impl Logger for Output {
     fn log(&self, level: Level, line: fmt::Arguments<'_>) {
         let threshold = Threshold::From(level);
         let mut inner = self.inner();
-        if matches!(inner.threshold, Threshold::From(least) if least <= level) {
+        if matches!(inner.threshold, Threshold::From(minimum) if minimum <= level) {
             let (name, _) = NAMES.iter().find(|(_, of)| *of == threshold).expect("every level has a name");
             inner.text.push_str(&format!("{name} {line}\n"));
         }

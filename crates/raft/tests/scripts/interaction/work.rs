@@ -12,7 +12,7 @@ impl Environment {
     /// `process-ready 1 2`, `process-append-thread 1`, `process-apply-thread 1`. With several nodes, each gets a
     /// heading.
     pub fn for_each_named(&mut self, case: &Case, heading: &str, work: Work) -> Result<(), String> {
-        let named = self.named(case);
+        let named = self.named_nodes(case);
         if let [only] = named.as_slice() {
             return work(self, *only);
         }
@@ -62,9 +62,9 @@ impl Environment {
             vote: Some(work.vote()),
             commit: Some(work.commit()),
         };
-        let set = (state.term(), state.vote(), state.commit()) != (0, 0, 0);
-        let stored = self.nodes[at].raw.storage_mut();
-        stored.append(set.then_some(state), work.snapshot, &work.entries)?;
+        let has_hard_state = (state.term(), state.vote(), state.commit()) != (0, 0, 0);
+        let storage = self.nodes[at].raw.storage_mut();
+        storage.append(has_hard_state.then_some(state), work.snapshot, &work.entries)?;
         self.end_work(responses);
         Ok(())
     }

@@ -12,8 +12,8 @@ fn jwt(name: &str, private: &str, public: &str) -> Result<Jwt, KeyError> {
     Jwt::with_keys(method(name), private.as_bytes(), public.as_bytes(), Duration::from_secs(60))
 }
 
-fn alice() -> Asker {
-    Asker {
+fn alice() -> AuthInfo {
+    AuthInfo {
         username: "alice".into(),
         revision: 7,
     }
@@ -39,16 +39,16 @@ fn every_method_signs_and_verifies() {
             let both = jwt(name, &private, &public).unwrap();
             let token = both.sign(&alice(), 1000).unwrap();
             assert_eq!(both.verify(&token, 1059), Some(alice()), "{name}");
-            assert_eq!(both.verify(&token, 1060), None, "{name}: its time is over");
+            assert_eq!(both.verify(&token, 1060), None, "{name}: expired");
             assert_eq!(
                 jwt(name, &private, "").unwrap().verify(&token, 1000),
                 Some(alice()),
                 "{name}: private key alone"
             );
-            let reader = jwt(name, "", &public).unwrap();
-            assert_eq!(reader.verify(&token, 1000), Some(alice()), "{name}: public key alone");
+            let verifier = jwt(name, "", &public).unwrap();
+            assert_eq!(verifier.verify(&token, 1000), Some(alice()), "{name}: public key alone");
             assert_eq!(
-                reader.sign(&alice(), 1000).unwrap_err().message,
+                verifier.sign(&alice(), 1000).unwrap_err().message,
                 "auth: token signing attempted with verify-only key"
             );
             assert_eq!(jwt(name, "", &other).unwrap().verify(&token, 1000), None, "{name}: another key");
@@ -66,7 +66,7 @@ fn token(header: &str, claims: &str, key: &str) -> String {
 }
 
 #[test]
-fn tokens_of_others() {
+fn verifies_external_tokens_and_rejects_malformed_ones() {
     let jwt = jwt("HS256", "secret", "").unwrap();
     let good = r#"{"username":"alice","revision":7}"#;
     for (header, claims, key, is_valid) in [

@@ -11,13 +11,13 @@ use bytes::Bytes;
 use member::database::DatabaseFile;
 use member::replicate::Input;
 use member::snapshot::Incoming;
-use peer::{BoxFuture, Host, ImageReader, PeerUrl, RECEIVE_QUEUE, Reception, Refusal};
+use peer::{BoxFuture, Host, ImageReader, PeerUrl, RECEIVE_QUEUE, Refusal, StreamVerdict};
 use tokio::sync::{Notify, mpsc};
 use world::DynDisk;
 
 use crate::node::Node;
-use crate::peers::removal::{Noted, RemovalMonitor};
-use crate::threads::{RaftCommand, apply_at_once};
+use crate::peers::removal::{ReceptionReport, RemovalMonitor};
+use crate::threads::{RaftCommand, step_and_apply_inline};
 
 /// The transport's access to the member.
 pub struct MemberHost {
@@ -30,7 +30,7 @@ pub struct MemberHost {
 }
 
 impl MemberHost {
-    fn hand_over(&self, message: Message) -> Result<(), Refusal> {
+    fn enqueue(&self, message: Message) -> Result<(), Refusal> {
         if self.node.raft().waiting() >= RECEIVE_QUEUE {
             return Err(Refusal::Full);
         }
@@ -41,22 +41,22 @@ impl MemberHost {
 
     /// Runs on the peers thread after the reader tasks have queued all available messages, so that these form one
     /// batch. It steps an idle replicator in place, which saves waking another thread.
-    pub(super) async fn attend(self: Arc<Self>) {
+    pub(super) async fn flush_inbound(self: Arc<Self>) {
         loop {
             self.arrived.notified().await;
-            apply_at_once(&self.node, || self.node.raft().flush());
+            step_and_apply_inline(&self.node, || self.node.raft().flush());
         }
     }
 }
 
 impl Host for MemberHost {
     fn process(&self, message: Message) -> Result<(), Refusal> {
-        self.hand_over(message)
+        self.enqueue(message)
     }
 
     /// The replicator never blocks, even without a leader, so proposals need no separate queue.
     fn propose(&self, message: Message) -> Result<(), Refusal> {
-        self.hand_over(message)
+        self.enqueue(message)
     }
 
     fn is_removed(&self, id: MemberId) -> bool {
@@ -79,28 +79,35 @@ impl Host for MemberHost {
         self.node.raft().send(RaftCommand::Input(Input::SnapshotSent(id, arrived)));
     }
 
-    fn received(&self, peer: MemberId, at: &PeerUrl, reception: Reception) {
-        let led = self.node.progress().leader_seen_at().is_some();
-        self.removal.note(peer, at, Noted { reception, led });
+    fn received(&self, peer: MemberId, at: &PeerUrl, reception: StreamVerdict) {
+        let had_leader = self.node.progress().leader_seen_at().is_some();
+        self.removal.note(
+            peer,
+            at,
+            ReceptionReport {
+                reception,
+                led: had_leader,
+            },
+        );
     }
 
     fn receive_snapshot<'a>(&'a self, message: &'a Message, image: ImageReader) -> BoxFuture<'a, io::Result<u64>> {
         let incoming = Incoming::new(message.snapshot.clone().unwrap_or_default());
         Box::pin(async move {
-            let size = self.store(incoming.index().0, image).await?;
-            self.check(incoming).await?;
+            let size = self.save_snapshot(incoming.index().0, image).await?;
+            self.verify_snapshot(incoming).await?;
             Ok(size)
         })
     }
 }
 
 /// The maximum number of received snapshot chunks that wait for the disk.
-const IMAGE_QUEUE: usize = 8;
+const MAX_QUEUED_CHUNKS: usize = 8;
 
 impl MemberHost {
     /// Verifies the received database against the message's snapshot before Raft sees the message. An invalid file is
     /// deleted.
-    async fn check(&self, incoming: Incoming) -> io::Result<()> {
+    async fn verify_snapshot(&self, incoming: Incoming) -> io::Result<()> {
         let file = DatabaseFile {
             disk: self.disk.clone(),
             snap_dir: self.snap_dir.clone(),
@@ -117,11 +124,11 @@ impl MemberHost {
     }
 
     /// Writes the received database to the snap directory, under the name that the install looks for.
-    async fn store(&self, index: u64, mut image: ImageReader) -> io::Result<u64> {
-        let (sender, mut chunks) = mpsc::channel::<Option<Bytes>>(IMAGE_QUEUE);
+    async fn save_snapshot(&self, index: u64, mut image: ImageReader) -> io::Result<u64> {
+        let (sender, mut chunks) = mpsc::channel::<Option<Bytes>>(MAX_QUEUED_CHUNKS);
         let (disk, snap_dir) = (self.disk.clone(), self.snap_dir.clone());
         let number = self.node.ids().next();
-        let (metrics, begun) = (self.node.metrics().clone(), Instant::now());
+        let (metrics, started) = (self.node.metrics().clone(), Instant::now());
         let writing = tokio::task::spawn_blocking(move || -> io::Result<u64> {
             let mut file = wal::ReceivedDatabase::begin(&disk, snap_dir, index, number).map_err(io::Error::other)?;
             loop {
@@ -131,7 +138,7 @@ impl MemberHost {
                         let written = Instant::now();
                         let size = file.finish().map_err(io::Error::other)?;
                         metrics.snap_db_fsync_duration_seconds.observe_duration(written.elapsed());
-                        metrics.snap_db_save_total_duration_seconds.observe_duration(begun.elapsed());
+                        metrics.snap_db_save_total_duration_seconds.observe_duration(started.elapsed());
                         return Ok(size);
                     }
                     // The stream ended without its end marker, so the file is incomplete.
@@ -139,7 +146,7 @@ impl MemberHost {
                 }
             }
         });
-        let mut broken = None;
+        let mut read_error = None;
         while let Some(chunk) = image.chunk().await {
             match chunk {
                 Ok(chunk) => {
@@ -149,16 +156,16 @@ impl MemberHost {
                     }
                 }
                 Err(error) => {
-                    broken = Some(error);
+                    read_error = Some(error);
                     break;
                 }
             }
         }
-        if broken.is_none() {
+        if read_error.is_none() {
             let _ = sender.send(None).await;
         }
         drop(sender);
         let written = writing.await.map_err(io::Error::other)?;
-        broken.map_or(written, Err)
+        read_error.map_or(written, Err)
     }
 }

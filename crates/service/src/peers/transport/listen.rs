@@ -7,45 +7,45 @@ use bytes::Bytes;
 use compat::url::Url;
 use gateway::Body;
 use http::{Request, Response, StatusCode};
-use net::accept::{self, Admission, Arrival, Listener, Places};
+use net::accept::{self, Admission, ConnectionLimiter, Incoming, Listener};
 use net::tls::ServerTls;
 use peer::{BoxFuture, RequestBody, Transport};
 use telemetry::log::{self, error_field, field};
 use tokio::sync::watch;
 
-use crate::peers::PeerPages;
+use crate::peers::PeerEndpoints;
 
 /// The maximum request body for an endpoint other than `/raft`. It is well above the largest lease request.
-const PAGE_REQUEST_LIMIT: usize = 1 << 20;
+const MAX_REQUEST_BYTES: usize = 1 << 20;
 /// How long a new connection may stay silent: etcd's `ConnReadTimeout`.
-const SILENCE: Duration = Duration::from_secs(5);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The handlers and TLS settings of a peer listener.
 #[derive(Clone)]
-pub struct PeerDoor {
+pub struct PeerListenerConfig {
     pub transport: Transport,
-    pub pages: Arc<PeerPages>,
+    pub endpoints: Arc<PeerEndpoints>,
     pub admission: Admission,
 }
 
-impl PeerDoor {
+impl PeerListenerConfig {
     /// `verify_client_san` is false with `--peer-skip-client-san-verification`.
     pub fn new(
         transport: Transport,
-        pages: Arc<PeerPages>,
+        endpoints: Arc<PeerEndpoints>,
         tls: Option<Arc<ServerTls>>,
-        check_holder: bool,
-    ) -> PeerDoor {
+        verify_client_san: bool,
+    ) -> PeerListenerConfig {
         let admission = Admission {
             endpoint: "peer",
             tls,
             plain: false,
-            check_holder,
-            silence: Some(SILENCE),
+            check_holder: verify_client_san,
+            silence: Some(READ_TIMEOUT),
         };
-        PeerDoor {
+        PeerListenerConfig {
             transport,
-            pages,
+            endpoints,
             admission,
         }
     }
@@ -53,54 +53,54 @@ impl PeerDoor {
 
 /// Accepts connections until `stop`, and serves them on `runtime`.
 pub async fn listen(
-    mut door: PeerDoor,
+    mut config: PeerListenerConfig,
     url: Url,
     listener: Listener,
-    places: Places,
+    limiter: ConnectionLimiter,
     stop: watch::Receiver<bool>,
     runtime: tokio::runtime::Handle,
 ) {
     log::info("serving peer traffic", &[field("address", url.address())]);
-    door.admission.tls = door.admission.tls.filter(|_| url.is_secure());
-    let hand_over = |arrival| drop(runtime.spawn(door.clone().serve(arrival, stop.clone())));
-    accept::accept(listener, places, stop.clone(), hand_over).await;
+    config.admission.tls = config.admission.tls.filter(|_| url.is_secure());
+    let spawn_connection = |accepted| drop(runtime.spawn(config.clone().serve(accepted, stop.clone())));
+    accept::accept(listener, limiter, stop.clone(), spawn_connection).await;
 }
 
-impl PeerDoor {
-    async fn serve(self, arrival: Arrival, mut stop: watch::Receiver<bool>) {
-        let Some(guest) = arrival.greet(&self.admission, &mut stop).await else {
+impl PeerListenerConfig {
+    async fn serve(self, accepted: Incoming, mut stop: watch::Receiver<bool>) {
+        let Some(connection) = accepted.handshake(&self.admission, &mut stop).await else {
             return;
         };
-        let _place = guest.place;
+        let _slot = connection.place;
         // Go reports the remote address of a Unix socket as `@`.
-        let remote = guest.address.map_or_else(|| "@".to_owned(), |address| address.to_string());
-        let pages = Arc::new(Pages(self.pages));
-        if let Err(error) = self.transport.serve(guest.stream, remote, pages, stop).await {
+        let remote = connection.address.map_or_else(|| "@".to_owned(), |address| address.to_string());
+        let endpoints = Arc::new(EndpointAdapter(self.endpoints));
+        if let Err(error) = self.transport.serve(connection.stream, remote, endpoints, stop).await {
             log::debug("a peer connection ended", &[error_field(&error)]);
         }
     }
 }
 
 /// Adapts the peer endpoints to the transport's request and response types.
-struct Pages(Arc<PeerPages>);
+struct EndpointAdapter(Arc<PeerEndpoints>);
 
-impl peer::Pages for Pages {
+impl peer::PeerEndpoints for EndpointAdapter {
     fn answer(&self, request: Request<RequestBody>) -> BoxFuture<'_, Response<Bytes>> {
         Box::pin(async move {
             let (head, body) = request.into_parts();
-            let body = match body.read_all(PAGE_REQUEST_LIMIT).await {
+            let body = match body.read_all(MAX_REQUEST_BYTES).await {
                 Ok(body) => body,
                 Err(error) => {
-                    let mut refused = Response::new(Bytes::from(format!("error reading body: {error}\n")));
-                    *refused.status_mut() = StatusCode::BAD_REQUEST;
-                    return refused;
+                    let mut rejection = Response::new(Bytes::from(format!("error reading body: {error}\n")));
+                    *rejection.status_mut() = StatusCode::BAD_REQUEST;
+                    return rejection;
                 }
             };
             let response = self.0.handle(Request::from_parts(head, Body::full(body))).await;
             let (head, body) = response.into_parts();
             // These endpoints return complete bodies, so collecting cannot fail.
-            let whole = body.collect(usize::MAX).await.unwrap_or_default();
-            Response::from_parts(head, whole)
+            let collected = body.collect(usize::MAX).await.unwrap_or_default();
+            Response::from_parts(head, collected)
         })
     }
 }

@@ -4,9 +4,9 @@
 //! them.
 
 mod host;
-mod lines;
 mod listen;
-mod numbers;
+mod logger;
+mod metrics;
 
 use std::io;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::node::Node;
 use crate::peers::Dialler;
 
 pub use host::MemberHost;
-pub use listen::{PeerDoor, listen};
+pub use listen::{PeerListenerConfig, listen};
 
 /// Dials peers with this member's certificates.
 struct Connector(Arc<Dialler>);
@@ -51,26 +51,33 @@ impl PeerTransport {
     ///
     /// # Errors
     /// The thread cannot start, or the member's URLs cannot be sent to peers.
-    pub fn start(host: MemberHost, config: &Config, life: u64) -> io::Result<PeerTransport> {
+    pub fn start(host: MemberHost, config: &Config, incarnation: u64) -> io::Result<PeerTransport> {
         let thread_runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let runtime = thread_runtime.handle().clone();
         let (_stop, stopped) = oneshot::channel::<()>();
         ::host::threads::spawn("peers", move || drop(thread_runtime.block_on(stopped)))?;
         let node = host.node.clone();
-        let stated = peer::Config {
+        let peer_config = peer::Config {
             id: node.member_id(),
             cluster: node.cluster_id(),
-            life,
+            life: incarnation,
             urls: config.initial_advertise_peer_urls.iter().map(url::Url::to_string).collect(),
             version: api::SERVER_VERSION.to_owned(),
             min_cluster_version: api::MIN_CLUSTER_VERSION.to_owned(),
             timing: Timing::for_election(config.election()),
         };
-        let numbers = Arc::new(numbers::Numbers::new(node.clone(), config.initial_election_tick_advance));
+        let metrics = Arc::new(metrics::TransportMetrics::new(node.clone(), config.initial_election_tick_advance));
         let host = Arc::new(host);
-        runtime.spawn(host.clone().attend());
+        runtime.spawn(host.clone().flush_inbound());
         let connector = Arc::new(Connector(node.peers().dialler().clone()));
-        let raft = Transport::new(stated, host, connector, numbers, Arc::new(lines::Lines), runtime.clone());
+        let raft = Transport::new(
+            peer_config,
+            host,
+            connector,
+            metrics,
+            Arc::new(logger::TransportLogger),
+            runtime.clone(),
+        );
         let raft = raft.map_err(io::Error::other)?;
         node.set_transport(Some(raft.clone()));
         Ok(PeerTransport {

@@ -53,9 +53,9 @@ pub fn unpack(name: &str) -> Fixture {
 
 /// Caches the last unpacked fixture, because the golden files of a cluster's members are consecutive.
 #[derive(Default)]
-pub struct Unpacked(Option<(String, Fixture)>);
+pub struct FixtureCache(Option<(String, Fixture)>);
 
-impl Unpacked {
+impl FixtureCache {
     /// Not for tests that change the disk.
     pub fn get(&mut self, name: &str) -> &Fixture {
         if self.0.as_ref().is_none_or(|(last, _)| last != name) {
@@ -66,7 +66,7 @@ impl Unpacked {
 }
 
 /// The expected dump of one member's files. `name` is the fixture, and `member` the member's directory in it.
-pub struct Recording {
+pub struct GoldenFile {
     pub label: String,
     pub name: String,
     pub member: PathBuf,
@@ -74,7 +74,7 @@ pub struct Recording {
 }
 
 /// Loads all `<fixture>[.mN].jsonl.gz` files of a `kind`, which is `wal` or `snap`.
-pub fn recordings(kind: &str) -> Vec<Recording> {
+pub fn golden_files(kind: &str) -> Vec<GoldenFile> {
     let mut all = Vec::new();
     for entry in std::fs::read_dir(fixture_dir(kind)).unwrap() {
         let path = entry.unwrap().path();
@@ -96,7 +96,7 @@ pub fn recordings(kind: &str) -> Vec<Recording> {
         };
         let text = String::from_utf8(gunzip(&path)).unwrap();
         let lines = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-        all.push(Recording {
+        all.push(GoldenFile {
             label,
             name,
             member,
@@ -104,7 +104,7 @@ pub fn recordings(kind: &str) -> Vec<Recording> {
         });
     }
     all.sort_by(|a, b| a.label.cmp(&b.label));
-    assert!(all.len() > 40, "only {} recordings", all.len());
+    assert!(all.len() > 40, "only {} golden files", all.len());
     all
 }
 

@@ -27,24 +27,24 @@ fn request(id: u64, body: Body) -> Input {
 }
 
 /// A cluster whose last member leads, so that the others have the ranks 0, 1 and so on.
-fn cluster(count: u64, prepare: impl FnOnce(&mut [Replicator])) -> Machines {
-    let mut machines = Machines::new(count);
-    prepare(&mut machines.list);
-    let leader = machines.elect();
-    machines.step(leader, Input::TransferLeader(MemberId(count)));
-    machines.tick();
-    assert!(machines.list.iter().all(|machine| machine.leader == count));
-    machines.elections.clear();
-    machines
+fn new_cluster(count: u64, prepare: impl FnOnce(&mut [Replicator])) -> TestCluster {
+    let mut cluster = TestCluster::new(count);
+    prepare(&mut cluster.members);
+    let leader = cluster.elect();
+    cluster.step(leader, Input::TransferLeader(MemberId(count)));
+    cluster.tick();
+    assert!(cluster.members.iter().all(|member| member.leader == count));
+    cluster.elections.clear();
+    cluster
 }
 
-impl Machines {
+impl TestCluster {
     /// Advances the time. Each member ticks at a different offset.
-    fn pass(&mut self, time: Duration) {
+    fn advance(&mut self, time: Duration) {
         for _ in 0..time.as_millis() {
-            let now = self.list[0].now + MS;
-            self.list.iter_mut().for_each(|machine| machine.set_time(now));
-            for at in 0..self.list.len() {
+            let now = self.members[0].now + MS;
+            self.members.iter_mut().for_each(|member| member.set_time(now));
+            for at in 0..self.members.len() {
                 if self.wakes[at].take_if(|due| *due <= now).is_some() {
                     self.step(at, Input::Wake);
                 }
@@ -56,21 +56,21 @@ impl Machines {
     }
 
     fn leaders(&self) -> Vec<u64> {
-        let connected = self.list.iter().zip(&self.cut).filter(|(_, cut)| !**cut);
-        connected.map(|(machine, _)| machine.progress.leader()).collect()
+        let connected = self.members.iter().zip(&self.partitioned).filter(|(_, cut)| !**cut);
+        connected.map(|(member, _)| member.progress.leader()).collect()
     }
 
     /// The last member fails, and the others notice it at once.
     fn kill_leader(&mut self) {
-        let last = self.list.len() - 1;
-        self.cut[last] = true;
+        let last = self.members.len() - 1;
+        self.partitioned[last] = true;
         let gone = |at| (at, Input::PeerGone(MemberId(last as u64 + 1)));
         self.step_at_once((0..last).map(gone).collect::<Vec<_>>());
     }
 
     /// Returns the proposal that a write becomes, without delivering it.
     fn forward(&mut self, at: usize, id: u64) -> Box<Message> {
-        match step(&mut self.list[at], write(id)).remove(0) {
+        match step(&mut self.members[at], write(id)).remove(0) {
             Effect::Send(mut messages) => Box::new(messages.remove(0)),
             effect => panic!("{effect:?}"),
         }
@@ -80,66 +80,66 @@ impl Machines {
 #[test]
 fn a_disconnected_leader_is_replaced_at_once() {
     for count in [3, 5] {
-        let mut machines = cluster(count, |_| ());
-        let term = machines.list[0].term();
-        machines.kill_leader();
-        assert_eq!(machines.leaders(), vec![1; count as usize - 1]);
-        assert_eq!(machines.list[0].term(), term + 1);
-        let causes: Vec<_> = machines.elections.iter().map(|election| election.cause).collect();
+        let mut cluster = new_cluster(count, |_| ());
+        let term = cluster.members[0].term();
+        cluster.kill_leader();
+        assert_eq!(cluster.leaders(), vec![1; count as usize - 1]);
+        assert_eq!(cluster.members[0].term(), term + 1);
+        let causes: Vec<_> = cluster.elections.iter().map(|election| election.cause).collect();
         assert_eq!(causes, vec![ElectionCause::LeaderDisconnected; count as usize - 1]);
     }
 }
 
 #[test]
 fn the_first_rank_wins_although_it_noticed_the_failure_before_its_voter() {
-    let mut machines = cluster(3, |_| ());
-    machines.cut[2] = true;
-    machines.step(0, Input::PeerGone(MemberId(3)));
-    machines.step(1, Input::PeerGone(MemberId(3)));
-    assert!(machines.list[0].progress.expects_leader() && machines.leaders() == [0, 0]);
-    machines.pass(25 * MS);
-    assert_eq!(machines.leaders(), [1, 1]);
+    let mut cluster = new_cluster(3, |_| ());
+    cluster.partitioned[2] = true;
+    cluster.step(0, Input::PeerGone(MemberId(3)));
+    cluster.step(1, Input::PeerGone(MemberId(3)));
+    assert!(cluster.members[0].progress.expects_leader() && cluster.leaders() == [0, 0]);
+    cluster.advance(25 * MS);
+    assert_eq!(cluster.leaders(), [1, 1]);
 }
 
 #[test]
 fn a_newer_log_beats_a_better_rank_without_a_wait() {
-    let mut machines = cluster(3, |_| ());
-    machines.lost = Some((0, MessageType::MsgApp));
-    machines.step(2, write(1));
-    machines.lost = None;
-    machines.kill_leader();
-    assert_eq!(machines.leaders(), [2, 2]);
+    let mut cluster = new_cluster(3, |_| ());
+    cluster.lost = Some((0, MessageType::MsgApp));
+    cluster.step(2, write(1));
+    cluster.lost = None;
+    cluster.kill_leader();
+    assert_eq!(cluster.leaders(), [2, 2]);
 }
 
 /// As when the network delay exceeds the spacing of the ranks.
 #[test]
 fn simultaneous_campaigns_do_not_split_the_vote() {
     for count in [3, 5, 7] {
-        let mut machines = cluster(count, |_| ());
-        let (term, followers) = (machines.list[0].term(), count as usize - 1);
-        machines.cut.fill(true);
-        machines.kill_leader();
-        machines.cut[..followers].fill(false);
-        machines.list.iter_mut().for_each(|machine| machine.set_time(200 * MS));
-        machines.step_at_once((0..followers).rev().map(|at| (at, Input::Wake)).collect::<Vec<_>>());
-        assert_eq!((machines.leaders(), machines.list[0].term()), (vec![1; followers], term + 1));
+        let mut cluster = new_cluster(count, |_| ());
+        let (term, followers) = (cluster.members[0].term(), count as usize - 1);
+        cluster.partitioned.fill(true);
+        cluster.kill_leader();
+        cluster.partitioned[..followers].fill(false);
+        cluster.members.iter_mut().for_each(|member| member.set_time(200 * MS));
+        cluster.step_at_once((0..followers).rev().map(|at| (at, Input::Wake)).collect::<Vec<_>>());
+        assert_eq!((cluster.leaders(), cluster.members[0].term()), (vec![1; followers], term + 1));
     }
 }
 
 #[test]
 fn a_silent_leader_costs_one_election_timeout() {
     for phase in (0..100).step_by(7) {
-        let mut machines = cluster(5, |_| ());
-        machines.pass((100 + phase) * MS);
-        machines.step(4, write(1));
-        machines.cut[4] = true;
-        machines.pass(900 * MS);
-        assert_eq!(machines.leaders(), [5; 4]);
-        machines.pass(100 * MS);
-        let leaders = machines.leaders();
+        let mut cluster = new_cluster(5, |_| ());
+        cluster.advance((100 + phase) * MS);
+        cluster.step(4, write(1));
+        cluster.partitioned[4] = true;
+        cluster.advance(900 * MS);
+        assert_eq!(cluster.leaders(), [5; 4]);
+        cluster.advance(100 * MS);
+        let leaders = cluster.leaders();
         assert!((1..5).contains(&leaders[0]) && leaders == [leaders[0]; 4], "{leaders:?}");
         assert!(
-            machines
+            cluster
                 .elections
                 .iter()
                 .any(|election| election.cause == ElectionCause::LeaderTimeout)
@@ -149,105 +149,108 @@ fn a_silent_leader_costs_one_election_timeout() {
 
 #[test]
 fn one_followers_bad_link_deposes_no_leader() {
-    let mut machines = cluster(3, |_| ());
-    let (term, changes) = (machines.list[0].term(), machines.list[0].progress.leader_changes());
+    let mut cluster = new_cluster(3, |_| ());
+    let (term, changes) = (cluster.members[0].term(), cluster.members[0].progress.leader_changes());
     for _ in 0..50 {
-        machines.step(0, Input::PeerGone(MemberId(3)));
-        machines.step(1, Input::PeerGone(MemberId(1)));
-        machines.pass(130 * MS);
+        cluster.step(0, Input::PeerGone(MemberId(3)));
+        cluster.step(1, Input::PeerGone(MemberId(1)));
+        cluster.advance(130 * MS);
     }
-    assert_eq!((machines.leaders(), machines.list[0].term()), (vec![3; 3], term));
-    assert_eq!((machines.list[0].progress.leader_changes(), machines.elections.len()), (changes, 0));
+    assert_eq!((cluster.leaders(), cluster.members[0].term()), (vec![3; 3], term));
+    assert_eq!(
+        (cluster.members[0].progress.leader_changes(), cluster.elections.len()),
+        (changes, 0)
+    );
 }
 
 #[test]
 fn a_member_without_a_quorum_stops_expecting_a_leader() {
-    let mut machines = cluster(3, |_| ());
-    machines.cut[1] = true;
-    machines.kill_leader();
-    machines.pass(1400 * MS);
-    assert!(machines.list[0].progress.expects_leader());
-    machines.pass(700 * MS);
-    assert!(machines.list.iter().all(|machine| !machine.progress.expects_leader()));
+    let mut cluster = new_cluster(3, |_| ());
+    cluster.partitioned[1] = true;
+    cluster.kill_leader();
+    cluster.advance(1400 * MS);
+    assert!(cluster.members[0].progress.expects_leader());
+    cluster.advance(700 * MS);
+    assert!(cluster.members.iter().all(|member| !member.progress.expects_leader()));
 }
 
 #[test]
-fn without_the_gate_or_pre_vote_a_disconnect_starts_no_election() {
-    let no_gate = |list: &mut [Replicator]| list.iter_mut().for_each(Replicator::disable_fast_failover);
-    let no_pre_vote = |list: &mut [Replicator]| {
-        for (machine, id) in list.iter_mut().zip(1..) {
+fn without_fast_failover_or_pre_vote_a_disconnect_starts_no_election() {
+    let no_gate = |members: &mut [Replicator]| members.iter_mut().for_each(Replicator::disable_fast_failover);
+    let no_pre_vote = |members: &mut [Replicator]| {
+        for (member, id) in members.iter_mut().zip(1..) {
             let start = Start {
                 pre_vote: false,
                 ..new_member(id, 3)
             };
-            *machine = Replicator::new(start, Arc::default()).unwrap();
+            *member = Replicator::new(start, Arc::default()).unwrap();
         }
     };
-    for mut machines in [cluster(3, no_gate), cluster(3, no_pre_vote)] {
-        machines.kill_leader();
-        machines.pass(800 * MS);
-        assert_eq!(machines.leaders(), [3, 3]);
+    for mut cluster in [new_cluster(3, no_gate), new_cluster(3, no_pre_vote)] {
+        cluster.kill_leader();
+        cluster.advance(800 * MS);
+        assert_eq!(cluster.leaders(), [3, 3]);
     }
 }
 
 #[test]
 fn a_lost_write_is_retried_and_its_late_first_attempt_is_dropped() {
-    let mut machines = cluster(3, |_| ());
-    let late = machines.forward(1, 7);
-    machines.kill_leader();
-    assert_eq!(machines.ids(1), [7]);
-    machines.cut[2] = false;
-    machines.tick();
+    let mut cluster = new_cluster(3, |_| ());
+    let late = cluster.forward(1, 7);
+    cluster.kill_leader();
+    assert_eq!(cluster.ids(1), [7]);
+    cluster.partitioned[2] = false;
+    cluster.tick();
     for at in 0..3 {
-        machines.step(at, Input::FromPeer(late.clone()));
+        cluster.step(at, Input::FromPeer(late.clone()));
     }
-    machines.step(1, Input::Unsent(late));
-    machines.tick();
-    assert!((0..3).all(|at| machines.ids(at) == [7]));
-    assert_eq!(machines.list[1].progress.write_retries(), 1);
+    cluster.step(1, Input::Unsent(late));
+    cluster.tick();
+    assert!((0..3).all(|at| cluster.ids(at) == [7]));
+    assert_eq!(cluster.members[1].progress.write_retries(), 1);
 }
 
 #[test]
 fn a_write_that_the_new_leader_inherits_is_not_retried() {
-    let mut machines = cluster(3, |_| ());
-    machines.lost = Some((1, MessageType::MsgApp));
-    machines.step(1, write(7));
-    machines.lost = None;
-    machines.kill_leader();
-    assert_eq!((machines.ids(1), machines.list[1].progress.write_retries()), (vec![7], 0));
+    let mut cluster = new_cluster(3, |_| ());
+    cluster.lost = Some((1, MessageType::MsgApp));
+    cluster.step(1, write(7));
+    cluster.lost = None;
+    cluster.kill_leader();
+    assert_eq!((cluster.ids(1), cluster.members[1].progress.write_retries()), (vec![7], 0));
 }
 
 #[test]
 fn a_deposed_leader_retries_its_own_writes() {
-    let mut machines = cluster(3, |_| ());
-    machines.kill_leader();
-    machines.step(2, write(7));
-    machines.cut[2] = false;
-    machines.tick();
-    assert_eq!(machines.ids(2), [7]);
+    let mut cluster = new_cluster(3, |_| ());
+    cluster.kill_leader();
+    cluster.step(2, write(7));
+    cluster.partitioned[2] = false;
+    cluster.tick();
+    assert_eq!(cluster.ids(2), [7]);
 }
 
 #[test]
 fn no_retry_without_a_fence_or_without_a_caller() {
-    let mut unfenced = cluster(3, |list| list[2].disable_fast_failover());
+    let mut unfenced = new_cluster(3, |members| members[2].disable_fast_failover());
     assert_eq!(unfenced.forward(1, 7).term(), 0);
-    let mut cancelled = cluster(3, |_| ());
+    let mut cancelled = new_cluster(3, |_| ());
     cancelled.forward(1, 7);
     cancelled.step(1, Input::Cancel(ProposalId(7)));
-    for mut machines in [unfenced, cancelled] {
-        machines.kill_leader();
-        machines.step(1, write(8));
-        assert_eq!(machines.ids(1), [8]);
+    for mut cluster in [unfenced, cancelled] {
+        cluster.kill_leader();
+        cluster.step(1, write(8));
+        assert_eq!(cluster.ids(1), [8]);
     }
 }
 
 #[test]
 fn no_retry_across_a_snapshot() {
-    let mut machines = cluster(3, |_| ());
-    let proposal = machines.forward(1, 7);
-    machines.cut[1] = true;
-    machines.step(2, Input::FromPeer(proposal));
-    let (term, index) = (machines.list[2].term(), machines.list[2].commit);
+    let mut cluster = new_cluster(3, |_| ());
+    let proposal = cluster.forward(1, 7);
+    cluster.partitioned[1] = true;
+    cluster.step(2, Input::FromPeer(proposal));
+    let (term, index) = (cluster.members[2].term(), cluster.members[2].commit);
     let metadata = raftpb::SnapshotMetadata {
         conf_state: Some(new_member(1, 3).conf_state),
         index: Some(index),
@@ -264,59 +267,59 @@ fn no_retry_across_a_snapshot() {
         }),
         ..Message::default()
     };
-    machines.cut[1] = false;
-    machines.step(1, Input::FromPeer(Box::new(snapshot)));
-    assert_eq!(machines.list[1].restored, index);
-    machines.kill_leader();
-    machines.step(1, write(8));
-    assert_eq!(machines.ids(0), [7, 8]);
+    cluster.partitioned[1] = false;
+    cluster.step(1, Input::FromPeer(Box::new(snapshot)));
+    assert_eq!(cluster.members[1].received_snapshot_index, index);
+    cluster.kill_leader();
+    cluster.step(1, write(8));
+    assert_eq!(cluster.ids(0), [7, 8]);
 }
 
 #[test]
 fn a_fenced_write_survives_a_leadership_transfer_whether_or_not_that_succeeds() {
     for succeeds in [true, false] {
-        let mut machines = cluster(3, |_| ());
-        machines.lost = Some((0, MessageType::MsgTimeoutNow));
-        machines.step(2, Input::TransferLeader(MemberId(1)));
-        machines.step(1, write(7));
-        assert!(machines.ids(1).is_empty());
+        let mut cluster = new_cluster(3, |_| ());
+        cluster.lost = Some((0, MessageType::MsgTimeoutNow));
+        cluster.step(2, Input::TransferLeader(MemberId(1)));
+        cluster.step(1, write(7));
+        assert!(cluster.ids(1).is_empty());
         if succeeds {
-            machines.lost = None;
-            machines.step(2, Input::TransferLeader(MemberId(2)));
+            cluster.lost = None;
+            cluster.step(2, Input::TransferLeader(MemberId(2)));
             assert!(
-                machines
+                cluster
                     .elections
                     .iter()
                     .all(|election| election.cause == ElectionCause::LeaderTransfer)
             );
         }
-        machines.pass(1200 * MS);
-        assert_eq!((machines.ids(1), machines.leaders()[0]), (vec![7], if succeeds { 2 } else { 3 }));
+        cluster.advance(1200 * MS);
+        assert_eq!((cluster.ids(1), cluster.leaders()[0]), (vec![7], if succeeds { 2 } else { 3 }));
     }
 }
 
 #[test]
 fn requests_that_skip_admission_leave_nothing_in_the_window() {
-    let mut machines = cluster(3, |_| ());
-    machines.lost = Some((0, MessageType::MsgTimeoutNow));
-    machines.step(2, Input::TransferLeader(MemberId(1)));
-    machines.step(1, request(7, Body::Compaction));
-    machines.pass(1200 * MS);
-    step(&mut machines.list[1], request(8, Body::Compaction));
-    machines.kill_leader();
-    assert_eq!(machines.ids(1), [7, 8]);
-    assert!(machines.list.iter().all(|machine| machine.backlog.window.writes() == 0));
+    let mut cluster = new_cluster(3, |_| ());
+    cluster.lost = Some((0, MessageType::MsgTimeoutNow));
+    cluster.step(2, Input::TransferLeader(MemberId(1)));
+    cluster.step(1, request(7, Body::Compaction));
+    cluster.advance(1200 * MS);
+    step(&mut cluster.members[1], request(8, Body::Compaction));
+    cluster.kill_leader();
+    assert_eq!(cluster.ids(1), [7, 8]);
+    assert!(cluster.members.iter().all(|member| member.backlog.window.writes() == 0));
 }
 
 #[test]
 fn a_cancelled_request_that_waits_for_a_leader_is_never_proposed() {
-    let mut machines = Machines::new(3);
-    machines.step(0, request(1, Body::LeaseRevoke));
-    machines.step(0, request(2, Body::Compaction));
-    machines.step(0, Input::Cancel(ProposalId(1)));
-    machines.elect();
-    machines.tick();
-    let ids = machines.applied[0]
+    let mut cluster = TestCluster::new(3);
+    cluster.step(0, request(1, Body::LeaseRevoke));
+    cluster.step(0, request(2, Body::Compaction));
+    cluster.step(0, Input::Cancel(ProposalId(1)));
+    cluster.elect();
+    cluster.tick();
+    let ids = cluster.applied[0]
         .iter()
         .map(|data| crate::request::decode(data.clone()).unwrap().id);
     assert_eq!(ids.collect::<Vec<_>>(), [2]);
@@ -324,8 +327,8 @@ fn a_cancelled_request_that_waits_for_a_leader_is_never_proposed() {
 
 #[test]
 fn a_stall_does_not_keep_lost_writes_in_the_window() {
-    let mut machines = cluster(3, |_| ());
-    let follower = &mut machines.list[0];
+    let mut cluster = new_cluster(3, |_| ());
+    let follower = &mut cluster.members[0];
     let stall = Duration::from_secs(600);
     follower.backlog.window.admit(ProposalId(1), 100, Duration::ZERO);
     follower.backlog.window.applied([(ProposalId(1), 100)].into_iter(), stall);

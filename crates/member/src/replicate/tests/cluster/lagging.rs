@@ -8,11 +8,11 @@ const VALUE_BYTES: usize = 10_000;
 
 /// A cluster in which one follower has missed large writes and reconnected. Also returns the leader, that follower and
 /// the leader's WAL.
-fn with_lagging_follower() -> (Machines, usize, usize, Vec<raftpb::Entry>) {
-    let mut machines = Machines::new(3);
-    let leader = machines.elect();
+fn with_lagging_follower() -> (TestCluster, usize, usize, Vec<raftpb::Entry>) {
+    let mut cluster = TestCluster::new(3);
+    let leader = cluster.elect();
     let lagging = (leader + 1) % 3;
-    machines.cut[lagging] = true;
+    cluster.partitioned[lagging] = true;
     for id in 0..WRITES {
         let proposal = Proposal {
             id: ProposalId(id),
@@ -20,20 +20,20 @@ fn with_lagging_follower() -> (Machines, usize, usize, Vec<raftpb::Entry>) {
             data: vec![id as u8; VALUE_BYTES].into(),
             of_leader: false,
         };
-        machines.step(leader, Input::Propose(vec![proposal]));
+        cluster.step(leader, Input::Propose(vec![proposal]));
     }
-    machines.cut[lagging] = false;
-    (0..3).for_each(|_| machines.tick());
-    let wal = machines.wals[leader].clone();
-    (machines, leader, lagging, wal)
+    cluster.partitioned[lagging] = false;
+    (0..3).for_each(|_| cluster.tick());
+    let wal = cluster.wals[leader].clone();
+    (cluster, leader, lagging, wal)
 }
 
 #[test]
-fn memory_holds_only_the_newest_entries_whoever_lacks_the_others() {
-    let (machines, leader, lagging, _) = with_lagging_follower();
+fn a_lagging_follower_does_not_keep_entries_in_memory() {
+    let (cluster, leader, lagging, _) = with_lagging_follower();
     let budget = new_member(1, 3).catch_up_bytes / MEMORY_SHARE;
     for at in [leader, 3 - leader - lagging] {
-        let node = &machines.list[at].node;
+        let node = &cluster.members[at].node;
         assert_eq!(node.last_index() - node.storage().evicted().0, budget / VALUE_BYTES as u64);
         assert_eq!(node.storage().first_index(), Ok(1));
     }
@@ -41,13 +41,13 @@ fn memory_holds_only_the_newest_entries_whoever_lacks_the_others() {
 
 #[test]
 fn a_lagging_follower_is_served_from_the_wal_one_read_at_a_time() {
-    let (mut machines, leader, lagging, _) = with_lagging_follower();
-    machines.serve_wal_reads(leader);
-    machines.tick();
-    assert_eq!(machines.applied[lagging].len() as u64, WRITES);
-    assert!(machines.applied[lagging] == machines.applied[leader]);
-    assert_eq!(machines.snapshots_sent, 0);
-    assert!(machines.list[leader].node.storage().loaded.is_empty());
+    let (mut cluster, leader, lagging, _) = with_lagging_follower();
+    cluster.serve_wal_reads(leader);
+    cluster.tick();
+    assert_eq!(cluster.applied[lagging].len() as u64, WRITES);
+    assert!(cluster.applied[lagging] == cluster.applied[leader]);
+    assert_eq!(cluster.snapshots_sent, 0);
+    assert!(cluster.members[leader].node.storage().loaded.is_empty());
 }
 
 #[test]
@@ -59,24 +59,21 @@ fn a_follower_gets_a_snapshot_if_the_wal_lacks_the_entries_or_has_others() {
     let results: [fn(Vec<raftpb::Entry>) -> Vec<raftpb::Entry>; 3] =
         [|_| Vec::new(), |wal| wal[2..].to_vec(), of_another_term];
     for result in results {
-        let (mut machines, leader, lagging, wal) = with_lagging_follower();
-        let read = machines.wal_reads.pop().unwrap();
-        machines.step(leader, Input::WalRead(read, result(wal)));
-        assert_eq!((machines.snapshots_sent, machines.applied[lagging].len()), (1, 0));
+        let (mut cluster, leader, lagging, wal) = with_lagging_follower();
+        let read = cluster.wal_reads.pop().unwrap();
+        cluster.step(leader, Input::WalRead(read, result(wal)));
+        assert_eq!((cluster.snapshots_sent, cluster.applied[lagging].len()), (1, 0));
     }
 }
 
 #[test]
-fn a_snapshot_in_flight_postpones_the_purge_but_not_for_ever() {
-    let (mut machines, leader, lagging, _) = with_lagging_follower();
-    let read = machines.wal_reads.pop().unwrap();
-    machines.step(leader, Input::WalRead(read, Vec::new()));
-    let interval = machines.list[leader].every.purge;
-    (0..interval * u64::from(MAX_SKIPPED_PURGES)).for_each(|_| machines.tick());
-    assert_eq!(
-        (machines.purges[leader], machines.purges[lagging]),
-        (0, MAX_SKIPPED_PURGES as usize)
-    );
-    (0..interval).for_each(|_| machines.tick());
-    assert_eq!(machines.purges[leader], 1);
+fn a_snapshot_in_flight_postpones_a_bounded_number_of_purges() {
+    let (mut cluster, leader, lagging, _) = with_lagging_follower();
+    let read = cluster.wal_reads.pop().unwrap();
+    cluster.step(leader, Input::WalRead(read, Vec::new()));
+    let interval = cluster.members[leader].intervals.purge;
+    (0..interval * u64::from(MAX_SKIPPED_PURGES)).for_each(|_| cluster.tick());
+    assert_eq!((cluster.purges[leader], cluster.purges[lagging]), (0, MAX_SKIPPED_PURGES as usize));
+    (0..interval).for_each(|_| cluster.tick());
+    assert_eq!(cluster.purges[leader], 1);
 }

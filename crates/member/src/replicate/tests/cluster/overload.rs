@@ -27,14 +27,14 @@ fn large(id: u64) -> Submission {
 }
 
 /// A cluster of three with a small write budget. Also returns the leader and a follower.
-fn cluster() -> (Machines, usize, usize) {
-    let mut machines = Machines::new(3);
-    machines.list.iter_mut().for_each(|machine| machine.set_write_budget(BUDGET));
-    let leader = machines.elect();
-    (machines, leader, (leader + 1) % 3)
+fn new_cluster() -> (TestCluster, usize, usize) {
+    let mut cluster = TestCluster::new(3);
+    cluster.members.iter_mut().for_each(|member| member.set_write_budget(BUDGET));
+    let leader = cluster.elect();
+    (cluster, leader, (leader + 1) % 3)
 }
 
-impl Machines {
+impl TestCluster {
     pub(super) fn ids(&self, at: usize) -> Vec<u64> {
         self.applied[at]
             .iter()
@@ -44,41 +44,41 @@ impl Machines {
 
     fn resume_apply(&mut self, at: usize) {
         self.not_applying[at] = false;
-        self.step(at, Input::Applied(RaftIndex(self.list[at].handed_over.0), Vec::new()));
+        self.step(at, Input::Applied(RaftIndex(self.members[at].last_dispatched.0), Vec::new()));
     }
 }
 
 #[test]
 fn an_admitted_write_counts_until_applied_and_a_queued_one_can_be_dropped() {
     for at_leader in [true, false] {
-        let (mut machines, leader, follower) = cluster();
+        let (mut cluster, leader, follower) = new_cluster();
         let (at, other) = if at_leader { (leader, follower) } else { (follower, leader) };
-        machines.not_applying[at] = true;
-        machines.step(at, Input::Submit((1..=9).map(large).collect()));
-        assert_eq!(machines.refused[at], [9], "the queue is full");
-        machines.step_at_once([1, 5].map(|id| (at, Input::Cancel(ProposalId(id)))));
-        machines.step(
+        cluster.not_applying[at] = true;
+        cluster.step(at, Input::Submit((1..=9).map(large).collect()));
+        assert_eq!(cluster.refused[at], [9], "the queue is full");
+        cluster.step_at_once([1, 5].map(|id| (at, Input::Cancel(ProposalId(id)))));
+        cluster.step(
             at,
             Input::Submit(vec![request(10, Body::Compaction, vec![]), request(11, Body::Put, vec![])]),
         );
-        assert_eq!(machines.ids(other), [1, 10, 11]);
-        machines.list[at].set_time(Duration::from_secs(3));
-        machines.resume_apply(at);
-        assert_eq!(machines.ids(other), [1, 10, 11, 4, 6, 7, 8]);
+        assert_eq!(cluster.ids(other), [1, 10, 11]);
+        cluster.members[at].set_time(Duration::from_secs(3));
+        cluster.resume_apply(at);
+        assert_eq!(cluster.ids(other), [1, 10, 11, 4, 6, 7, 8]);
     }
 }
 
 #[test]
 fn a_follower_without_admission_cannot_exceed_the_leaders_budget() {
-    let (mut machines, leader, follower) = cluster();
-    machines.not_applying[leader] = true;
-    (1..=50).for_each(|id| machines.step(follower, Input::Propose(vec![large(id).into_proposal()])));
-    machines.step(leader, Input::Tick);
-    assert!(machines.list[leader].backlog.bytes() < BUDGET);
-    let admitted = machines.ids(follower).len() as u64;
-    machines.resume_apply(leader);
+    let (mut cluster, leader, follower) = new_cluster();
+    cluster.not_applying[leader] = true;
+    (1..=50).for_each(|id| cluster.step(follower, Input::Propose(vec![large(id).into_proposal()])));
+    cluster.step(leader, Input::Tick);
+    assert!(cluster.members[leader].backlog.bytes() < BUDGET);
+    let admitted = cluster.ids(follower).len() as u64;
+    cluster.resume_apply(leader);
     assert_eq!(
-        machines.ids(follower),
+        cluster.ids(follower),
         (1..=admitted + 7).collect::<Vec<_>>(),
         "the queue held seven"
     );
@@ -86,55 +86,55 @@ fn a_follower_without_admission_cannot_exceed_the_leaders_budget() {
 
 #[test]
 fn a_lost_proposal_does_not_block_the_window() {
-    let (mut machines, leader, follower) = cluster();
-    machines.lost = Some((leader, MessageType::MsgProp));
-    machines.step(follower, Input::Submit(vec![large(5), large(6)]));
-    machines.lost = None;
-    machines.list[follower].set_time(Duration::from_secs(1));
-    machines.tick();
-    assert_eq!(machines.ids(leader), [6]);
+    let (mut cluster, leader, follower) = new_cluster();
+    cluster.lost = Some((leader, MessageType::MsgProp));
+    cluster.step(follower, Input::Submit(vec![large(5), large(6)]));
+    cluster.lost = None;
+    cluster.members[follower].set_time(Duration::from_secs(1));
+    cluster.tick();
+    assert_eq!(cluster.ids(leader), [6]);
 }
 
 #[test]
 fn a_follower_that_cannot_apply_holds_a_bounded_backlog_and_catches_up() {
-    let (mut machines, leader, follower) = cluster();
-    machines.not_applying[follower] = true;
-    (1..=50).for_each(|id| machines.step(leader, Input::Submit(vec![large(id)])));
-    assert!(machines.list[follower].backlog.bytes() < 2 * BUDGET);
-    machines.resume_apply(follower);
+    let (mut cluster, leader, follower) = new_cluster();
+    cluster.not_applying[follower] = true;
+    (1..=50).for_each(|id| cluster.step(leader, Input::Submit(vec![large(id)])));
+    assert!(cluster.members[follower].backlog.bytes() < 2 * BUDGET);
+    cluster.resume_apply(follower);
     for _ in 0..10 {
-        machines.tick();
-        machines.serve_wal_reads(leader);
+        cluster.tick();
+        cluster.serve_wal_reads(leader);
     }
-    assert_eq!(machines.ids(follower).last(), Some(&50));
+    assert_eq!(cluster.ids(follower).last(), Some(&50));
 }
 
 #[test]
 fn a_renewal_needs_a_quorum_and_waits_only_for_entries_of_its_lease() {
-    let (mut machines, leader, _) = cluster();
-    let applied = machines.list[leader].applied;
-    machines.not_applying[leader] = true;
+    let (mut cluster, leader, _) = new_cluster();
+    let applied = cluster.members[leader].applied;
+    cluster.not_applying[leader] = true;
     let revoke = request(2, Body::LeaseRevoke, LeaseRevokeRequest { id: 8 }.encode_to_vec());
-    machines.step(leader, Input::Submit(vec![large(1), revoke]));
+    cluster.step(leader, Input::Submit(vec![large(1), revoke]));
     let confirm = |lease: u64| Input::Confirm(ReadContext(lease), vec![LeaseId(lease as i64)]);
-    machines.step(leader, confirm(7));
-    machines.step(leader, confirm(8));
-    machines.cut[leader] = true;
-    machines.step(leader, confirm(9));
-    assert_eq!(machines.reads[leader], [(RaftIndex(applied), 7), (RaftIndex(applied + 2), 8)]);
+    cluster.step(leader, confirm(7));
+    cluster.step(leader, confirm(8));
+    cluster.partitioned[leader] = true;
+    cluster.step(leader, confirm(9));
+    assert_eq!(cluster.reads[leader], [(RaftIndex(applied), 7), (RaftIndex(applied + 2), 8)]);
 }
 
 #[test]
 fn a_stalled_database_moves_leadership() {
-    let (mut machines, leader, _) = cluster();
-    machines.step(leader, Input::DatabaseStalled);
-    assert_ne!(machines.elect(), leader);
+    let (mut cluster, leader, _) = new_cluster();
+    cluster.step(leader, Input::DatabaseStalled);
+    assert_ne!(cluster.elect(), leader);
 }
 
 #[test]
 fn queued_writes_follow_a_leadership_transfer() {
-    let (mut machines, leader, follower) = cluster();
+    let (mut cluster, leader, follower) = new_cluster();
     let transfer = Input::TransferLeader(MemberId(follower as u64 + 1));
-    machines.step_at_once([(leader, transfer), (leader, Input::Submit(vec![large(1), large(2)]))]);
-    assert_eq!((machines.elect(), machines.ids(leader)), (follower, vec![1, 2]));
+    cluster.step_at_once([(leader, transfer), (leader, Input::Submit(vec![large(1), large(2)]))]);
+    assert_eq!((cluster.elect(), cluster.ids(leader)), (follower, vec![1, 2]));
 }

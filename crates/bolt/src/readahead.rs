@@ -1,0 +1,129 @@
+//! Readahead for scans in key order: prefetches the pages that the tree needs next.
+//!
+//! The kernel's readahead follows file order, but once pages have been reused, the tree's next page can be anywhere. If
+//! such a file does not fit in memory, kernel readahead reads it many times over.
+
+use std::ops::Range;
+
+use crate::page::{NodeRef, PageId};
+use crate::version::Version;
+
+/// How many children of a branch to prefetch ahead of the reader.
+const PREFETCH_CHILDREN: usize = 4;
+/// Pages at most this far apart are prefetched as one range, which is cheaper for a disk than two requests.
+const GAP_BYTES: usize = 32 << 10;
+
+impl Version {
+    /// Call before entering child `index` of a branch. `is_first` means that there was no call for the previous child.
+    pub fn read_ahead(&self, branch: &NodeRef<'_>, index: usize, is_first: bool) {
+        let from = if is_first { index } else { index + PREFETCH_CHILDREN };
+        for child in from..branch.count.min(index + PREFETCH_CHILDREN + 1) {
+            self.prefetch_below(branch.child(child));
+        }
+    }
+
+    /// Prefetches a page's overflow pages and children, which are known only from the page itself.
+    fn prefetch_below(&self, id: PageId) {
+        // The reader reports corruption when it reaches the page.
+        let Ok((header, data)) = self.raw(id) else { return };
+        self.prefetch(id + 1..id + 1 + u64::from(header.overflow));
+        let Some(branch) = NodeRef::new(data, id).filter(|node| !node.is_leaf) else {
+            return;
+        };
+        let mut children: Vec<PageId> = (0..branch.count).map(|index| branch.child(index)).collect();
+        children.retain(|child| *child < self.meta.mark);
+        children.sort_unstable();
+        let gap = (GAP_BYTES / self.handle.page_size) as u64;
+        for near in children.chunk_by(|one, next| next - one <= gap + 1) {
+            self.prefetch(near[0]..near[near.len() - 1] + 1);
+        }
+    }
+
+    fn prefetch(&self, pages: Range<PageId>) {
+        if !pages.is_empty() {
+            let offset = |id| id as usize * self.handle.page_size;
+            self.map.read_ahead(offset(pages.start)..offset(pages.end));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::sync::Arc;
+
+    use parking_lot::Mutex;
+    use world::Map;
+    use world::sim::SimDisk;
+
+    use super::*;
+    use crate::{Db, Options, ReadTx};
+
+    const PAGE: usize = 4096;
+    const KEYS: u32 = 12_000;
+
+    /// Simulates a cold page cache, and records which pages are prefetched and which are read without that.
+    struct ColdMap {
+        map: Arc<dyn Map>,
+        prefetched: Mutex<BTreeSet<usize>>,
+        missed: Mutex<BTreeSet<usize>>,
+    }
+
+    #[allow(unsafe_code)] // forwards the caller's safety contract
+    impl Map for ColdMap {
+        fn len(&self) -> usize {
+            self.map.len()
+        }
+
+        unsafe fn slice(&self, offset: usize, len: usize) -> &[u8] {
+            if !self.prefetched.lock().contains(&(offset / PAGE)) {
+                self.missed.lock().insert(offset / PAGE);
+            }
+            // SAFETY: the caller upholds the contract of `Map::slice`.
+            unsafe { self.map.slice(offset, len) }
+        }
+
+        fn read_ahead(&self, bytes: Range<usize>) {
+            self.prefetched.lock().extend(bytes.start / PAGE..bytes.end / PAGE);
+        }
+    }
+
+    /// The number of pages that `read` prefetches, and the number of its cache misses.
+    fn prefetches_and_misses(db: &Db, read: impl Fn(&ReadTx)) -> (usize, usize) {
+        let warm = db.begin_read();
+        let cold = Arc::new(ColdMap {
+            map: warm.version.map.clone(),
+            prefetched: Mutex::default(),
+            missed: Mutex::default(),
+        });
+        let (meta, map, handle) = (warm.version.meta, cold.clone(), warm.version.handle.clone());
+        let version = Arc::new(Version { meta, map, handle });
+        read(&ReadTx { version });
+        (cold.prefetched.lock().len(), cold.missed.lock().len())
+    }
+
+    #[test]
+    fn long_scans_prefetch_scattered_pages() {
+        let db = Db::open(&SimDisk::new().dyn_disk(), "/db".as_ref(), Options::default()).unwrap();
+        for round in 0..20 {
+            let mut tx = db.begin_write();
+            let bucket = tx.create_bucket_if_missing(&[b"key"]).unwrap();
+            for n in round * KEYS / 20..(round + 1) * KEYS / 20 {
+                tx.put(bucket, &(n * 7919 % KEYS).to_be_bytes(), &[7; 1000]).unwrap();
+            }
+            tx.commit().unwrap();
+        }
+        let scan = |keys| {
+            prefetches_and_misses(&db, |tx| {
+                let mut cursor = tx.root().bucket(b"key").unwrap().unwrap().cursor();
+                cursor.seek(&500u32.to_be_bytes()).unwrap();
+                assert!((0..keys).all(|_| cursor.next().unwrap().is_some()));
+            })
+        };
+        assert_eq!(scan(100).0, 0, "a short scan prefetches nothing");
+        for (prefetched, missed) in [scan(KEYS - 501), prefetches_and_misses(&db, |tx| assert!(tx.check().is_clean()))]
+        {
+            assert!(missed * 10 < prefetched, "{missed} cache misses, {prefetched} pages prefetched");
+        }
+    }
+}

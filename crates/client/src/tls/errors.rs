@@ -1,0 +1,62 @@
+//! Error texts for failed handshakes. Those that operators search for match Go's.
+
+use tokio_rustls::rustls::pki_types::UnixTime;
+use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
+use x509::Refusal;
+
+fn reason(error: &Error) -> String {
+    match error {
+        // Only the check of allowed names returns this variant, which has no context.
+        Error::InvalidCertificate(CertificateError::NotValidForName) => {
+            "client certificate authentication failed".to_owned()
+        }
+        Error::InvalidCertificate(error) => format!("tls: failed to verify certificate: {}", certificate_reason(error)),
+        Error::AlertReceived(alert) => format!("remote error: tls: {}", alert_text(*alert)),
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+            "tls: first record does not look like a TLS handshake".to_owned()
+        }
+        Error::NoCertificatesPresented => "tls: client didn't provide a certificate".to_owned(),
+        other => format!("tls: {other}"),
+    }
+}
+
+fn certificate_reason(error: &CertificateError) -> String {
+    let expired = |now: &UnixTime, limit: &UnixTime| {
+        let seconds = |time: &UnixTime| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
+        let (now, limit) = (seconds(now), seconds(limit));
+        Refusal::Expired { now, limit }.to_string()
+    };
+    match error {
+        CertificateError::NotValidForNameContext { presented, .. } => presented.concat(),
+        CertificateError::UnknownIssuer => Refusal::Unknown(None).to_string(),
+        CertificateError::ExpiredContext { time, not_after } => expired(time, not_after),
+        CertificateError::NotValidYetContext { time, not_before } => expired(time, not_before),
+        other => other.to_string(),
+    }
+}
+
+fn alert_text(alert: AlertDescription) -> String {
+    let text = match alert {
+        AlertDescription::BadCertificate => "bad certificate",
+        AlertDescription::UnsupportedCertificate => "unsupported certificate",
+        AlertDescription::CertificateRevoked => "revoked certificate",
+        AlertDescription::CertificateExpired => "expired certificate",
+        AlertDescription::CertificateUnknown => "unknown certificate",
+        AlertDescription::UnknownCA => "unknown certificate authority",
+        AlertDescription::DecodeError => "error decoding message",
+        AlertDescription::DecryptError => "error decrypting message",
+        AlertDescription::AccessDenied => "access denied",
+        AlertDescription::HandshakeFailure => "handshake failure",
+        AlertDescription::ProtocolVersion => "protocol version not supported",
+        AlertDescription::CertificateRequired => "certificate required",
+        AlertDescription::InternalError => "internal error",
+        other => return format!("alert({})", u8::from(other)),
+    };
+    text.to_owned()
+}
+
+/// Returns the error text if `error` wraps a TLS error.
+pub fn io_reason(error: &std::io::Error) -> Option<String> {
+    let inner = error.get_ref()?.downcast_ref::<Error>()?;
+    Some(reason(inner))
+}

@@ -1,0 +1,58 @@
+//! Automatic compaction: drives `member::maintenance::compaction`. The leader proposes ordinary Compact requests.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use api::pb::etcdserverpb::CompactionRequest;
+use api::{Error, Status};
+use config::Retention;
+use member::maintenance::compaction::{AutoCompactor, Mode, REVISION_INTERVAL};
+use member::propose::Body;
+use prost::Message;
+use telemetry::log::{self, Field, error_field, field};
+
+use crate::node::Node;
+
+pub async fn run(node: Arc<Node>, retention: Retention) {
+    let interval = REVISION_INTERVAL;
+    let (mode, name, setting) = match retention {
+        Retention::All => return,
+        Retention::Time(period) => (Mode::Periodic(period), "periodic", field("compact-period", period)),
+        Retention::Revisions(keep) => (
+            Mode::Revision { keep, interval },
+            "revision",
+            field("revision-compaction-retention", keep),
+        ),
+    };
+    let mut compactor = AutoCompactor::new(mode, node.now(), node.store().revision());
+    loop {
+        tokio::time::sleep(compactor.interval()).await;
+        if let Some(revision) = compactor.step(node.now(), node.store().revision(), node.leads())
+            && compact(&node, revision, name, &[field("revision", revision), setting.clone()]).await
+        {
+            compactor.compacted(node.now(), revision);
+        }
+    }
+}
+
+/// Proposes a compaction. Returns whether the history is now compacted to at least `revision`.
+async fn compact(node: &Node, revision: i64, mode: &str, fields: &[Field<'_>]) -> bool {
+    log::info(&format!("starting auto {mode} compaction"), fields);
+    let request = CompactionRequest { revision, physical: false };
+    let started = Instant::now();
+    let result = node.propose(Body::Compaction, &request.encode_to_vec()).await;
+    let mut fields = fields.to_vec();
+    fields.push(field("took", started.elapsed()));
+    match result {
+        // `Compacted` counts as a success: a client has already compacted further.
+        Err(status) if status != Status::from(Error::Compacted) => {
+            fields.push(error_field(&status.message));
+            log::warn(&format!("failed auto {mode} compaction"), &fields);
+            false
+        }
+        _ => {
+            log::info(&format!("completed auto {mode} compaction"), &fields);
+            true
+        }
+    }
+}

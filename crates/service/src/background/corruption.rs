@@ -1,0 +1,168 @@
+//! Drives `member::maintenance::corruption`, and runs the check before startup (`InitialCorruptCheck`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::pb::etcdserverpb::alarm_request::AlarmAction;
+use api::pb::etcdserverpb::{AlarmRequest, AlarmType};
+use api::{MemberId, Status};
+use member::cluster::Cluster;
+use member::maintenance::corruption::{CorruptionCheck, Event, Kind, Mismatch, PeerHash, Responses, Step, differs};
+use member::propose::Body;
+use prost::Message;
+use telemetry::log::{self, error_field, field};
+use tokio::task::JoinSet;
+
+use crate::node::{Node, store_error};
+use crate::peer_client::Peers;
+use crate::queues::Client;
+
+/// Fetches every other member's KV hash up to `revision`, concurrently.
+async fn fetch_peer_hashes(peers: &Peers, cluster: &Cluster, revision: i64, timeout: Duration) -> Responses {
+    let mut requests = JoinSet::new();
+    for member in cluster.members() {
+        if member.id() == cluster.local_id() || member.peer_urls.is_empty() {
+            continue;
+        }
+        let (peers, cluster) = (peers.clone(), cluster.clone());
+        requests.spawn(async move {
+            for url in &member.peer_urls {
+                match peers.hash_kv(url, cluster.cluster_id(), revision, timeout).await {
+                    Ok(remote) => {
+                        let hash = PeerHash {
+                            hash: remote.hash,
+                            compact_revision: remote.compact_revision,
+                            revision: remote.header.revision,
+                        };
+                        return (member.id(), Some(hash));
+                    }
+                    Err(error) => log::warn(
+                        "failed hash kv request",
+                        &[
+                            field("local-member-id", cluster.local_id().to_string()),
+                            field("requested-revision", revision),
+                            field("remote-peer-endpoint", url),
+                            error_field(&error),
+                        ],
+                    ),
+                }
+            }
+            (member.id(), None)
+        });
+    }
+    let mut responses = requests.join_all().await;
+    responses.sort_by_key(|(id, _)| *id);
+    responses
+}
+
+/// Compares this member's KV hash with its peers' before startup. Peers that are unreachable, or do not have the
+/// revision, are skipped.
+///
+/// # Errors
+/// etcd's message, if a peer has a different hash.
+pub async fn check_before_start(
+    peers: &Peers,
+    cluster: &Cluster,
+    store: &mvcc::Store,
+    timeout: Duration,
+) -> Result<(), String> {
+    let local = field("local-member-id", cluster.local_id().to_string());
+    log::info("starting initial corruption check", &[local.clone(), field("timeout", timeout)]);
+    let local_hash = store
+        .hash_kv(0)
+        .map_err(|error| format!("{} failed to fetch hash ({error})", cluster.local_id()))?;
+    let responses = fetch_peer_hashes(peers, cluster, local_hash.revision, timeout).await;
+    let mut differ = false;
+    for (id, hash) in responses.iter().filter_map(|(id, hash)| Some((id, hash.as_ref()?))) {
+        let text = match differs(local_hash, *hash) {
+            Some(false) => continue,
+            Some(true) => {
+                differ = true;
+                "found different hash values from remote peer"
+            }
+            None => "found different compact revision values from remote peer",
+        };
+        log::warn(
+            text,
+            &[
+                local.clone(),
+                field("local-member-revision", local_hash.revision),
+                field("local-member-compact-revision", local_hash.compact_revision),
+                field("local-member-hash", local_hash.hash),
+                field("remote-peer-id", id.to_string()),
+                field("remote-peer-revision", hash.revision),
+                field("remote-peer-compact-revision", hash.compact_revision),
+                field("remote-peer-hash", hash.hash),
+            ],
+        );
+    }
+    if differ {
+        return Err(format!("{} found data inconsistency with peers", cluster.local_id()));
+    }
+    log::info("initial corruption checking passed; no corruption", &[local]);
+    Ok(())
+}
+
+/// Runs a check at this interval.
+pub async fn monitor(node: Arc<Node>, kind: Kind, interval: Duration) {
+    let mut check = CorruptionCheck::new(kind);
+    loop {
+        tokio::time::sleep(interval).await;
+        if let Err(status) = run_check(&node, &mut check, kind).await {
+            log::warn("failed to check hash KV", &[error_field(&status.message)]);
+        }
+    }
+}
+
+async fn run_check(node: &Arc<Node>, check: &mut CorruptionCheck, kind: Kind) -> Result<(), Status> {
+    let mut event = Event::Start;
+    let (compared, mismatch) = loop {
+        event = match check.step(node.state(), event) {
+            Step::HashLocal => {
+                let store = node.store().clone();
+                let hash = move || store.hash_kv(0).map_err(store_error);
+                Event::Hashed(node.pools().scans.run(Client::Itself, hash).await??)
+            }
+            Step::AskPeers(revision) => Event::Responses(
+                fetch_peer_hashes(node.peers(), node.cluster(), revision, node.limits().request_timeout).await,
+            ),
+            Step::ReadIndex => node.read_index().await.map(|()| Event::CaughtUp)?,
+            Step::Done { compared, mismatch } => break (compared, mismatch),
+        };
+    };
+    if let Some(Mismatch { members, hash, reason }) = mismatch {
+        let ids = members.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+        let revision = field("revision", hash.revision);
+        match kind {
+            Kind::Full => log::warn(reason, &[field("member-id", ids), revision]),
+            _ => log::error(reason, &[revision, field("leader-hash", hash.hash), field("member-ids", ids)]),
+        }
+        node.metrics().hash_mismatches_total.inc();
+        if kind.raises_alarm() {
+            for id in members {
+                raise_alarm(node, id).await;
+            }
+        }
+    }
+    match (compared, kind) {
+        (None, _) => {}
+        (Some(n), Kind::Full) => log::info("finished peer corruption check", &[field("number-of-peers-checked", n)]),
+        (Some(n), _) => log::info("finished compaction hash check", &[field("number-of-hashes-checked", n)]),
+    }
+    Ok(())
+}
+
+async fn raise_alarm(node: &Arc<Node>, id: MemberId) {
+    if node.alarms().is_raised(id, AlarmType::Corrupt) {
+        return;
+    }
+    let request = AlarmRequest {
+        action: AlarmAction::Activate as i32,
+        member_id: id.0,
+        alarm: AlarmType::Corrupt as i32,
+    };
+    if let Err(status) = node.propose(Body::Alarm, &request.encode_to_vec()).await {
+        // The next check finds the mismatch again.
+        log::error("failed to raise a corruption alarm", &[error_field(&status.message)]);
+    }
+}

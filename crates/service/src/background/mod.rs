@@ -1,0 +1,46 @@
+//! A member's periodic background tasks. Some act only on the leader. Their proposals go through the Raft log like a
+//! client's requests.
+
+mod certificates;
+mod compactor;
+pub mod corruption;
+pub(crate) mod files;
+mod memory;
+mod nospace;
+mod stall;
+mod versions;
+
+use std::sync::Arc;
+
+use config::startup::Prepared;
+use member::maintenance::corruption::Kind;
+
+use crate::node::{self, Node};
+
+/// Spawns all tasks. They run until the member stops.
+pub fn start(node: &Arc<Node>, prepared: &Prepared) {
+    let config = &prepared.config;
+    tokio::spawn(node::monitor_leader_loss(node.clone(), config.election()));
+    tokio::spawn(memory::trim_periodically(node.clone()));
+    tokio::spawn(stall::monitor(node.clone(), config.snap_dir().join("db")));
+    if config.auto_compact_on_nospace {
+        tokio::spawn(nospace::recover(node.clone(), config.auto_defrag));
+    }
+    tokio::spawn(certificates::monitor(node.clone(), certificates::files(config)));
+    tokio::spawn(files::warn_of_open_files());
+    tokio::spawn(versions::monitor(node.clone()));
+    tokio::spawn(versions::end_downgrades(node.clone(), config.downgrade_check_time.to_std()));
+    tokio::spawn(compactor::run(node.clone(), prepared.retention));
+    let interval = config.corrupt_check_time.to_std();
+    if !interval.is_zero() {
+        tokio::spawn(corruption::monitor(node.clone(), Kind::Full, interval));
+    }
+    // It costs one request per member and compaction, so it runs unless it is turned off.
+    let explicit = config.feature_gates.explicit_value("CompactHashCheck");
+    if explicit != Some(false) {
+        let kind = Kind::Compaction {
+            forced: explicit.is_some(),
+        };
+        tokio::spawn(corruption::monitor(node.clone(), kind, config.compact_hash_check_time.to_std()));
+    }
+}

@@ -1,0 +1,300 @@
+//! The peer port's HTTP endpoints other than `/raft`: membership, versions, leases, promotions and hashes.
+//!
+//! `docs/peer-protocol.md#other-endpoints` specifies their statuses, texts and headers. This module only translates
+//! HTTP to calls of [`PeerMember`].
+
+use std::sync::Arc;
+
+use api::pb::etcdserverpb as pb;
+use api::pb::leasepb;
+use api::{ClusterId, LeaseId, MemberId};
+use bytes::{Bytes, BytesMut};
+use gateway::{Body, BoxFuture, Versions, response, version_json};
+use host::failpoint;
+use http::header::{self, HeaderValue};
+use http::{Method, Request, Response, StatusCode};
+use member::cluster::Member;
+use member::lessor::LeaseError;
+use prost::Message;
+use serde::Deserialize;
+
+use crate::peer_client::{CLUSTER_ID, renewals};
+use crate::peer_client::{Promotion, RemoteHash};
+
+/// The maximum body of a lease request.
+const MAX_LEASE_BYTES: usize = 64 << 10;
+/// The maximum body of a request to `/members/hashkv`, which holds one number.
+const MAX_HASH_BYTES: usize = 64 << 10;
+
+/// The operations that the peer endpoints need from the member.
+pub trait PeerMember: Send + Sync {
+    fn cluster_id(&self) -> ClusterId;
+    /// Sorted by ID.
+    fn members(&self) -> Vec<Member>;
+    fn versions(&self) -> Versions;
+    /// Promotes a learner, and forwards the request if this member is not the leader. If authentication is enabled,
+    /// `token` must be that of a user with the root role.
+    fn promote(&self, id: MemberId, token: Option<Bytes>) -> BoxFuture<Promotion>;
+    /// Whether a downgrade is in progress, after a linearizable read.
+    fn downgrade_enabled(&self) -> BoxFuture<Result<bool, String>>;
+    /// Waits about a second for all committed entries to be applied. Returns whether they were.
+    fn catch_up(&self) -> BoxFuture<bool>;
+    /// As [`PeerMember::catch_up`], for a request that depends only on these leases.
+    fn catch_up_on(&self, _leases: Vec<LeaseId>) -> BoxFuture<bool> {
+        self.catch_up()
+    }
+    /// `--max-learners`
+    fn max_learners(&self) -> usize {
+        member::limits::MAX_LEARNERS
+    }
+    fn renew(&self, id: LeaseId) -> BoxFuture<Result<i64, LeaseError>>;
+    /// Renews a lease without waiting, and returns its TTL. `None` makes the sender retry it outside the batch.
+    fn renew_at_once(&self, id: LeaseId) -> Option<i64>;
+    fn time_to_live(&self, id: LeaseId, keys: bool) -> Result<pb::LeaseTimeToLiveResponse, LeaseError>;
+    /// The KV hash up to `revision`, or up to the current revision for 0. The error is the body of the response.
+    fn hash_kv(&self, revision: i64) -> BoxFuture<Result<RemoteHash, String>>;
+}
+
+/// The HTTP handler of a member's peer endpoints.
+pub struct PeerEndpoints {
+    member: Arc<dyn PeerMember>,
+}
+
+impl PeerEndpoints {
+    pub fn new(member: Arc<dyn PeerMember>) -> PeerEndpoints {
+        PeerEndpoints { member }
+    }
+
+    /// Routes a request by its path.
+    pub async fn handle(&self, request: Request<Body>) -> Response<Body> {
+        let (path, method) = (request.uri().path().to_owned(), request.method().clone());
+        match path.as_str() {
+            "/members" => self.members(&method),
+            "/version" => match require_method(&method, Method::GET, "GET") {
+                Err(rejection) => *rejection,
+                Ok(()) => response::ok("application/json", Body::full(version_json(&self.member.versions()))),
+            },
+            "/downgrade/enabled" => self.downgrade(&method).await,
+            "/members/max-learners" => match require_method(&method, Method::GET, "GET") {
+                Err(rejection) => *rejection,
+                Ok(()) => response::ok("text/plain", Body::full(self.member.max_learners().to_string())),
+            },
+            "/members/hashkv" => self.hash_kv(request).await,
+            "/leases" => self.renew(request).await,
+            renewals::PATH => self.renew_batch(request).await,
+            "/leases/internal" => self.time_to_live(request).await,
+            path => match path.strip_prefix("/members/promote/") {
+                Some(id) => {
+                    let token = request.headers().get(header::AUTHORIZATION);
+                    let token = token.map(|token| Bytes::copy_from_slice(token.as_bytes()));
+                    self.promote(&method, id, token).await
+                }
+                None => response::not_found(),
+            },
+        }
+    }
+
+    fn with_cluster_id(&self, mut response: Response<Body>) -> Response<Body> {
+        if let Ok(id) = HeaderValue::from_str(&self.member.cluster_id().to_string()) {
+            response.headers_mut().insert(CLUSTER_ID, id);
+        }
+        response
+    }
+
+    fn members(&self, method: &Method) -> Response<Body> {
+        if let Err(rejection) = require_method(method, Method::GET, "GET") {
+            return *rejection;
+        }
+        self.with_cluster_id(response::ok("application/json", Body::full(members_json(&self.member.members()))))
+    }
+
+    async fn promote(&self, method: &Method, id: &str, token: Option<Bytes>) -> Response<Body> {
+        if let Err(rejection) = require_method(method, Method::POST, "POST") {
+            return *rejection;
+        }
+        let Ok(number) = id.parse::<u64>() else {
+            let text = format!("member {id} not found in cluster");
+            return self.with_cluster_id(response::error(StatusCode::NOT_FOUND, &text));
+        };
+        let reject = |status, text| response::error(status, text);
+        self.with_cluster_id(match self.member.promote(MemberId(number), token).await {
+            Promotion::Done(members) => response::ok("application/json", Body::full(members_json(&members))),
+            Promotion::NotFound => reject(StatusCode::NOT_FOUND, "membership: ID not found"),
+            Promotion::NotReady => reject(StatusCode::PRECONDITION_FAILED, api::Error::LearnerNotReady.message()),
+            Promotion::NotLearner => {
+                reject(StatusCode::PRECONDITION_FAILED, "membership: can only promote a learner member")
+            }
+            Promotion::TimedOut | Promotion::Failed(_) => {
+                let mut response =
+                    response::ok("application/json", Body::full(r#"{"message":"Internal Server Error"}"#));
+                *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+                response
+            }
+        })
+    }
+
+    async fn downgrade(&self, method: &Method) -> Response<Body> {
+        if let Err(rejection) = require_method(method, Method::GET, "GET") {
+            return *rejection;
+        }
+        self.with_cluster_id(match self.member.downgrade_enabled().await {
+            Ok(enabled) => response::ok("text/plain", Body::full(enabled.to_string())),
+            Err(error) => {
+                response::error(StatusCode::INTERNAL_SERVER_ERROR, &format!("failed linearized read: {error}"))
+            }
+        })
+    }
+
+    async fn hash_kv(&self, request: Request<Body>) -> Response<Body> {
+        #[derive(Deserialize)]
+        struct HashRequest {
+            #[serde(default)]
+            revision: i64,
+        }
+        if let Err(rejection) = require_method(request.method(), Method::GET, "GET") {
+            return *rejection;
+        }
+        let cluster_id = request.headers().get(CLUSTER_ID);
+        if cluster_id
+            .is_some_and(|id| !id.is_empty() && id.as_bytes() != self.member.cluster_id().to_string().as_bytes())
+        {
+            return response::error(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch");
+        }
+        let body = match read_body(request.into_body(), MAX_HASH_BYTES).await {
+            Ok(body) => body,
+            Err(rejection) => return rejection,
+        };
+        let Ok(decoded) = serde_json::from_slice::<HashRequest>(&body) else {
+            return response::error(StatusCode::BAD_REQUEST, "error unmarshalling request");
+        };
+        match self.member.hash_kv(decoded.revision).await {
+            Ok(hash) => match serde_json::to_vec(&hash) {
+                Ok(json) => self.with_cluster_id(response::ok("application/json", Body::full(json))),
+                Err(error) => response::error(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
+            },
+            Err(error) => response::error(StatusCode::BAD_REQUEST, &error),
+        }
+    }
+
+    async fn renew(&self, request: Request<Body>) -> Response<Body> {
+        let decoded = match self
+            .lease_request(
+                request,
+                |body| pb::LeaseKeepAliveRequest::decode(body).ok(),
+                |decoded| self.member.catch_up_on(vec![LeaseId(decoded.id)]),
+            )
+            .await
+        {
+            Ok(decoded) => decoded,
+            Err(rejection) => return rejection,
+        };
+        failpoint("beforeServeHTTPLeaseRenew").await;
+        match self.member.renew(LeaseId(decoded.id)).await {
+            Ok(ttl) => protobuf(&pb::LeaseKeepAliveResponse {
+                header: None,
+                id: decoded.id,
+                ttl,
+            }),
+            Err(LeaseError::NotFound) => response::error(StatusCode::NOT_FOUND, &LeaseError::NotFound.to_string()),
+            Err(error) => response::error(StatusCode::BAD_REQUEST, &error.to_string()),
+        }
+    }
+
+    async fn renew_batch(&self, request: Request<Body>) -> Response<Body> {
+        // A lease that has to wait for the applier is sent again alone, so that it delays no other.
+        let catch_up = |_: &Vec<i64>| self.member.catch_up_on(Vec::new());
+        let ids = match self.lease_request(request, renewals::decode, catch_up).await {
+            Ok(ids) => ids,
+            Err(rejection) => return rejection,
+        };
+        failpoint("beforeServeHTTPLeaseRenew").await;
+        let renew = |id| self.member.renew_at_once(LeaseId(id)).unwrap_or(renewals::RETRY_SINGLY);
+        response::ok(renewals::CONTENT_TYPE, Body::full(renewals::encode(ids.into_iter().map(renew))))
+    }
+
+    async fn time_to_live(&self, request: Request<Body>) -> Response<Body> {
+        let decoded = match self
+            .lease_request(
+                request,
+                |body| leasepb::LeaseInternalRequest::decode(body).ok(),
+                |_| self.member.catch_up(),
+            )
+            .await
+        {
+            Ok(decoded) => decoded,
+            Err(rejection) => return rejection,
+        };
+        // etcd's handler panics on an empty request, and its caller sees a closed connection.
+        let Some(decoded) = decoded.lease_time_to_live_request else {
+            return response::error(StatusCode::BAD_REQUEST, "error unmarshalling request");
+        };
+        failpoint("beforeLookupWhenForwardLeaseTimeToLive").await;
+        match self.member.time_to_live(LeaseId(decoded.id), decoded.keys) {
+            Ok(found) => protobuf(&leasepb::LeaseInternalResponse {
+                lease_time_to_live_response: Some(found),
+            }),
+            Err(LeaseError::NotFound) => response::error(StatusCode::NOT_FOUND, &LeaseError::NotFound.to_string()),
+            Err(error) => response::error(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
+        }
+    }
+
+    async fn lease_request<M>(
+        &self,
+        request: Request<Body>,
+        decode: fn(&[u8]) -> Option<M>,
+        catch_up: impl FnOnce(&M) -> BoxFuture<bool>,
+    ) -> Result<M, Response<Body>> {
+        if request.method() != Method::POST {
+            return Err(response::error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed"));
+        }
+        let body = read_body(request.into_body(), MAX_LEASE_BYTES).await?;
+        let decoded =
+            decode(&body).ok_or_else(|| response::error(StatusCode::BAD_REQUEST, "error unmarshalling request"))?;
+        if catch_up(&decoded).await {
+            return Ok(decoded);
+        }
+        Err(response::error(
+            StatusCode::REQUEST_TIMEOUT,
+            "waiting for node to catch up its applied index has timed out",
+        ))
+    }
+}
+
+/// Encodes the body of `/members`.
+fn members_json(members: &[Member]) -> Bytes {
+    let mut json = BytesMut::from(&b"["[..]);
+    for (index, member) in members.iter().enumerate() {
+        if index > 0 {
+            json.extend_from_slice(b",");
+        }
+        json.extend_from_slice(&member.to_json());
+    }
+    json.extend_from_slice(b"]\n");
+    json.freeze()
+}
+
+fn protobuf(message: &impl Message) -> Response<Body> {
+    response::ok("application/protobuf", Body::full(message.encode_to_vec()))
+}
+
+fn require_method(method: &Method, allowed: Method, name: &'static str) -> Result<(), Box<Response<Body>>> {
+    if *method == allowed {
+        return Ok(());
+    }
+    let mut response = response::error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
+    response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(name));
+    Err(Box::new(response))
+}
+
+/// Collects a body of at most `limit` bytes.
+async fn read_body(mut body: Body, limit: usize) -> Result<Bytes, Response<Body>> {
+    let mut all = BytesMut::new();
+    while let Some(chunk) = body.chunk().await {
+        let chunk = chunk.map_err(|_| response::error(StatusCode::BAD_REQUEST, "error reading body"))?;
+        if all.len() + chunk.len() > limit {
+            return Err(response::error(StatusCode::PAYLOAD_TOO_LARGE, "request body too large"));
+        }
+        all.extend_from_slice(&chunk);
+    }
+    Ok(all.freeze())
+}

@@ -1,0 +1,109 @@
+//! Checks before a member resumes with its data: that no other process runs as this member, as after a copy of the data
+//! directory, and that the members that `--force-new-cluster` abandons have no leader.
+
+use std::time::Duration;
+
+use api::ClusterId;
+use member::cluster::{Cluster, Member};
+use telemetry::log::{self, field};
+use tokio::task::JoinSet;
+
+use super::Peers;
+use crate::peer_client::LocalIdentity;
+
+pub use crate::deprecated::peers_preflight::*;
+
+/// The timeout for probing this member's own peer URLs. Usually this process responds there, immediately.
+const DUPLICATE_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Fails if another process already runs as this member. Two processes with one vote could elect two leaders, and
+/// acknowledge writes that only one of them has.
+///
+/// # Errors
+/// A message for the operator, with the other process's URL.
+pub async fn check_no_duplicate(peers: &Peers, cluster: &Cluster, incarnation: u64) -> Result<(), String> {
+    let local = LocalIdentity {
+        cluster: cluster.cluster_id(),
+        id: cluster.local_id(),
+        life: incarnation,
+    };
+    let members = cluster.members();
+    let Some(member) = members.iter().find(|member| member.id() == local.id).filter(|_| members.len() > 1) else {
+        return Ok(());
+    };
+    for url in &member.peer_urls {
+        match peers.probe_incarnation(url, local.cluster, local.id, DUPLICATE_PROBE_TIMEOUT).await {
+            Ok(Some(incarnation)) if incarnation != local.life => {
+                return Err(format!(
+                    "member {} ({}) is already running at {url}: this data directory is a copy of that member's. Start \
+                     this member with its own data directory; if that is lost, remove the member (etcdctl member \
+                     remove), add it again (etcdctl member add), and start it with the printed settings and an empty \
+                     directory",
+                    local.id, member.name
+                ));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Warns if the name or peer URLs in the data directory differ from the flags, because the directory may belong to
+/// another member.
+pub fn warn_if_flags_differ(stored: &Member, name: &str, peer_urls: &[String]) {
+    let moved = stored.peer_urls.iter().all(|url| !peer_urls.contains(url));
+    if stored.is_started() && (stored.name != name || moved) {
+        log::warn(
+            "the data directory belongs to a member whose name or peer URLs differ from the flags",
+            &[
+                field("local-member-id", stored.id().to_string()),
+                field("member-name", &stored.name),
+                field("member-peer-urls", stored.peer_urls.clone()),
+                field("name", name),
+                field("initial-advertise-peer-urls", peer_urls.to_vec()),
+            ],
+        );
+    }
+}
+
+/// Fails if a member that `--force-new-cluster` would abandon still has a leader. Members that are reachable but find
+/// no leader within `timeout` do not prevent startup.
+///
+/// # Errors
+/// A message for the operator, which names that member.
+pub async fn check_others_have_no_leader(
+    peers: &Peers,
+    cluster: ClusterId,
+    others: &[Member],
+    timeout: Duration,
+) -> Result<(), String> {
+    let mut probes = JoinSet::new();
+    for (member, url) in others
+        .iter()
+        .flat_map(|member| member.peer_urls.iter().map(move |url| (member, url)))
+    {
+        let (peers, member, url) = (peers.clone(), member.clone(), url.clone());
+        probes.spawn(async move {
+            let remote = peers.members(&url, timeout).await.ok()?;
+            // This endpoint does a linearizable read, so it succeeds only with a quorum.
+            let has_leader = remote.id == cluster && peers.downgrade_enabled(&url, timeout).await.is_ok();
+            has_leader.then_some((member, url, remote))
+        });
+    }
+    while let Some(result) = probes.join_next().await {
+        if let Ok(Some((member, url, remote))) = result {
+            let names: Vec<&str> = remote.members.iter().map(|member| member.name.as_str()).collect();
+            return Err(format!(
+                "--force-new-cluster: the cluster still has a leader, according to {url}, the address of member {} \
+                 ({}); its members are {}. This member would start a second cluster, without the writes that it has \
+                 missed. Start it without the flag; if it was removed, add it again (etcdctl member add). To abandon \
+                 the running cluster anyway, stop its members, or give the flag twice (--force-new-cluster \
+                 --force-new-cluster)",
+                member.id(),
+                member.name,
+                names.join(", ")
+            ));
+        }
+    }
+    Ok(())
+}

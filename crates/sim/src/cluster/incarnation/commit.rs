@@ -1,0 +1,124 @@
+//! The actor that owns the database file: commits, disk snapshots, snapshots for lagging followers, and
+//! defragmentation.
+
+use std::collections::VecDeque;
+
+use api::MemberId;
+use api::pb::raftpb;
+use member::maintenance::commits::CommitPacer;
+use member::replicate::Input;
+use member::snapshot::{DiskSnapshot, Outgoing};
+
+use super::super::injected::{self, InjectedBug};
+use super::{Image, Incarnation, Output, Stop, stop};
+
+/// The number of pages that one defragmentation step moves.
+pub(super) const RECLAIM_PAGES: usize = 4;
+
+/// [`InjectedBug::PagesReused`]: the number of commits between the two halves of a snapshot's read.
+const READ_COMMITS: u32 = 5;
+
+#[derive(Default)]
+pub(super) struct CommitActor {
+    to_save: VecDeque<DiskSnapshot>,
+    to_send: VecDeque<raftpb::Message>,
+    is_defragmenting: bool,
+    pacer: CommitPacer,
+    /// [`InjectedBug::PagesReused`]: a half-read snapshot, and the number of commits since its read started.
+    half_read: Option<(Image, u32)>,
+}
+
+impl CommitActor {
+    pub fn save(&mut self, snapshot: DiskSnapshot) {
+        self.to_save.push_back(snapshot);
+    }
+
+    pub fn send_snapshot(&mut self, message: raftpb::Message) {
+        self.to_send.push_back(message);
+    }
+}
+
+impl Incarnation {
+    /// Starts a defragmentation, which advances by one step per commit.
+    pub fn defragment(&mut self) {
+        self.commit.is_defragmenting = true;
+    }
+
+    /// Returns the image that `etcdctl snapshot save` writes, without the trailing hash, and its revision.
+    pub fn save_snapshot(&mut self) -> Result<(Vec<u8>, i64), Stop> {
+        self.parts.committer.commit().map_err(stop)?;
+        let mut bytes = Vec::new();
+        let view = self.parts.backend.view().committed();
+        view.write_image(&mut |chunk| {
+            bytes.extend_from_slice(chunk);
+            Ok(())
+        })
+        .map_err(stop)?;
+        Ok((bytes, self.parts.store.revision()))
+    }
+
+    pub(super) fn commit(&mut self, out: &mut Output) -> Result<(), Stop> {
+        let is_paced = (self.member.0 >> 16 ^ self.number).is_multiple_of(2);
+        if !is_paced || self.commit.pacer.is_due(self.now, &self.handles) {
+            self.parts.committer.commit().map_err(stop)?;
+        }
+        while let Some(snapshot) = self.commit.to_save.pop_front() {
+            self.parts.committer.commit().map_err(stop)?;
+            snapshot
+                .write_file(&self.disk, &self.config.snap_dir(), &mut |_| {})
+                .map_err(stop)?;
+            self.step(Input::SnapshotSaved(snapshot.record()), out)?;
+        }
+        for message in std::mem::take(&mut self.commit.to_send) {
+            self.make_image(message, out)?;
+        }
+        self.continue_torn_read(out)?;
+        if self.commit.is_defragmenting {
+            let step = self.parts.committer.reclaim(RECLAIM_PAGES).map_err(stop)?;
+            self.commit.is_defragmenting = !step.done;
+            if step.done {
+                out.reached.push("a database was defragmented");
+            }
+        }
+        self.auto_defrag(out)
+    }
+
+    fn make_image(&mut self, mut message: raftpb::Message, out: &mut Output) -> Result<(), Stop> {
+        self.parts.committer.commit().map_err(stop)?;
+        let to = MemberId(message.to.unwrap_or(0));
+        let Some(outgoing) = Outgoing::take(&self.parts.backend).ok().filter(|outgoing| outgoing.is_for(to)) else {
+            return self.step(Input::SnapshotSent(to, false), out);
+        };
+        message.snapshot = Some(outgoing.snapshot().clone());
+        let mut bytes = Vec::new();
+        let mut keep = |chunk: &[u8]| {
+            bytes.extend_from_slice(chunk);
+            Ok(())
+        };
+        outgoing.write_image(&mut keep).map_err(stop)?;
+        match self.injected {
+            Some(InjectedBug::SnapshotBehind) => bytes = injected::without_newest_revision(&bytes)?,
+            Some(InjectedBug::PagesReused) if self.commit.half_read.is_none() => {
+                self.commit.half_read = Some((Image { message, bytes }, 0));
+                return Ok(());
+            }
+            _ => {}
+        }
+        out.images.push(Image { message, bytes });
+        Ok(())
+    }
+    /// [`InjectedBug::PagesReused`]: reads the second half of the snapshot after later commits have reused its pages.
+    fn continue_torn_read(&mut self, out: &mut Output) -> Result<(), Stop> {
+        let Some((mut image, commits)) = self.commit.half_read.take() else {
+            return Ok(());
+        };
+        if commits < READ_COMMITS {
+            self.commit.half_read = Some((image, commits + 1));
+            return Ok(());
+        }
+        let (after, _) = self.save_snapshot()?;
+        image.bytes = injected::torn_image(&image.bytes, &after);
+        out.images.push(image);
+        Ok(())
+    }
+}

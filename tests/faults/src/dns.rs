@@ -1,0 +1,32 @@
+//! `faults dns`: serves the SRV records of one domain, for tests of DNS discovery.
+
+use anyhow::bail;
+
+#[path = "../../process/dns.rs"]
+mod server;
+
+pub const HELP: &str = "\
+  faults dns ADDRESS DOMAIN HOST...
+                      answers who the members (port 2380) and their doors for clients (port 2379) are, until it is \
+killed
+";
+
+pub fn run(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<std::convert::Infallible> {
+    let (Some(address), Some(domain)) = (arguments.next(), arguments.next()) else {
+        bail!("usage:\n{HELP}");
+    };
+    let hosts: Vec<String> = arguments.collect();
+    let services = [("server-ssl", 2380), ("client-ssl", 2379)].map(|(service, port)| {
+        let records: Vec<server::Srv> = hosts.iter().map(|host| (0, 0, port, host.clone())).collect();
+        (format!("_etcd-{service}._tcp.{domain}"), records)
+    });
+    server::serve(&address, move |name, _| {
+        match services.iter().find(|(service, _)| service == name) {
+            Some((_, records)) => (server::FOUND, records.clone()),
+            None => (server::NO_SUCH_NAME, Vec::new()),
+        }
+    });
+    loop {
+        std::thread::park();
+    }
+}

@@ -1,0 +1,69 @@
+//! The members' client endpoints, and clients for them.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use client::{Client, Endpoint, PlainConnector, TlsConnector};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+/// One client URL per member, and the TLS configuration for all of them.
+pub struct Endpoints {
+    pub urls: Vec<Endpoint>,
+    pub tls: Option<rustls::ClientConfig>,
+}
+
+impl Endpoints {
+    /// A client of the member with this index (from 0). It never retries, so each recorded call is one request.
+    pub fn client(&self, index: usize, request_timeout: Duration) -> Client {
+        self.open(client::Options {
+            endpoints: vec![self.urls[index].clone()],
+            max_retries: 0,
+            ..options(request_timeout)
+        })
+    }
+
+    /// A client as an application would configure it: it retries, and fails over to another member.
+    pub fn failover_client(&self, request_timeout: Duration) -> Client {
+        self.open(client::Options {
+            endpoints: self.urls.clone(),
+            ..options(request_timeout)
+        })
+    }
+
+    fn open(&self, options: client::Options) -> Client {
+        match &self.tls {
+            Some(tls) => Client::with_connector(options, TlsConnector::new(tls.clone(), None)),
+            None => Client::with_connector(options, PlainConnector),
+        }
+    }
+
+    /// One [`Self::client`] per member.
+    pub fn clients(&self, request_timeout: Duration) -> Vec<Client> {
+        (0..self.urls.len()).map(|index| self.client(index, request_timeout)).collect()
+    }
+}
+
+fn options(request_timeout: Duration) -> client::Options {
+    client::Options {
+        dial_timeout: Duration::from_millis(500),
+        request_timeout: Some(request_timeout),
+        max_send_message_bytes: 8 << 20,
+        ..client::Options::default()
+    }
+}
+
+/// Loads a client's mTLS configuration from PEM files.
+pub fn tls_from_files(ca: &Path, certificate: &Path, key: &Path) -> anyhow::Result<rustls::ClientConfig> {
+    let read = |path: &Path| CertificateDer::from_pem_file(path).with_context(|| path.display().to_string());
+    let key = PrivateKeyDer::from_pem_file(key).with_context(|| key.display().to_string())?;
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(read(ca)?)?;
+    rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_client_auth_cert(vec![read(certificate)?], key)
+        .context("the clients' certificate")
+}

@@ -1,0 +1,142 @@
+//! Recovery from the permanent loss of a majority, or of all members.
+
+use std::fs;
+use std::path::Path;
+
+use api::pb::etcdserverpb as pb;
+use etcdutl::log;
+use etcdutl::restore::{Restore, Until, restore};
+
+use crate::cluster::{Cluster, ConfigStyle, MEMBER_ADD, MEMBER_LIST, configure, flags, named_plan};
+use crate::wait::{WAIT_TIMEOUT, ensure, until};
+
+async fn member_names(cluster: &Cluster, index: usize) -> Vec<String> {
+    let list: pb::MemberListResponse = cluster
+        .call(index, MEMBER_LIST, &pb::MemberListRequest { linearizable: true })
+        .await;
+    let mut names: Vec<String> = list.members.into_iter().map(|member| member.name).collect();
+    names.sort_unstable();
+    names
+}
+
+/// Two of three members are lost. The third restarts with `--force-new-cluster`, and two new members join it.
+#[tokio::test]
+async fn force_new_cluster_recovers_from_a_lost_majority() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), None);
+    cluster.put(0, "before", "1").await;
+    cluster.wait_for_convergence().await;
+    // Keeps the data directories under other names, so that a lost member can return later.
+    let old = dir.path().join("old");
+    for index in [1, 2] {
+        cluster.kill(index);
+        fs::rename(&cluster.plans[index].data, old.with_extension(index.to_string())).unwrap();
+    }
+    cluster.kill(0);
+
+    let original_arguments = cluster.plans[0].arguments.clone().unwrap();
+    cluster.plans[0].arguments = Some([&original_arguments[..], &["--force-new-cluster".to_owned()]].concat());
+    cluster.restart(0);
+    assert_eq!(cluster.get(0, "before", false).await.as_deref(), Some("1"));
+    cluster.put(0, "alone", "2").await;
+    assert_eq!(member_names(&cluster, 0).await, ["m0"]);
+    // The flag is needed for one start only.
+    cluster.kill(0);
+    cluster.plans[0].arguments = Some(original_arguments);
+    cluster.restart(0);
+    assert_eq!(cluster.get(0, "alone", false).await.as_deref(), Some("2"));
+
+    let mut initial = format!("m0=http://127.0.0.1:{}", cluster.plans[0].peer_port);
+    for index in [1, 2] {
+        let url = format!("http://127.0.0.1:{}", cluster.plans[index].peer_port);
+        let add = pb::MemberAddRequest {
+            peer_ur_ls: vec![url.clone()],
+            is_learner: false,
+        };
+        // `call` retries: a newly added member does not count as connected for five seconds.
+        let added: pb::MemberAddResponse = cluster.call(0, MEMBER_ADD, &add).await;
+        assert_eq!(added.members.len(), index + 1);
+        initial = format!("{initial},m{index}={url}");
+        let mut plan = named_plan(dir.path(), index);
+        (plan.client_port, plan.peer_port) = (cluster.plans[index].client_port, cluster.plans[index].peer_port);
+        let flags = flags(index, &plan, "http", &initial, "existing");
+        configure(&mut plan, dir.path(), index, &flags, ConfigStyle::Equals);
+        cluster.plans[index] = plan;
+        cluster.restart(index);
+        assert_eq!(cluster.get(index, "alone", false).await.as_deref(), Some("2"));
+    }
+    cluster.wait_for_convergence().await;
+    assert_eq!(member_names(&cluster, 2).await, ["m0", "m1", "m2"]);
+
+    // An old member that returns learns of its removal, and exits.
+    cluster.kill(1);
+    fs::rename(&cluster.plans[1].data, dir.path().join("new.1")).unwrap();
+    fs::rename(old.with_extension("1"), &cluster.plans[1].data).unwrap();
+    let mut returned = cluster.plans[1].spawn();
+    returned.ended(WAIT_TIMEOUT);
+    assert!(cluster.log(1).contains("removed"), "{}", cluster.log(1));
+    cluster.put(2, "without it", "3").await;
+}
+
+/// Only a copy of one member's database is left, and is restored on two hosts. The restored members reject an old
+/// member that returns.
+#[tokio::test]
+async fn a_database_copy_restores_a_lost_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), None);
+    for number in 0..50 {
+        cluster.put(number % 3, &format!("key {number}"), "old").await;
+    }
+    cluster.wait_for_convergence().await;
+    for index in 0..3 {
+        // A clean shutdown commits everything to the database.
+        cluster.members[index].take().unwrap().terminate();
+    }
+    let copy = dir.path().join("copy.db");
+    fs::copy(cluster.plans[0].data.join("member/snap/db"), &copy).unwrap();
+    let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::default());
+    let url = |index: usize| format!("http://127.0.0.1:{}", cluster.plans[index].peer_port);
+    let initial: Vec<String> = (0..3).map(|index| format!("m{index}={}", url(index))).collect();
+    for index in [0, 1] {
+        // Empties the data directory without removing it, as runbooks do.
+        let data = &cluster.plans[index].data;
+        fs::remove_dir_all(data.join("member")).unwrap();
+        restore(
+            &disk,
+            &restore_options(&copy, data, index, &initial.join(","), url(index)),
+            log::nowhere,
+        )
+        .unwrap();
+    }
+    for index in 0..3 {
+        cluster.restart(index);
+    }
+    cluster.put(0, "key 0", "new").await;
+    assert_eq!(cluster.get(1, "key 0", false).await.as_deref(), Some("new"));
+    assert_eq!(cluster.get(1, "key 49", false).await.as_deref(), Some("old"));
+    // The restored cluster has a new ID, so it rejects the old member.
+    let is_rejected = async || ensure(cluster.log(2).contains("cluster ID mismatch"), "the old member is not rejected");
+    until(is_rejected, || cluster.log(2)).await;
+    let revision = |response: pb::RangeResponse| response.header.unwrap().revision;
+    let request = pb::RangeRequest {
+        key: "key 0".into(),
+        ..Default::default()
+    };
+    assert!(revision(cluster.call(1, "/etcdserverpb.KV/Range", &request).await) > 1_000_000);
+}
+
+fn restore_options(snapshot: &Path, data_dir: &Path, index: usize, initial: &str, url: String) -> Restore {
+    Restore {
+        snapshot: snapshot.to_owned(),
+        until: Until::Newest,
+        name: format!("m{index}"),
+        data_dir: Some(data_dir.to_owned()),
+        wal_dir: None,
+        initial_cluster: initial.to_owned(),
+        initial_cluster_token: "restored".to_owned(),
+        initial_advertise_peer_urls: url,
+        skip_hash_check: true,
+        bump_revision: 1_000_000,
+        mark_compacted: true,
+    }
+}

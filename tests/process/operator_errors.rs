@@ -1,0 +1,249 @@
+//! Operator errors: wrong peer URLs; data directories that are copied, swapped or from another cluster; and
+//! `--force-new-cluster` while other members run. The log must explain the error, and the other members keep serving.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use api::pb::etcdserverpb as pb;
+
+use crate::cluster::{Cluster, ConfigStyle, MEMBER_ADD, MEMBER_LIST, PUT, configure, flags, named_plan};
+use crate::harness::{Plan, healthy};
+use crate::wait::{self, WAIT_TIMEOUT, ensure};
+
+/// Short timeouts, because these tests lose and regain the quorum repeatedly.
+const FAST_ELECTIONS: [(&str, &str); 2] = [("heartbeat-interval", "50"), ("election-timeout", "500")];
+
+/// One operator error on a running cluster of three, and its expected result.
+struct Mistake {
+    description: &'static str,
+    make: fn(&mut Cluster),
+    /// The member that must fail to start, and the reason that it logs.
+    fails_to_start: Option<(usize, &'static str)>,
+    /// The member that must log the problem and keep running, and its message.
+    warning: Option<(usize, &'static str)>,
+}
+
+const MISTAKES: &[Mistake] = &[
+    Mistake {
+        description: "a member comes back with a copy of another one's data directory",
+        make: |cluster| {
+            stop(cluster, &[0, 1]);
+            fs::remove_dir_all(&cluster.plans[1].data).unwrap();
+            copy(&cluster.plans[0].data, &cluster.plans[1].data);
+            cluster.restart(0);
+            wait_until_healthy(cluster, 0);
+            cluster.restart(1);
+        },
+        fails_to_start: Some((1, "is already running")),
+        warning: None,
+    },
+    Mistake {
+        description: "two members come back with each other's data directories",
+        make: |cluster| {
+            stop(cluster, &[0, 1]);
+            let aside = cluster.plans[0].data.with_extension("aside");
+            fs::rename(&cluster.plans[0].data, &aside).unwrap();
+            fs::rename(&cluster.plans[1].data, &cluster.plans[0].data).unwrap();
+            fs::rename(&aside, &cluster.plans[1].data).unwrap();
+            cluster.restart(0);
+            cluster.restart(1);
+        },
+        fails_to_start: None,
+        warning: Some((2, "another process responds at a member's peer URL")),
+    },
+    Mistake {
+        description: "a member comes back with the data directory of another cluster",
+        make: |cluster| {
+            stop(cluster, &[1]);
+            fs::remove_dir_all(&cluster.plans[1].data).unwrap();
+            let dir = cluster.plans[1].data.parent().unwrap();
+            let mut alone = named_plan(dir, 7);
+            alone.data.clone_from(&cluster.plans[1].data);
+            drop(alone.start());
+            cluster.restart(1);
+        },
+        fails_to_start: None,
+        warning: Some((0, "a member of another cluster")),
+    },
+    Mistake {
+        description: "a member is made a cluster of its own while the others have a leader",
+        make: |cluster| {
+            stop(cluster, &[0]);
+            force_new_cluster(cluster, 0, 1);
+        },
+        fails_to_start: Some((0, "still has a leader")),
+        warning: None,
+    },
+    Mistake {
+        description: "the same, with --force-new-cluster given twice",
+        make: |cluster| {
+            stop(cluster, &[0]);
+            force_new_cluster(cluster, 0, 2);
+            wait_until_healthy(cluster, 0);
+        },
+        fails_to_start: None,
+        warning: Some((1, "a peer claims that this member was removed from the cluster")),
+    },
+];
+
+#[tokio::test]
+async fn the_cluster_survives_each_mistake() {
+    for mistake in MISTAKES {
+        let dir = tempfile::tempdir().unwrap();
+        let mut cluster = Cluster::start_with(dir.path(), None, &FAST_ELECTIONS);
+        cluster.put(0, "before", "1").await;
+        cluster.wait_for_convergence().await;
+        (mistake.make)(&mut cluster);
+        if let Some((index, reason)) = mistake.fails_to_start {
+            let mut refused = cluster.members[index].take().expect("the member was started");
+            assert!(!refused.ended(WAIT_TIMEOUT).success(), "{}", mistake.description);
+            assert!(
+                cluster.log(index).contains(reason),
+                "{}:\n{}",
+                mistake.description,
+                cluster.log(index)
+            );
+        }
+        if let Some((index, message)) = mistake.warning {
+            wait_until_logged(&cluster, index, message).await;
+        }
+        cluster.put(2, "after", "2").await;
+        assert_eq!(
+            cluster.get(2, "before", false).await.as_deref(),
+            Some("1"),
+            "{}",
+            mistake.description
+        );
+        for (index, member) in cluster.members.iter_mut().enumerate() {
+            assert!(
+                member.as_mut().is_none_or(|member| member.runs()),
+                "{}: m{index} has exited",
+                mistake.description
+            );
+        }
+    }
+}
+
+/// The fourth member's peer URL is that of the first, under another host name. The other three report it and keep
+/// serving.
+#[tokio::test]
+async fn an_aliased_peer_url_is_logged_and_tolerated() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut plans: Vec<_> = (0..3).map(|index| named_plan(dir.path(), index)).collect();
+    let urls: Vec<String> = plans
+        .iter()
+        .enumerate()
+        .map(|(index, plan)| format!("m{index}=http://127.0.0.1:{}", plan.peer_port))
+        .collect();
+    let initial = format!("{},m3=http://localhost:{}", urls.join(","), plans[0].peer_port);
+    for (index, plan) in plans.iter_mut().enumerate() {
+        let flags = flags(index, plan, "http", &initial, "new");
+        configure(plan, dir.path(), index, &flags, ConfigStyle::Equals);
+    }
+    let mut cluster = Cluster {
+        members: plans.iter().map(|plan| Some(plan.spawn())).collect(),
+        plans,
+        tls: None,
+    };
+    cluster.put(0, "k", "v").await;
+    wait_until_logged(&cluster, 0, "this process itself").await;
+    wait_until_logged(&cluster, 1, "(m0)").await;
+    cluster.put(2, "k", "w").await;
+    assert!(cluster.members.iter_mut().flatten().all(|member| member.runs()));
+}
+
+/// The peer URL of a new member must not be another member's peer or client address. The new voter would count toward
+/// the quorum and never start, which stops a cluster of one.
+#[tokio::test]
+async fn member_add_rejects_an_address_in_use() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut plan = named_plan(dir.path(), 0);
+    let initial = format!("m0=http://127.0.0.1:{}", plan.peer_port);
+    let flags = flags(0, &plan, "http", &initial, "new");
+    configure(&mut plan, dir.path(), 0, &flags, ConfigStyle::Equals);
+    let other = Plan::new(&dir.path().join("other"));
+    fs::create_dir(dir.path().join("other")).unwrap();
+    let _other = other.start();
+    let taken = [plan.peer_port, plan.client_port, other.peer_port];
+    let cluster = Cluster {
+        members: vec![Some(plan.spawn())],
+        plans: vec![plan],
+        tls: None,
+    };
+    cluster.put(0, "k", "v").await;
+    for port in taken {
+        let add = pb::MemberAddRequest {
+            peer_ur_ls: vec![format!("http://localhost:{port}")],
+            is_learner: false,
+        };
+        let refused = cluster.try_call::<pb::MemberAddResponse>(0, MEMBER_ADD, &add).await.unwrap_err();
+        assert!(refused.contains("Peer URLs already exists"), "{refused}");
+    }
+    cluster.put(0, "k", "w").await;
+    let list: pb::MemberListResponse = cluster.call(0, MEMBER_LIST, &pb::MemberListRequest::default()).await;
+    assert_eq!(list.members.len(), 1);
+}
+
+/// Two members stop, and the first restarts with `--force-new-cluster`. The second returns with its old data, which is
+/// newer than the first's. It must exit rather than form a second cluster with the third.
+#[tokio::test]
+async fn force_new_cluster_causes_no_split_brain() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start_with(dir.path(), None, &FAST_ELECTIONS);
+    cluster.put(0, "before", "1").await;
+    cluster.wait_for_convergence().await;
+    stop(&mut cluster, &[0]);
+    cluster.put(1, "between", "1").await;
+    stop(&mut cluster, &[1]);
+    let original_arguments = cluster.plans[0].arguments.clone();
+    force_new_cluster(&mut cluster, 0, 1);
+    wait_until_healthy(&cluster, 0);
+    stop(&mut cluster, &[0]);
+    cluster.plans[0].arguments = original_arguments;
+    cluster.restart(0);
+    wait_until_healthy(&cluster, 0);
+    cluster.restart(1);
+    let mut returned = cluster.members[1].take().expect("the member was started");
+    assert!(returned.ended(WAIT_TIMEOUT).success());
+    assert!(cluster.log(1).contains("permanently removed"), "{}", cluster.log(1));
+    cluster.put(0, "after", "2").await;
+    let put = pb::PutRequest {
+        key: "beside".into(),
+        ..Default::default()
+    };
+    let third = tokio::time::timeout(Duration::from_secs(2), cluster.try_call::<pb::PutResponse>(2, PUT, &put)).await;
+    assert!(!matches!(third, Ok(Ok(_))), "a second cluster serves");
+}
+
+fn stop(cluster: &mut Cluster, indexes: &[usize]) {
+    for index in indexes {
+        cluster.members[*index].take().expect("the member is running").terminate();
+    }
+}
+
+/// Restarts a stopped member with `--force-new-cluster`, repeated `times` times.
+fn force_new_cluster(cluster: &mut Cluster, index: usize, times: usize) {
+    let arguments = cluster.plans[index].arguments.as_mut().expect("flags");
+    arguments.extend(std::iter::repeat_n("--force-new-cluster".to_owned(), times));
+    cluster.restart(index);
+}
+
+fn wait_until_healthy(cluster: &Cluster, index: usize) {
+    let started = Instant::now();
+    let endpoint = format!("127.0.0.1:{}", cluster.plans[index].client_port);
+    while !healthy(&endpoint) {
+        assert!(started.elapsed() < WAIT_TIMEOUT, "{}", cluster.log(index));
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+async fn wait_until_logged(cluster: &Cluster, index: usize, text: &str) {
+    wait::until(async || ensure(cluster.log(index).contains(text), text), || cluster.log(index)).await;
+}
+
+fn copy(from: &Path, to: &Path) {
+    let copied = Command::new("cp").arg("-r").args([from, to]).status();
+    assert!(copied.is_ok_and(|status| status.success()));
+}

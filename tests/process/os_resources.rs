@@ -1,0 +1,66 @@
+//! Flags for operating system resources: `SO_REUSEPORT`, locked memory and log rotation.
+
+use std::time::Duration;
+
+use crate::harness::Plan;
+use crate::wait::{WAIT_TIMEOUT, ensure, until};
+
+#[tokio::test]
+async fn sharing_a_port_requires_socket_reuse_port() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let plan = Plan::new(dir.path());
+    let address = format!("127.0.0.1:{}", plan.client_port);
+    let _other = server::accept::Listener::tcp(&address, true, &[]).expect("the port is free");
+    let refused = plan.spawn().ended(WAIT_TIMEOUT);
+    assert!(!refused.success(), "the port is taken");
+    let member = plan.with(&["--socket-reuse-port"]).spawn();
+    let ready = async || ensure(member.log_text().contains("ready to serve client requests"), "not ready");
+    until(ready, || member.log_text()).await;
+}
+
+/// The host may not permit locking memory. The member must then fail to start, not continue with unlocked memory.
+#[test]
+fn mlock_locks_memory_or_fails_startup() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let plan = Plan::new(dir.path()).with(&["--memory-mlock"]);
+    let mut member = plan.spawn();
+    let started = std::time::Instant::now();
+    while !member.log_text().contains("ready to serve client requests") {
+        if member.log_text().contains("cannot lock memory") {
+            assert_eq!(member.ended(WAIT_TIMEOUT).code(), Some(1));
+            return;
+        }
+        assert!(started.elapsed() < WAIT_TIMEOUT, "{}", member.log_text());
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    let status = std::fs::read_to_string(format!("/proc/{}/status", member.pid())).expect("the member runs");
+    let locked = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmLck:"))
+        .expect("the line is there");
+    assert_ne!(locked.trim(), "0 kB");
+}
+
+#[test]
+fn a_log_file_is_rotated() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let log = dir.path().join("member.log");
+    // Ten bytes below the size limit.
+    std::fs::write(&log, vec![b'x'; (1 << 20) - 10]).expect("the file is written");
+    let outputs = format!("--log-outputs={}", log.display());
+    let json = r#"--log-rotation-config-json={"maxsize": 1, "compress": true}"#;
+    let member = Plan::new(dir.path()).with(&["--enable-log-rotation", &outputs, json]).start();
+    let text = std::fs::read_to_string(&log).expect("there is a new file");
+    assert!(text.starts_with('{') && text.contains("starting an etcd server"), "{text}");
+    let names = || {
+        let entries = std::fs::read_dir(dir.path()).expect("the directory can be read").flatten();
+        let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
+        names.filter(|name| name.starts_with("member-")).collect::<Vec<_>>()
+    };
+    let started = std::time::Instant::now();
+    while !matches!(&names()[..], [name] if name.ends_with(".log.gz")) {
+        assert!(started.elapsed() < WAIT_TIMEOUT, "{:?}", names());
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    assert!(member.terminate().success());
+}

@@ -1,0 +1,84 @@
+//! The errors that clients get from a member that has lost its quorum, and how soon they get them.
+
+use std::time::Duration;
+
+use api::pb::etcdserverpb as pb;
+use client::{Client, Options};
+use pb::watch_request::RequestUnion;
+
+use crate::cluster::{Cluster, PUT, RANGE};
+use crate::wait::WAIT_TIMEOUT;
+
+fn client(cluster: &Cluster, index: usize, require_leader: bool) -> Client {
+    let endpoint = format!("http://127.0.0.1:{}", cluster.plans[index].client_port);
+    Client::new(Options {
+        endpoints: vec![endpoint.parse().expect("an endpoint")],
+        max_retries: 0,
+        require_leader,
+        ..Options::default()
+    })
+}
+
+type Watch = (client::Sender<pb::WatchRequest>, client::Receiver<pb::WatchResponse>);
+
+async fn watch(client: &Client, key: &'static str) -> Watch {
+    let (requests, mut responses) = client.watch().await.expect("a stream");
+    let create = pb::WatchCreateRequest {
+        key: key.into(),
+        ..Default::default()
+    };
+    let request = pb::WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(create)),
+    };
+    requests.send(&request).await.expect("the request is sent");
+    assert!(responses.message().await.expect("a response").expect("an open stream").created);
+    (requests, responses)
+}
+
+#[tokio::test]
+async fn only_require_leader_clients_fail_fast_without_a_leader() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), None);
+    cluster.put(0, "before", "1").await;
+    let leader = cluster.leader().await;
+    let (other, survivor) = ((leader + 1) % 3, (leader + 2) % 3);
+    let (leader_required, default_client) = (client(&cluster, survivor, true), client(&cluster, survivor, false));
+    let (_requests, mut strict_watch) = watch(&leader_required, "after").await;
+    let (_default_requests, mut default_watch) = watch(&default_client, "after").await;
+    cluster.kill(leader);
+    cluster.kill(other);
+
+    let ended = tokio::time::timeout(WAIT_TIMEOUT, strict_watch.message())
+        .await
+        .expect("the stream ends");
+    assert_eq!(ended.expect_err("with an error").message, "etcdserver: no leader");
+    let put = pb::PutRequest {
+        key: "after".into(),
+        ..Default::default()
+    };
+    let at_once = tokio::time::timeout(Duration::from_secs(4), leader_required.put(&put)).await;
+    assert_eq!(at_once.expect("no wait").expect_err("no leader").message, "etcdserver: no leader");
+    let get = pb::RangeRequest {
+        key: "before".into(),
+        ..Default::default()
+    };
+    let (written, read) = tokio::join!(
+        cluster.try_call::<pb::PutResponse>(survivor, PUT, &put),
+        cluster.try_call::<pb::RangeResponse>(survivor, RANGE, &get)
+    );
+    let (written, read) = (written.expect_err("no leader commits it"), read.expect_err("no leader confirms it"));
+    assert!(
+        written.contains("Code(4)") && written.contains("\"context deadline exceeded\""),
+        "{written}"
+    );
+    assert!(
+        read.contains("Code(14)") && read.contains("\"etcdserver: request timed out\""),
+        "{read}"
+    );
+
+    // A watch without `require_leader` survives the outage.
+    cluster.restart(leader);
+    cluster.put(survivor, "after", "2").await;
+    let event = default_watch.message().await.expect("the stream is open").expect("an event");
+    assert_eq!(event.events[0].kv.as_ref().expect("a key").key, "after");
+}

@@ -1,0 +1,101 @@
+//! Automatic defragmentation and NOSPACE recovery: a full database becomes writable without a defragment or disarm
+//! command.
+
+use api::pb::etcdserverpb as pb;
+use bytes::Bytes;
+
+use crate::cluster::{Cluster, PUT};
+use crate::wait::{ensure, until};
+
+const QUOTA: i64 = 16 << 20;
+
+fn put(key: usize) -> pb::PutRequest {
+    pb::PutRequest {
+        key: Bytes::from(format!("{key:05}")),
+        value: vec![1; 100_000].into(),
+        ..Default::default()
+    }
+}
+
+#[tokio::test]
+async fn a_full_cluster_accepts_writes_after_a_compaction() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = Cluster::start_with(dir.path(), None, &[("quota-backend-bytes", &QUOTA.to_string())]);
+    // Only the first put retries, until the cluster is ready.
+    let _: pb::PutResponse = cluster.call(0, PUT, &put(0)).await;
+    let mut count = 1;
+    let refused = loop {
+        match cluster.try_call::<pb::PutResponse>(0, PUT, &put(count)).await {
+            Ok(_) => count += 1,
+            Err(refused) => break refused,
+        }
+    };
+    assert!(refused.contains("database space exceeded"), "{refused}");
+    let delete = pb::DeleteRangeRequest {
+        key: Bytes::from_static(b"0"),
+        range_end: put(count * 9 / 10).key,
+        ..Default::default()
+    };
+    let deleted: pb::DeleteRangeResponse = cluster.call(0, "/etcdserverpb.KV/DeleteRange", &delete).await;
+    let compact = pb::CompactionRequest {
+        revision: deleted.header.expect("a header").revision,
+        physical: false,
+    };
+    let _: pb::CompactionResponse = cluster.call(0, "/etcdserverpb.KV/Compact", &compact).await;
+    let write = async || cluster.try_call::<pb::PutResponse>(0, PUT, &put(0)).await;
+    until(write, || cluster.log(0)).await;
+    for member in 0..3 {
+        let check = async || ensure(cluster.status(member).await.db_size < QUOTA / 2, "the file has not shrunk");
+        until(check, || cluster.log(member)).await;
+    }
+}
+
+/// Deletes free no pages until they are committed, so a check before the commit underestimates the reclaimable space.
+#[tokio::test]
+async fn space_is_reclaimed_when_a_compaction_commits_late() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = Cluster::start_with(dir.path(), None, &[("backend-batch-interval", "15s")]);
+    for key in 0..300 {
+        let _: pb::PutResponse = cluster.call(0, PUT, &put(key)).await;
+    }
+    let full = cluster.status(0).await.db_size;
+    // The first compaction is committed before its response, and frees enough to trigger a check. The second waits for
+    // the batch interval.
+    for (end, physical) in [(100, true), (300, false)] {
+        let delete = pb::DeleteRangeRequest {
+            key: Bytes::from_static(b"0"),
+            range_end: put(end).key,
+            ..Default::default()
+        };
+        let deleted: pb::DeleteRangeResponse = cluster.call(0, "/etcdserverpb.KV/DeleteRange", &delete).await;
+        let compact = pb::CompactionRequest {
+            revision: deleted.header.expect("a header").revision,
+            physical,
+        };
+        let _: pb::CompactionResponse = cluster.call(0, "/etcdserverpb.KV/Compact", &compact).await;
+    }
+    let check = async || ensure(cluster.status(0).await.db_size < full / 10, "the file has not shrunk");
+    until(check, || cluster.log(0)).await;
+}
+
+#[tokio::test]
+async fn history_that_fills_a_kubernetes_database_is_compacted_in_part() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = Cluster::start_with(dir.path(), None, &[("quota-backend-bytes", &QUOTA.to_string())]);
+    cluster.put(0, "compact_rev_key", "0").await;
+    let write = async || cluster.try_call::<pb::PutResponse>(0, PUT, &put(0)).await;
+    let mut revision = 0;
+    // If the full file has many free pages, defragmentation alone clears the first alarm.
+    while !(0..3).any(|member| cluster.log(member).contains("compacting the oldest history")) {
+        while !write().await.is_err_and(|error| error.contains("database space exceeded")) {}
+        revision = until(write, || cluster.log(0)).await.header.expect("a header").revision;
+    }
+    // Two thirds of the quota's worth of history are still there.
+    let past = pb::RangeRequest {
+        key: put(0).key,
+        revision: revision - QUOTA / 150_000,
+        ..Default::default()
+    };
+    let found: pb::RangeResponse = cluster.try_call(0, crate::cluster::RANGE, &past).await.expect("recent history");
+    assert_eq!(found.count, 1);
+}
